@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 use crate::BoxError;
+use crate::args::Args;
+use crate::peers::LogFormat;
 use crate::process::{ChildProcess, CpuSet};
 use crate::tls::{Certificates, Client};
 use crate::{grpc_server, http1};
@@ -72,12 +74,16 @@ pub(crate) enum ServerKind {
     RedisTlsPassthrough,
     /// nginx with a few fixed responses; see [`crate::http1`].
     Http,
+    /// nginx, with the features of [`crate::production`] at the proxy.
+    HttpProduction(LogFormat),
     /// nginx, with TLS termination at the proxy.
     Https,
     /// nginx in plaintext, with gzip compression at the proxy.
     HttpGzip,
     /// nginx, with HTTP/2 over TLS between the client and the proxy.
     Http2,
+    /// The same, with a limit of 1000 concurrent streams.
+    Http2ManyStreams,
     /// The built-in gRPC server, [`crate::grpc_server`], with cleartext HTTP/2 on both sides.
     Grpc,
 }
@@ -90,18 +96,35 @@ impl ServerKind {
 
     /// Whether the proxy terminates TLS.
     pub(crate) fn terminates_tls(self) -> bool {
-        matches!(self, ServerKind::RedisTlsTermination | ServerKind::Https | ServerKind::Http2)
+        matches!(
+            self,
+            ServerKind::RedisTlsTermination
+                | ServerKind::Https
+                | ServerKind::Http2
+                | ServerKind::Http2ManyStreams
+        )
     }
 
     /// Whether the proxies parse HTTP requests.
     pub(crate) fn is_http(self) -> bool {
-        matches!(self, ServerKind::Http | ServerKind::Https | ServerKind::HttpGzip)
-            || self.is_http2()
+        matches!(
+            self,
+            ServerKind::Http
+                | ServerKind::HttpProduction(_)
+                | ServerKind::Https
+                | ServerKind::HttpGzip
+        ) || self.is_http2()
     }
 
     /// Whether clients speak HTTP/2.
     pub(crate) fn is_http2(self) -> bool {
-        matches!(self, ServerKind::Http2 | ServerKind::Grpc)
+        matches!(self, ServerKind::Http2 | ServerKind::Http2ManyStreams | ServerKind::Grpc)
+    }
+
+    /// The concurrent stream limit for all proxies. It stays close to their defaults where
+    /// possible, because HAProxy 3.2 uses more memory per connection with a higher limit.
+    pub(crate) fn max_streams(self) -> usize {
+        if self == ServerKind::Http2ManyStreams { 1000 } else { 128 }
     }
 
     /// Sends one request on `stream` and reads the response.
@@ -145,14 +168,19 @@ impl Server {
     }
 
     /// Starts the server on `cpus` and waits until it responds.
-    pub(crate) fn start(kind: ServerKind, cpus: CpuSet, dir: &WorkDir) -> Result<Server, BoxError> {
+    pub(crate) fn start(
+        kind: ServerKind,
+        cpus: CpuSet,
+        dir: &WorkDir,
+        args: &Args,
+    ) -> Result<Server, BoxError> {
         let address = free_address()?;
         if kind == ServerKind::Grpc {
             let runtime = grpc_server::start(address.port(), ADDRESS_COUNT)?;
             return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
         }
         if kind.is_http() {
-            let process = http1::start(address.port(), ADDRESS_COUNT, cpus, dir)?;
+            let process = http1::start(&args.nginx, address.port(), ADDRESS_COUNT, cpus, dir)?;
             return Ok(Server { address, kind, _handle: ServerHandle::External(process) });
         }
         let port = address.port().to_string();
