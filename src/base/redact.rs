@@ -30,6 +30,10 @@ pub fn redact(value: &str) -> Cow<'_, str> {
 
 /// Returns `value` with the userinfo of each URL masked.
 pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
+    // Nearly all values in the access log take this shortcut.
+    if !value.as_bytes().contains(&b'@') {
+        return value.into();
+    }
     mask(value.into(), userinfo_ranges(value, syntax))
 }
 

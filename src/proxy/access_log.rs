@@ -23,6 +23,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::plan::{AccessLogOutput, AccessLogPlan};
 
+mod fields;
 mod file;
 mod format;
 mod record;

@@ -1,171 +1,157 @@
 //! The access log formats. Fields keep their names and order, and new ones are added at the end.
 
 use std::borrow::Cow;
-use std::fmt::{self, Display, Write as _};
-use std::io::Write;
-use std::time::Duration;
+use std::io::Write as _;
 
+use super::fields::{FieldWriter, is_plain};
 use super::{Record, RequestDetails, TlsDetails};
 use crate::base::redact::{Syntax, redact_userinfo};
-use crate::base::text::escape_controls;
 use crate::base::time;
+use crate::http::encode;
+use crate::http::message::Version;
 use crate::proxy::http::RequestStrings;
 use crate::proxy::plan::AccessLogFormat;
 
 /// Appends the line for `record`, including the newline.
 pub(super) fn write_line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
-    let Record { rule, client, listener, wait, connect, total, up, down, attempts, .. } = record;
-    let [handshake, wait, connect, total] =
-        [record.handshake, *wait, *connect, *total].map(FractionalMillis);
-    let request = record.request.as_deref();
-    let reason = request.map_or(record.outcome.reason.label(), |request| request.reason);
-    let side = record.outcome.side.label();
-    let backend = OrDash(record.backend);
-    let time = time::rfc3339(record.ended_ms);
-    let no_tls = TlsDetails::default();
-    let TlsDetails { version, server_name, identity, denied_by, error } =
-        record.tls.as_deref().unwrap_or(&no_tls);
-    let identity = request.and_then(|request| request.user.as_deref()).or(identity.as_deref());
-    let tls = OrDash(*version);
-    // Writing to a Vec cannot fail.
-    let _ = match format {
-        AccessLogFormat::Json => {
-            let rule = json_string(Some(&rule.0));
-            let quote = if record.backend.is_some() { "\"" } else { "" };
-            let backend: &dyn Display = if record.backend.is_some() { &backend } else { &"null" };
-            writeln!(
-                out,
-                "{{\"time\":\"{time}\",\"rule\":{rule},\"client\":\"{client}\",\
-                 \"listener\":\"{listener}\",\"backend\":{quote}{backend}{quote},\
-                 \"wait_ms\":{wait},\"connect_ms\":{connect},\"total_ms\":{total},\
-                 \"bytes_up\":{up},\"bytes_down\":{down},\"attempts\":{attempts},\
-                 \"reason\":\"{reason}\",\"side\":\"{side}\",\"tls\":{tls},\
-                 \"server_name\":{server_name},\"identity\":{identity},\"denied_by\":{denied_by},\
-                 \"fault\":{fault},\"handshake_ms\":{handshake}{request}}}",
-                tls = json_string(*version),
-                server_name = json_string(server_name.as_deref()),
-                identity = json_string(identity),
-                denied_by = json_string(denied_by.as_deref()),
-                fault = json_string(error.as_deref()),
-                request = JsonRequest(request),
-            )
-        }
-        AccessLogFormat::Text => writeln!(
-            out,
-            "time={time} rule={rule:?} client={client} listener={listener} backend={backend} \
-             wait_ms={wait} connect_ms={connect} total_ms={total} bytes_up={up} \
-             bytes_down={down} attempts={attempts} reason={reason} side={side} tls={tls} \
-             server_name={server_name} identity={identity} denied_by={denied_by} fault={fault} \
-             handshake_ms={handshake}{request}",
-            rule = &*rule.0,
-            server_name = Quoted(server_name.as_deref()),
-            identity = Quoted(identity),
-            denied_by = Quoted(denied_by.as_deref()),
-            fault = Quoted(error.as_deref()),
-            request = TextRequest(request),
-        ),
-        AccessLogFormat::Combined => {
-            write!(
-                out,
-                "{ip} - {user} [{date}] ",
-                ip = client.ip(),
-                user = UnquotedField(identity),
-                date = ClfDate(record.ended_ms),
-            )
-            .and_then(|()| match request {
-                Some(request) => writeln!(out, "{}", CombinedRequest(request, *down)),
-                // Parsers expect three words in the request field. A TCP session has no status.
-                None => writeln!(out, "\"TCP {listener} -\" - {down} \"{backend}\" \"{reason}\""),
-            })
-        }
+    match format {
+        AccessLogFormat::Json => write_fields(FieldWriter::json(out), record),
+        AccessLogFormat::Text => write_fields(FieldWriter::key_value(out), record),
+        AccessLogFormat::Combined => write_combined(out, record),
+    }
+    out.push(b'\n');
+}
+
+/// Writes the fields of the JSON and text formats.
+fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
+    let tls = record.tls.as_deref();
+    let tls_text = |field: fn(&TlsDetails) -> Option<&str>| tls.and_then(field);
+    line.start("time", &time::rfc3339(record.ended_ms));
+    line.text("rule", Some(&record.rule.0));
+    line.address("client", Some(record.client.0));
+    line.address("listener", Some(record.listener.0));
+    line.address("backend", record.backend.map(|backend| backend.0));
+    line.millis("wait_ms", record.wait);
+    line.millis("connect_ms", record.connect);
+    line.millis("total_ms", record.total);
+    line.number("bytes_up", record.up);
+    line.number("bytes_down", record.down);
+    line.number("attempts", record.attempts.into());
+    line.label("reason", Some(reason(record)));
+    line.label("side", Some(record.outcome.side.label()));
+    line.label("tls", tls.and_then(|tls| tls.version));
+    line.text("server_name", tls_text(|tls| tls.server_name.as_deref()));
+    line.text("identity", identity(record));
+    line.text("denied_by", tls_text(|tls| tls.denied_by.as_deref()));
+    line.text("fault", tls_text(|tls| tls.error.as_deref()));
+    line.millis("handshake_ms", record.handshake);
+    if let Some(request) = &record.request {
+        write_request_fields(&mut line, request);
+    }
+    line.finish();
+}
+
+/// Writes the fields of a request, which follow those of a session.
+fn write_request_fields(line: &mut FieldWriter<'_>, request: &RequestDetails) {
+    let strings = &request.strings;
+    line.text("method", non_empty(strings.method()));
+    line.text("host", non_empty(&redact_userinfo(strings.host(), Syntax::Malformed)));
+    line.text("path", non_empty(&redacted_target(strings)));
+    line.number("status", request.status.into());
+    line.text("route", request.route.as_deref());
+    line.text("request_id", non_empty(strings.request_id()));
+    line.text("user_agent", non_empty(strings.user_agent()));
+    line.text("referer", non_empty(&redacted_referer(strings)));
+    line.millis("first_byte_ms", request.first_byte);
+    line.label("protocol", Some(protocol(request.version)));
+    line.label("grpc_status", request.grpc_status);
+    // Omitted when absent, because few responses are compressed.
+    if request.encoding.is_some() {
+        line.label("encoding", request.encoding);
+    }
+}
+
+/// Writes the combined log format of Apache and nginx.
+fn write_combined(out: &mut Vec<u8>, record: &Record) {
+    encode::address(out, record.client.ip());
+    out.extend_from_slice(b" - ");
+    write_unquoted(out, identity(record).unwrap_or("-"));
+    out.extend_from_slice(b" [");
+    write_clf_date(out, record.ended_ms);
+    out.extend_from_slice(b"] ");
+    let Some(RequestDetails { strings, status, version, .. }) = &record.request else {
+        let Record { listener, down, .. } = record;
+        let backend = record.backend.map_or("-".to_owned(), |backend| backend.to_string());
+        // Parsers expect three words in the request field. A TCP session has no status.
+        let session = format!("\"TCP {listener} -\" - {down} \"{backend}\" \"{}\"", reason(record));
+        return out.extend_from_slice(session.as_bytes());
     };
-}
-
-/// The JSON fields of a request, which follow those of a session.
-struct JsonRequest<'a>(Option<&'a RequestDetails>);
-
-impl Display for JsonRequest<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } =
-            details;
-        let encoding = details.encoding;
-        write!(
-            f,
-            ",\"method\":{},\"host\":{},\"path\":{},\"status\":{status},\"route\":{},\
-             \"request_id\":{},\"user_agent\":{},\"referer\":{},\"first_byte_ms\":{},\
-             \"protocol\":\"HTTP/{}\",\"grpc_status\":{}",
-            json_string(non_empty(strings.method())),
-            json_string(non_empty(&redact_userinfo(strings.host(), Syntax::Malformed))),
-            json_string(non_empty(&redacted_target(strings))),
-            json_string(route.as_deref()),
-            json_string(non_empty(strings.request_id())),
-            json_string(non_empty(strings.user_agent())),
-            json_string(non_empty(&redacted_referer(strings))),
-            FractionalMillis(*first_byte),
-            version.number(),
-            json_string(*grpc_status),
-        )?;
-        // Omitted when absent, because few responses are compressed.
-        encoding.map_or(Ok(()), |encoding| write!(f, ",\"encoding\":\"{encoding}\""))
+    match strings.method() {
+        "" => write_quoted(out, &["-"]),
+        method => {
+            write_quoted(out, &[method, " ", &redacted_target(strings), " ", protocol(*version)])
+        }
+    }
+    // Without a response, log nginx's 499 (client closed request), which log tools recognize.
+    let status = if *status == 0 { 499 } else { *status };
+    for number in [status.into(), record.down] {
+        out.push(b' ');
+        encode::number(out, number);
+    }
+    for header in [&*redacted_referer(strings), strings.user_agent()] {
+        out.push(b' ');
+        write_quoted(out, &[non_empty(header).unwrap_or("-")]);
     }
 }
 
-/// The `key=value` fields of a request.
-struct TextRequest<'a>(Option<&'a RequestDetails>);
+/// Writes `parts` as one quoted field, escaped as nginx does it.
+fn write_quoted(out: &mut Vec<u8>, parts: &[&str]) {
+    out.push(b'"');
+    for byte in parts.iter().flat_map(|part| part.bytes()) {
+        match is_plain(byte) {
+            true => out.push(byte),
+            // Writing to a vector cannot fail.
+            false => _ = write!(out, "\\x{byte:02X}"),
+        }
+    }
+    out.push(b'"');
+}
 
-impl Display for TextRequest<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } =
-            details;
-        let encoding = details.encoding;
-        write!(
-            f,
-            " method={} host={} path={} status={status} route={} request_id={} user_agent={} \
-             referer={} first_byte_ms={} protocol=HTTP/{} grpc_status={}",
-            Quoted(non_empty(strings.method())),
-            Quoted(non_empty(&redact_userinfo(strings.host(), Syntax::Malformed))),
-            Quoted(non_empty(&redacted_target(strings))),
-            Quoted(route.as_deref()),
-            Quoted(non_empty(strings.request_id())),
-            Quoted(non_empty(strings.user_agent())),
-            Quoted(non_empty(&redacted_referer(strings))),
-            FractionalMillis(*first_byte),
-            version.number(),
-            OrDash(*grpc_status),
-        )?;
-        encoding.map_or(Ok(()), |encoding| write!(f, " encoding={encoding}"))
+/// Writes `text` with spaces, quotes and brackets replaced, so that it stays one field.
+fn write_unquoted(out: &mut Vec<u8>, text: &str) {
+    let is_allowed = |c: char| c.is_ascii_graphic() && !"\"[]".contains(c);
+    out.extend(text.chars().map(|c| if is_allowed(c) { c as u8 } else { b'_' }));
+}
+
+/// Writes Unix milliseconds as `21/Nov/2026:04:00:00 +0000`.
+fn write_clf_date(out: &mut Vec<u8>, unix_ms: u64) {
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    // 2026-11-21T04:00:00.000Z
+    let time = time::rfc3339(unix_ms);
+    let month = MONTHS[time[5..7].parse().unwrap_or(1_usize) - 1];
+    let (year, day, time_of_day) = (&time[..4], &time[8..10], &time[11..19]);
+    for part in [day, "/", month, "/", year, ":", time_of_day, " +0000"] {
+        out.extend_from_slice(part.as_bytes());
     }
 }
 
-/// The part of the combined log format after the date. The second field is the bytes sent.
-struct CombinedRequest<'a>(&'a RequestDetails, u64);
-
-impl Display for CombinedRequest<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RequestDetails { strings, status, version, .. } = self.0;
-        let (target, referer) = (redacted_target(strings), redacted_referer(strings));
-        let request_line = [strings.method(), " ", &target, " HTTP/", version.number()].concat();
-        let request_line = if strings.method().is_empty() { None } else { Some(&*request_line) };
-        let (referer, user_agent) = (non_empty(&referer), non_empty(strings.user_agent()));
-        let [request_line, referer, user_agent] = [request_line, referer, user_agent].map(Escaped);
-        // Without a response, log nginx's 499 (client closed request), which log tools recognize.
-        let status = if *status == 0 { 499 } else { *status };
-        write!(f, "\"{request_line}\" {status} {} \"{referer}\" \"{user_agent}\"", self.1)
-    }
+/// The `reason` label of the request or session.
+fn reason(record: &Record) -> &'static str {
+    record.request.as_ref().map_or(record.outcome.reason.label(), |request| request.reason)
 }
 
-/// Text for a quoted field, escaped as nginx does it, or a dash.
-struct Escaped<'a>(Option<&'a str>);
+/// The request's user, or else the identity in the client certificate.
+fn identity(record: &Record) -> Option<&str> {
+    let user = record.request.as_ref().and_then(|request| request.user.as_deref());
+    user.or_else(|| record.tls.as_ref()?.identity.as_deref())
+}
 
-impl Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(text) = self.0 else { return f.write_str("-") };
-        text.bytes().try_for_each(|byte| match byte {
-            b' '..=b'~' if !b"\"\\".contains(&byte) => f.write_char(char::from(byte)),
-            _ => write!(f, "\\x{byte:02X}"),
-        })
+fn protocol(version: Version) -> &'static str {
+    match version {
+        Version::Http10 => "HTTP/1.0",
+        Version::Http11 => "HTTP/1.1",
+        Version::Http2 => "HTTP/2.0",
     }
 }
 
@@ -174,90 +160,14 @@ fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Displays the value, or a dash if there is none.
-struct OrDash<T>(Option<T>);
-
-impl<T: Display> Display for OrDash<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => f.write_str("-"),
-        }
-    }
-}
-
-/// Encodes `text` as a JSON string, or `null`. JSON permits DEL, C1 controls and bidirectional
-/// overrides in a string, but they are escaped too, because logs are read in terminals.
-fn json_string(text: Option<&str>) -> String {
-    let json = serde_json::to_string(&text).unwrap_or_default();
-    match escape_controls(&json) {
-        Cow::Borrowed(_) => json,
-        Cow::Owned(escaped) => escaped,
-    }
-}
-
 /// The request target without userinfo. A rejected target may be a full URL with a password.
-fn redacted_target(strings: &RequestStrings) -> String {
+fn redacted_target(strings: &RequestStrings) -> Cow<'_, str> {
     let target = strings.target();
-    if target.starts_with('/') {
-        target
-    } else {
-        redact_userinfo(&target, Syntax::Malformed).into_owned()
-    }
+    if target.starts_with('/') { target.into() } else { redact_userinfo(target, Syntax::Malformed) }
 }
 
 /// The `Referer` without the userinfo that some clients leave in it (RFC 9110, section 10.1.3).
 fn redacted_referer(strings: &RequestStrings) -> Cow<'_, str> {
     let url = strings.referer();
     redact_userinfo(url, if url.contains("://") { Syntax::Valid } else { Syntax::Malformed })
-}
-
-/// A text in quotes, or a dash.
-struct Quoted<'a>(Option<&'a str>);
-
-impl Display for Quoted<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(text) => write!(f, "{text:?}"),
-            None => f.write_str("-"),
-        }
-    }
-}
-
-/// Text with spaces, quotes and brackets replaced so that it stays one field, or a dash.
-struct UnquotedField<'a>(Option<&'a str>);
-
-impl Display for UnquotedField<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sanitize = |c: char| if c.is_ascii_graphic() && !"\"[]".contains(c) { c } else { '_' };
-        match self.0 {
-            Some(text) => text.chars().try_for_each(|c| f.write_char(sanitize(c))),
-            None => f.write_str("-"),
-        }
-    }
-}
-
-/// Formats milliseconds with three decimals.
-struct FractionalMillis(Duration);
-
-impl Display for FractionalMillis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let micros = self.0.as_micros();
-        write!(f, "{}.{:03}", micros / 1000, micros % 1000)
-    }
-}
-
-/// Formats Unix milliseconds as `21/Nov/2026:04:00:00 +0000`.
-struct ClfDate(u64);
-
-impl Display for ClfDate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MONTHS: [&str; 12] =
-            ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        // 2026-11-21T04:00:00.000Z
-        let time = time::rfc3339(self.0);
-        let month: usize = time[5..7].parse().map_err(|_| fmt::Error)?;
-        let (year, day, time_of_day) = (&time[..4], &time[8..10], &time[11..19]);
-        write!(f, "{day}/{}/{year}:{time_of_day} +0000", MONTHS[month - 1])
-    }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Record {
     /// Present for TLS connections and for errors that have details.
     pub(crate) tls: Option<Box<TlsDetails>>,
     /// `None` for a TCP session.
-    pub(crate) request: Option<Box<RequestDetails>>,
+    pub(crate) request: Option<RequestDetails>,
 }
 
 /// The additional fields of an HTTP request.

@@ -223,7 +223,7 @@ impl<'c> RequestRecord<'c> {
             attempts,
             outcome: Outcome::new(Reason::Ok, side),
             tls: self.session.tls.clone(),
-            request: Some(Box::new(details)),
+            request: Some(details),
         });
     }
 }

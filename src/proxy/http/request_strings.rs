@@ -7,8 +7,7 @@ use crate::http::owned_head::OwnedRequestHead;
 pub(crate) struct RequestStrings {
     text: Box<str>,
     /// The end offset of each part.
-    ends: [u32; 7],
-    has_query: bool,
+    ends: [u32; 8],
 }
 
 impl RequestStrings {
@@ -24,6 +23,7 @@ impl RequestStrings {
             head.method(),
             host,
             head.path(),
+            if head.query().is_some() { "?" } else { "" },
             head.query().unwrap_or_default(),
             header("user-agent"),
             header("referer"),
@@ -33,7 +33,7 @@ impl RequestStrings {
             text.push_str(part);
             text.len() as u32
         });
-        RequestStrings { text: text.into(), ends, has_query: head.query().is_some() }
+        RequestStrings { text: text.into(), ends }
     }
 
     pub(crate) fn request_id(&self) -> &str {
@@ -48,28 +48,17 @@ impl RequestStrings {
         self.part(2)
     }
 
-    pub(crate) fn path(&self) -> &str {
-        self.part(3)
-    }
-
-    pub(crate) fn query(&self) -> Option<&str> {
-        self.has_query.then(|| self.part(4))
-    }
-
     /// The path and the query, as the client sent them.
-    pub(crate) fn target(&self) -> String {
-        match self.query() {
-            Some(query) => [self.path(), "?", query].concat(),
-            None => self.path().to_owned(),
-        }
+    pub(crate) fn target(&self) -> &str {
+        &self.text[self.ends[2] as usize..self.ends[5] as usize]
     }
 
     pub(crate) fn user_agent(&self) -> &str {
-        self.part(5)
+        self.part(6)
     }
 
     pub(crate) fn referer(&self) -> &str {
-        self.part(6)
+        self.part(7)
     }
 
     fn part(&self, index: usize) -> &str {
@@ -92,7 +81,7 @@ mod tests {
         let strings = RequestStrings::new(&OwnedRequestHead::new(&head, "7", None), head.host);
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
         assert_eq!(
-            [&strings.target(), strings.user_agent(), strings.referer()],
+            [strings.target(), strings.user_agent(), strings.referer()],
             ["/a?b=1", "d", "e"]
         );
     }
