@@ -11,10 +11,11 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use crate::net::client_watch::{ClientEvent, ClientWatch};
@@ -74,6 +75,8 @@ pub(crate) struct MessageStream {
     was_reset: bool,
     /// A write has failed, because of a reset or for another reason.
     write_failed: bool,
+    /// See [`MessageStream::set_last_write`].
+    is_last_write: bool,
 }
 
 impl From<MaybeTlsStream> for MessageStream {
@@ -103,6 +106,7 @@ impl MessageStream {
             unsent,
             was_reset: false,
             write_failed: false,
+            is_last_write: false,
         }
     }
 
@@ -321,13 +325,36 @@ impl MessageStream {
     pub(crate) fn send(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
         while self.unsent.is_empty() && !rest.is_empty() {
-            match self.stream.poll_write(cx, rest) {
+            let polled = match self.is_last_write {
+                true => self.stream.poll_write_last(cx, rest),
+                false => self.stream.poll_write(cx, rest),
+            };
+            match polled {
                 Poll::Pending => break,
                 Poll::Ready(written) => rest = &rest[self.check_write_result(written)?..],
             }
         }
         self.unsent.extend_from_slice(rest);
         Ok(())
+    }
+
+    /// Declares whether the next send is the last one on this connection. With plain TCP, the kernel
+    /// then holds its last segment back and sends it with the FIN, which saves a packet and its
+    /// acknowledgment. The caller must call [`MessageStream::finish_last_write`] without waiting.
+    pub(crate) fn set_last_write(&mut self, is_last: bool) {
+        self.is_last_write = is_last && self.stream.plain_socket().is_some();
+    }
+
+    /// Sends the segment that [`MessageStream::set_last_write`] held back, if any, with the FIN.
+    /// Closing the socket is not enough: with unread input, that would discard the segment.
+    pub(crate) fn finish_last_write(&mut self) {
+        if std::mem::take(&mut self.is_last_write)
+            && self.unsent.is_empty()
+            && let Some(socket) = self.stream.socket()
+        {
+            // This fails only if the connection has already closed.
+            let _ = SockRef::from(socket).shutdown(Shutdown::Write);
+        }
     }
 
     /// Sends `head` followed by `body`, in one system call if possible. `head` may be modified.

@@ -101,6 +101,7 @@ impl HttpClient {
                     permit: None,
                 }));
                 let disposition = session.with_activity(Activity::Waiting, serving).await;
+                self.stream.finish_last_write();
                 drop(request);
                 match disposition {
                     // The client has pipelined a request but cannot receive its response.

@@ -277,11 +277,10 @@ impl Caller for ProxiedRequest<'_, '_> {
         // After an early response, the client may or may not send the rest of its body.
         let keep_alive = (is_request_sent || finishes_upload) && self.cx.may_keep_alive();
         let source = ResponseSource::Backend(head);
-        let sent = send_response(
-            task,
-            self.cx,
-            OutgoingResponse { source, body, is_paced, keep_alive, ready_at: received_at },
-        )?;
+        let is_last = is_request_sent && !keep_alive && head.status != 101;
+        let outgoing =
+            OutgoingResponse { source, body, is_paced, keep_alive, is_last, ready_at: received_at };
+        let sent = send_response(task, self.cx, outgoing)?;
         self.progress = ResponseProgress::Responding(sent.framing);
         let client = &mut *self.cx.client;
         let remainder = match sent.download {

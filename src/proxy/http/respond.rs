@@ -33,6 +33,8 @@ pub(super) struct OutgoingResponse<'r, 'b> {
     pub(super) is_paced: bool,
     /// The client may send another request, unless the framing of the response prevents it.
     pub(super) keep_alive: bool,
+    /// The request is complete, and the connection closes as soon as this response is sent.
+    pub(super) is_last: bool,
     /// When the response became available.
     pub(super) ready_at: Instant,
 }
@@ -45,6 +47,7 @@ impl<'r> OutgoingResponse<'r, '_> {
             body: BodyStart::None,
             is_paced: false,
             keep_alive,
+            is_last: false,
             ready_at: time::now(),
         }
     }
@@ -88,8 +91,9 @@ impl Download {
 pub(super) fn send_response(
     task: &mut Context<'_>,
     cx: &mut RequestContext<'_>,
-    OutgoingResponse { source, body, is_paced, keep_alive, ready_at }: OutgoingResponse<'_, '_>,
+    outgoing: OutgoingResponse<'_, '_>,
 ) -> Result<SentHead, RequestReason> {
+    let OutgoingResponse { source, body, is_paced, keep_alive, is_last, ready_at } = outgoing;
     let request = &*cx.request;
     let (filters, edits) = match request.route.as_deref() {
         Some(route) => (&*route.filters, &route.response_edits),
@@ -132,11 +136,13 @@ pub(super) fn send_response(
     let written = match &mut reader {
         None => {
             let frame = Frame { data: &local_body, trailers: None, end: true };
+            client.set_last_write(is_last);
             writer.start(task, client, head, (!local_body.is_empty()).then_some(frame))
         }
         Some(reader) => {
             let body = if is_paced { BodyStart::None } else { body };
             let start = |task: &mut Context<'_>, frame: Frame<'_>| {
+                client.set_last_write(is_last && frame.end);
                 writer.start(task, client, head, Some(frame))
             };
             match reader.read_start(task, body, start) {

@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use socket2::SockRef;
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 
@@ -84,6 +85,23 @@ impl MessageTransport {
                 ClientWatch::new(stream.socket(), ReceivedData::Request)
             }
             MessageTransport::Multiplexed(stream) => ClientWatch::multiplexed(&**stream),
+        }
+    }
+
+    /// Like [`RelayIo::poll_write`], but a plain socket holds a partial segment back until the next
+    /// write or shutdown.
+    pub(super) fn poll_write_last(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Some(socket) = self.plain_socket() else { return self.poll_write(cx, bytes) };
+        let flags = libc::MSG_MORE | libc::MSG_NOSIGNAL;
+        let written = SockRef::from(&*socket).send_with_flags(bytes, flags);
+        match written {
+            // The ordinary write registers the waker.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.poll_write(cx, bytes),
+            written => Poll::Ready(written),
         }
     }
 

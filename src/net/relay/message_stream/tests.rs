@@ -201,3 +201,35 @@ async fn detects_request_sent_after_the_peer_closed() {
         }
     }
 }
+
+#[tokio::test]
+async fn last_write_is_delivered_even_if_unread_input_resets_the_connection() {
+    let (mut client, mut stream) = connected_pair(TestTransport::Tcp).await;
+    client.write_all(b"unread").await.unwrap();
+    timeout(TIMEOUT, stream.socket().unwrap().readable()).await.unwrap().unwrap();
+    stream.set_last_write(true);
+    poll_fn(|cx| Poll::Ready(stream.send(cx, b"response"))).await.unwrap();
+    stream.finish_last_write();
+    drop(stream);
+    let mut received = [0; 8];
+    timeout(TIMEOUT, client.read_exact(&mut received)).await.unwrap().unwrap();
+    assert_eq!(&received, b"response");
+}
+
+#[tokio::test]
+async fn last_write_is_not_truncated_if_the_socket_buffer_is_full() {
+    for transport in TRANSPORTS {
+        let (mut client, mut stream) = connected_pair(transport).await;
+        let response = vec![7; 16 << 20];
+        stream.set_last_write(true);
+        poll_fn(|cx| Poll::Ready(stream.send(cx, &response))).await.unwrap();
+        stream.finish_last_write();
+        let mut received = Vec::new();
+        let transfer = async {
+            tokio::join!(poll_fn(|cx| stream.poll_end(cx, true)), client.read_to_end(&mut received))
+        };
+        let (ended, read) = timeout(TIMEOUT, transfer).await.unwrap();
+        ended.and(read).unwrap();
+        assert!(received == response, "over {transport:?}");
+    }
+}
