@@ -128,7 +128,7 @@ fn emit_allowed(name: &str, value: &[u8], emit: &mut impl FnMut(&str, &[u8])) {
 fn write_target(out: &mut Vec<u8>, path: &str, query: Option<&str>) {
     let start = out.len();
     encode::target(out, path, query);
-    let is_unusual = |byte: &u8| matches!(byte, ..=b' ' | b'"' | b'<' | b'>' | b'`' | 0x7f..);
+    let is_unusual = |byte: &u8| matches!(byte, 0..=b' ' | b'"' | b'<' | b'>' | b'`' | 0x7f..);
     if out[start..].iter().any(is_unusual) && PathAndQuery::try_from(&out[start..]).is_err() {
         let target = out.split_off(start);
         encode::uri(out, &target);
