@@ -18,10 +18,20 @@ const GZIP_LEVEL: u32 = 2;
 const BROTLI_LEVEL: u32 = 3;
 const ZSTD_LEVEL: i32 = 3;
 
-/// Window size in bits, which determines encoder memory. HTTP clients accept up to 23 (RFC 9659).
-const MAX_WINDOW_BITS: u32 = 17;
+// Window and table sizes, as powers of two. They keep each encoder below 400 KiB, so that a paused
+// stream with its other buffers stays below 512 KiB.
 const GZIP_MAX_WINDOW_BITS: u32 = 15;
+const BROTLI_MAX_WINDOW_BITS: u32 = 15;
+const ZSTD_MAX_WINDOW_BITS: u32 = 17;
+const ZSTD_MAX_BLOCK_BITS: u32 = 14;
+const ZSTD_MAX_HASH_BITS: u32 = 14;
+const ZSTD_MAX_CHAIN_BITS: u32 = 13;
 const MIN_WINDOW_BITS: u32 = 12;
+
+/// Brotli's input block at qualities 2 and 3, in bits.
+const BROTLI_BLOCK_BITS: u32 = 14;
+
+const KIB: usize = 1024;
 
 /// Output space reserved for each encoder call, since the required size is not known in advance.
 const OUTPUT_RESERVE: usize = 8 * 1024;
@@ -52,32 +62,52 @@ impl Encoder {
     /// # Errors
     /// The encoder could not be allocated.
     pub fn new(encoding: ContentEncoding, size_hint: Option<u64>) -> io::Result<Self> {
-        let window = |max_bits: u32| {
-            let needed = size_hint
-                .map_or(max_bits, |size_hint| 64 - size_hint.saturating_sub(1).leading_zeros());
-            needed.clamp(MIN_WINDOW_BITS, max_bits)
-        };
+        let window = window_bits(encoding, size_hint);
         Ok(Self(match encoding {
             ContentEncoding::Gzip => {
                 let level = Compression::new(GZIP_LEVEL);
-                Kind::Gzip(Compress::new_gzip(level, window(GZIP_MAX_WINDOW_BITS) as u8))
+                Kind::Gzip(Compress::new_gzip(level, window as u8))
             }
             ContentEncoding::Brotli => {
                 let mut encoder = Box::new(BrotliEncoderStateStruct::new(StandardAlloc::default()));
                 encoder.set_parameter(BrotliParameter::BROTLI_PARAM_QUALITY, BROTLI_LEVEL);
-                encoder.set_parameter(BrotliParameter::BROTLI_PARAM_LGWIN, window(MAX_WINDOW_BITS));
+                encoder.set_parameter(BrotliParameter::BROTLI_PARAM_LGWIN, window);
                 Kind::Brotli(encoder)
             }
             ContentEncoding::Zstd => {
-                let (mut encoder, window) =
-                    (ZstdEncoder::new(ZSTD_LEVEL)?, window(MAX_WINDOW_BITS));
+                let mut encoder = ZstdEncoder::new(ZSTD_LEVEL)?;
                 // By default, zstd would allocate megabytes of tables.
-                encoder.set_parameter(CParameter::WindowLog(window))?;
-                encoder.set_parameter(CParameter::HashLog(window.min(16)))?;
-                encoder.set_parameter(CParameter::ChainLog(window.min(15)))?;
+                for parameter in [
+                    CParameter::WindowLog(window),
+                    CParameter::MaxBlockSize(1 << window.min(ZSTD_MAX_BLOCK_BITS)),
+                    CParameter::HashLog(window.min(ZSTD_MAX_HASH_BITS)),
+                    CParameter::ChainLog(window.min(ZSTD_MAX_CHAIN_BITS)),
+                ] {
+                    encoder.set_parameter(parameter)?;
+                }
                 Kind::Zstd(encoder)
             }
         }))
+    }
+
+    /// An upper bound on the bytes that the encoder for these arguments holds between calls.
+    pub fn max_retained_bytes(encoding: ContentEncoding, size_hint: Option<u64>) -> usize {
+        let window = window_bits(encoding, size_hint);
+        match encoding {
+            // The hash table and the output buffers have a fixed size.
+            ContentEncoding::Gzip => 248 * KIB + (4 << window),
+            ContentEncoding::Brotli => {
+                let ring_buffer = (2 << window.max(BROTLI_BLOCK_BITS)) + (1 << BROTLI_BLOCK_BITS);
+                // The hash table takes 256 KiB.
+                268 * KIB + ring_buffer
+            }
+            ContentEncoding::Zstd => {
+                let size = |max_bits: u32| 1_usize << window.min(max_bits);
+                let tables = 4 * (size(ZSTD_MAX_HASH_BITS) + size(ZSTD_MAX_CHAIN_BITS));
+                // A block is held as input, literals, sequences and output.
+                32 * KIB + (1 << window) + 6 * size(ZSTD_MAX_BLOCK_BITS) + tables
+            }
+        }
     }
 
     /// Consumes `content` and appends any ready output to `out`. The rest is buffered.
@@ -108,10 +138,24 @@ impl Encoder {
     fn step(&mut self, step: Step, content: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         match &mut self.0 {
             Kind::Gzip(encoder) => run_gzip(encoder, step, content, out),
-            Kind::Brotli(encoder) => run_brotli(encoder, step, content, out),
+            Kind::Brotli(encoder) => {
+                run_brotli(encoder, step, content, out)?;
+                release_brotli_buffers(encoder, step, out)
+            }
             Kind::Zstd(encoder) => run_zstd(encoder, step, content, out),
         }
     }
+}
+
+/// The window size in bits: enough for a body of `size_hint` bytes, up to the encoding's maximum.
+fn window_bits(encoding: ContentEncoding, size_hint: Option<u64>) -> u32 {
+    let max_bits = match encoding {
+        ContentEncoding::Gzip => GZIP_MAX_WINDOW_BITS,
+        ContentEncoding::Brotli => BROTLI_MAX_WINDOW_BITS,
+        ContentEncoding::Zstd => ZSTD_MAX_WINDOW_BITS,
+    };
+    let needed = size_hint.map_or(max_bits, |size| 64 - size.saturating_sub(1).leading_zeros());
+    needed.clamp(MIN_WINDOW_BITS, max_bits)
 }
 
 /// Feeds `content` to the gzip encoder, and appends output to `out` until `step` is complete.
@@ -180,6 +224,25 @@ fn run_brotli(
             return Ok(());
         }
     }
+}
+
+/// Frees the work buffers that the Brotli encoder used in `step`, which can be larger than the rest
+/// of its state. The encoder allocates them again for its next block.
+fn release_brotli_buffers(
+    encoder: &mut BrotliEncoderStateStruct<StandardAlloc>,
+    step: Step,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    if encoder.storage_size_ == 0 {
+        return Ok(());
+    }
+    if step == Step::Write {
+        // The buffers are in use until the current meta-block is written.
+        run_brotli(encoder, Step::Flush, &[], out)?;
+    }
+    (encoder.commands_, encoder.cmd_alloc_size_) = Default::default();
+    (encoder.storage_, encoder.storage_size_) = Default::default();
+    Ok(())
 }
 
 /// Feeds `content` to the zstd encoder, and appends output to `out` until `step` is complete.
