@@ -15,6 +15,7 @@ tests:
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="a",code="2xx"}', values: "0+600x180" }
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="a",code="5xx"}', values: "0+60x180" }
       - { series: 'tidegate_accept_pauses_total{job="lb",instance="a",cause="emfile"}', values: "0+1x180" }
+      - { series: 'tidegate_memory_pressure{job="lb",instance="a",step="stop_compressing"}', values: "1x180" }
       - { series: 'tidegate_members{job="lb",instance="a",state="failed"}', values: "1x180" }
       - { series: 'tidegate_gossip_alone{job="lb",instance="a"}', values: "1x180" }
       - { series: 'tidegate_breaker_open{job="lb",instance="a",rule="site",backend="10.0.1.1:80"}', values: "1x180" }
@@ -48,6 +49,7 @@ tests:
           - { labels: '{alertname="TidegateDuplicateNode"}', value: 1 }
           - { labels: '{alertname="TidegateGossipDropped"}', value: 1 }
           - { labels: '{alertname="TidegateLimitTableFull"}', value: 1 }
+          - { labels: '{alertname="TidegateMemoryPressure"}', value: 1 }
           - { labels: '{alertname="TidegateNoBackend"}', value: 1 }
           - { labels: '{alertname="TidegateNoLocalPort"}', value: 1 }
           - { labels: '{alertname="TidegateNoNode"}', value: 1 }

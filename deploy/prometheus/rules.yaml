@@ -90,6 +90,14 @@ groups:
           summary: "{{ $labels.instance }} is delaying new connections: {{ $labels.cause }}"
           description: "The node repeatedly stops accepting connections because a resource is exhausted."
           runbook_url: docs/runbook.md#tidegateacceptpauses
+      - alert: TidegateMemoryPressure
+        expr: max by (job, instance) (tidegate_memory_pressure) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is near its memory limit"
+          description: "The node has stopped compressing responses, and may be closing connections or rejecting requests."
+          runbook_url: docs/runbook.md#tidegatememorypressure
       # A node that shuts down gracefully is reported as `left`, not as `failed`.
       - alert: TidegateNodeFailed
         expr: max by (job) (tidegate_members{state="failed"}) > 0

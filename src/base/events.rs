@@ -68,6 +68,10 @@ kinds! {
     CertificateExpiring = "certificate_expiring",
     /// A node loaded new certificates.
     CertificatesRenewed = "certificates_renewed",
+    /// A node took a further step to stay within its memory limit.
+    MemoryPressure = "memory_pressure",
+    /// A node's memory usage returned to normal.
+    MemoryRecovered = "memory_recovered",
 }
 
 /// An event as emitted by a module.

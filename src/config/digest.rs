@@ -10,10 +10,11 @@ use crate::proxy::http_plan::HttpOptions;
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
 /// canonical form.
 ///
-/// Node-specific settings are excluded: workers, logs, admin, and the cluster's addresses, node
-/// name, state directory, key file path (key IDs are shown next to the digest) and peers (each node
-/// lists the others). Listeners contribute their ports but not their addresses. TLS files
-/// contribute their presence but not their path, because each node may have its own certificate.
+/// Node-specific settings are excluded: workers, the memory limit, logs, admin, and the cluster's
+/// addresses, node name, state directory, key file path (key IDs are shown next to the digest) and
+/// peers (each node lists the others). Listeners contribute their ports but not their addresses. TLS
+/// files contribute their presence but not their path, because each node may have its own
+/// certificate.
 pub(super) fn digest(file: &File) -> String {
     let canonical = canonical(file).to_string();
     let hash = sha256(&SHA256, canonical.as_bytes());
@@ -24,7 +25,7 @@ pub(super) fn digest(file: &File) -> String {
 fn canonical(file: &File) -> Value {
     // The file contains only values that JSON can represent.
     let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
-    remove_keys(&mut json, &["workers", "log", "access_log", "admin"]);
+    remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin"]);
     if let Some(cluster) = json.get_mut("cluster") {
         let addresses = ["bind_addr", "sync_addr", "advertise_addr", "peers"];
         remove_keys(cluster, &addresses);

@@ -37,6 +37,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::max_memory::MaxMemory;
 use super::scalars::{ConfigScalar, Size};
 use super::schema::Kind::{
     AnyOf, Bool, Int, List, OneOrMore, Section, Shorthand, Text, Verbatim, Words,
@@ -132,6 +133,7 @@ section! {
         workers: Option<u64> => optional(Int(1, 1024));
         shutdown_timeout: Scalar<Duration> = seconds(30) => optional(DURATION);
         drain_delay: Scalar<Duration> = seconds(0) => optional(DURATION);
+        max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto) => optional(Text(any::<MaxMemory>));
         log: Log => optional(Section(Log::KEYS));
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS));
         admin: Admin => optional(Section(Admin::KEYS));

@@ -21,6 +21,7 @@ mod file_set;
 mod file_watch;
 mod guard;
 mod json_schema;
+mod max_memory;
 pub mod plan;
 mod positions;
 mod referenced_files;
@@ -47,6 +48,7 @@ pub use file_set::{FileFingerprints, FileSetWatcher};
 pub use file_watch::FileWatcher;
 #[doc(hidden)]
 pub use json_schema::json_schema;
+pub use max_memory::MaxMemory;
 pub use plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
 pub use schema_check::nearest;
 pub use source::{FileCopies, Source};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::max_memory::MaxMemory;
 use super::written::PlanSource;
 use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
@@ -21,6 +22,8 @@ use crate::proxy::{AccessLogPlan, RulePlan};
 pub struct Plan {
     /// Worker threads, at least 1.
     pub workers: usize,
+    /// The memory limit.
+    pub max_memory: MaxMemory,
     /// How long open connections may continue after the listeners close.
     pub shutdown_timeout: Duration,
     /// How long connections are still accepted after SIGTERM.
@@ -42,7 +45,7 @@ pub struct Plan {
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
-    /// bind and advertise addresses, admin, `state_dir`, workers and logs.
+    /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
     pub digest: String,
     /// The source of the plan, for [`show`](super::effective::show).
     pub written: PlanSource,

@@ -272,7 +272,7 @@ fn digest_ignores_spelling_and_node_local_settings() {
     let other = config(
         "10.0.0.2:80",
         "600s",
-        "workers: 1\nlog: { level: debug }\nadmin: { listen: \"127.0.0.2:1\" }\naccess_log: { output: stdout }\n\
+        "workers: 1\nmax_memory: 1GiB\nlog: { level: debug }\nadmin: { listen: \"127.0.0.2:1\" }\naccess_log: { output: stdout }\n\
          cluster: { node_name: n2, bind_addr: \"10.0.0.2:9090\", peers: [\"10.0.0.1:9090\"], label: default, state_dir: ./state }",
     );
     assert_eq!(baseline, digest(&other), "defaults, spelling and node-local settings");

@@ -149,6 +149,7 @@ pub(super) fn plan(
     }
     let plan = Plan {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
+        max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
         drain_delay: file.drain_delay.0,
         log: LogPlan {

@@ -1,6 +1,8 @@
 //! Networking and other system interfaces: socket options, listeners, relay and splice, TLS and
 //! DNS. This is the only module that contains `unsafe` code.
 
+#[cfg(feature = "node")]
+mod allocator;
 pub mod client_hello;
 pub(crate) mod client_watch;
 pub mod connect;
@@ -20,6 +22,7 @@ mod reader_gone;
 pub mod relay;
 mod renamed;
 pub mod resolver;
+pub(crate) mod socket_memory;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod socket_registry;
@@ -30,6 +33,8 @@ pub mod tls;
 #[cfg(feature = "node")]
 mod user;
 
+#[cfg(feature = "node")]
+pub(crate) use allocator::release_free_memory;
 pub use client_hello::{ClientHello, ClientHelloError, read_hello};
 pub(crate) use client_watch::{ClientWatch, ReceivedData};
 pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};

@@ -1,5 +1,6 @@
 //! Starts a node from a plan, and applies later plans.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -15,6 +16,7 @@ use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError};
+use super::memory::{MemoryMonitor, MemorySource, SystemMemory};
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
@@ -83,6 +85,18 @@ impl Node {
     /// # Errors
     /// A resource that the plan needs is unavailable. Nothing keeps running in that case.
     pub async fn start(plan: Plan) -> Result<Arc<Node>, BootError> {
+        Node::start_with_memory_source(plan, Box::new(SystemMemory::open(Path::new("/")))).await
+    }
+
+    /// [`Node::start`] for a node whose memory usage is measured by `memory_source`.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    #[doc(hidden)]
+    pub async fn start_with_memory_source(
+        plan: Plan,
+        memory_source: Box<dyn MemorySource>,
+    ) -> Result<Arc<Node>, BootError> {
         let started = time::now();
         let resolver = Resolver::from_system()?;
         let verdicts = Arc::new(LocalVerdicts::default());
@@ -180,6 +194,13 @@ impl Node {
         }
         let workers =
             Workers::start(plan.workers, view, drain.clone()).map_err(BootError::Workers)?;
+        let memory = MemoryMonitor::start(
+            plan.max_memory,
+            memory_source,
+            (workers.memory_control(), workers.count()),
+            (rule_deps.events.clone(), name.clone()),
+        )
+        .map_err(BootError::Workers)?;
 
         let node = Arc::new(Node {
             name,
@@ -194,6 +215,7 @@ impl Node {
             sockets,
             listeners: tokio::sync::Mutex::default(),
             workers,
+            memory,
             cluster,
             overrides,
             bans,
@@ -288,6 +310,7 @@ impl Node {
         // Connections in the accept queue of a closing listener are still served by its old rule.
         listeners.close_removed(&pending, &self.workers).await;
         self.digest.publish(plan.digest.clone());
+        self.memory.configure(plan.max_memory);
         self.plan.store(Arc::new(plan));
         self.publish_snapshot(next, &previous);
         if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.serving.load(Relaxed)) {

@@ -15,6 +15,7 @@ use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
 use super::listeners::Listeners;
+use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
 use crate::admin::overview::Overview;
@@ -53,6 +54,7 @@ pub struct Node {
     /// The rule listeners. This lock also serializes snapshot changes.
     pub(super) listeners: tokio::sync::Mutex<Listeners>,
     pub(super) workers: Workers,
+    pub(super) memory: MemoryMonitor,
     pub(super) cluster: Option<Cluster>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) bans: Publisher<Bans>,

@@ -28,6 +28,7 @@ mod last_good;
 mod limited_clients;
 mod listeners;
 pub(crate) mod logging;
+mod memory;
 mod metrics;
 mod overrides;
 mod overview;
@@ -46,6 +47,8 @@ mod tickets;
 
 pub use boot::BootError;
 pub use instance::Node;
+#[doc(hidden)]
+pub use memory::{MemorySample, MemorySource};
 pub use reload::ReloadOutcome;
 pub use run::run;
 pub(crate) use run::{StopSignals, control_runtime, print_failure};

@@ -8,6 +8,7 @@
 //! `listener` has the steps up to `Authenticated`, and `tcp` has the rest. An HTTP rule continues in
 //! `http` instead.
 
+use std::os::fd::AsRawFd as _;
 use std::pin::pin;
 
 use super::listener::client::Accepted;
@@ -25,7 +26,11 @@ mod requests;
 #[expect(clippy::manual_async_fn, reason = "memory per connection")]
 pub(super) fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Future<Output = ()> {
     async move {
-        let mut handle = record.listener.worker.registry.register(record.client.ip());
+        let mut handle = record
+            .listener
+            .worker
+            .registry
+            .register_socket(record.client.ip(), accepted.stream.as_raw_fd());
         record.registry_index = handle.index();
         let result = handle.run_until_closed(pin!(run(accepted, &mut record))).await;
         match result {
@@ -83,6 +88,6 @@ mod tests {
             size_of::<SessionRecord>(),
             size_of::<Connected>()
         );
-        assert!(size <= 848, "{size} bytes");
+        assert!(size <= 856, "{size} bytes");
     }
 }

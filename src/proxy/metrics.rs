@@ -15,6 +15,7 @@ impl Workers {
         for (cause, count) in self.accept_pauses() {
             out.counter("tidegate_accept_pauses_total", help, &[("cause", cause)], count);
         }
+        self.memory_control().collect(out);
     }
 }
 

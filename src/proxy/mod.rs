@@ -19,6 +19,8 @@ pub mod http;
 pub mod http_plan;
 mod listener;
 mod live_connection;
+mod memory_control;
+mod memory_pressure;
 mod metrics;
 mod outcome;
 mod pending_close;
@@ -45,6 +47,10 @@ pub use http::{
     Authenticator, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts, ShadowedRoute,
 };
 pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnection, Protocol};
+#[doc(hidden)]
+pub use memory_control::{MemoryControl, MemoryHolder};
+#[doc(hidden)]
+pub use memory_pressure::MemoryPressure;
 pub use outcome::{Level, Outcome, Reason, Side};
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 #[expect(deprecated, reason = "released names")]

@@ -187,6 +187,10 @@ reasons! {
     ShutdownCut = "shutdown_cut", Notice;
     /// A bug in tidegate ended the session.
     Panic = "panic", Fault;
+    /// Rejected because this node has reached its memory limit.
+    MemoryLimit = "memory_limit", Notice;
+    /// Cut because this node is short of memory, and the connection was among the largest.
+    MemoryCut = "memory_cut", Notice;
 }
 
 /// The end of a session.

@@ -1,11 +1,12 @@
 //! The registry of a worker's open sessions. It can close all of them or those of certain clients,
 //! and query each for its state.
 //!
-//! Each session stores only its client address and its waker here. An idle session costs 32 bytes,
-//! and every poll two atomic loads.
+//! Each session stores only its client address, its socket and its waker here. An idle session costs
+//! 36 bytes, and every poll two atomic loads.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,8 +17,10 @@ use parking_lot::Mutex;
 use super::live_connection::LiveConnection;
 use super::outcome::{Outcome, Reason, Side};
 use super::survey::Survey;
+use memory::MemorySlots;
 use round::Round;
 
+mod memory;
 mod round;
 
 /// The generation in which every session is cut.
@@ -41,6 +44,8 @@ pub(super) enum CloseReason {
     Ban,
     /// An operator killed it.
     Kill,
+    /// The node is short of memory, and the session is among the largest.
+    Memory,
 }
 
 impl From<CloseReason> for Outcome {
@@ -49,6 +54,7 @@ impl From<CloseReason> for Outcome {
             CloseReason::Shutdown => Reason::ShutdownCut,
             CloseReason::Ban => Reason::BanCut,
             CloseReason::Kill => Reason::KillCut,
+            CloseReason::Memory => Reason::MemoryCut,
         };
         Outcome::new(reason, Side::Proxy)
     }
@@ -93,6 +99,7 @@ impl Default for ConnectionRegistry {
 struct Slots {
     sessions: Vec<Session>,
     free: Vec<u32>,
+    memory: MemorySlots,
     /// The survey round in progress.
     round: Option<Round>,
 }
@@ -114,9 +121,13 @@ pub(super) struct ConnectionHandle {
 }
 
 impl ConnectionRegistry {
-    /// Registers a session of `client`. Call this before checking bans, so that a concurrent ban
-    /// either is seen by that check or finds the session here.
-    pub(super) fn register(self: &Arc<Self>, client: IpAddr) -> ConnectionHandle {
+    /// Registers a session of `client` on `socket`. Call this before checking bans, so that a
+    /// concurrent ban either is seen by that check or finds the session here.
+    pub(super) fn register_socket(
+        self: &Arc<Self>,
+        client: IpAddr,
+        socket: RawFd,
+    ) -> ConnectionHandle {
         // Read before the session becomes visible, so that a cut in between is not missed.
         let generation = self.generation.load(Ordering::SeqCst);
         let generation = if generation == SHUTDOWN_GENERATION { 0 } else { generation };
@@ -132,11 +143,18 @@ impl ConnectionRegistry {
                 (slots.sessions.len() - 1) as u32
             }
         };
+        slots.memory.insert(index, socket);
         ConnectionHandle { registry: Arc::clone(self), slot: index, generation }
     }
 
+    /// Registers a session without a socket.
+    #[cfg(test)]
+    fn register(self: &Arc<Self>, client: IpAddr) -> ConnectionHandle {
+        self.register_socket(client, -1)
+    }
+
     /// Sets the client of the session at `index` from its PROXY header. As with
-    /// [`ConnectionRegistry::register`], call this before checking bans.
+    /// [`ConnectionRegistry::register_socket`], call this before checking bans.
     pub(super) fn set_client(&self, index: u32, client: IpAddr) {
         let mut slots = self.slots.lock();
         if let Some(session) = slots.sessions.get_mut(index as usize)
@@ -236,6 +254,8 @@ impl Drop for ReportRequestGuard<'_> {
 enum SlotStatus {
     Normal,
     Cut(CloseReason),
+    /// Other sessions must run first.
+    Yield,
     ReportRequested(Arc<Survey>),
 }
 
@@ -245,8 +265,8 @@ impl ConnectionHandle {
         self.slot & !HAS_WAKER
     }
 
-    /// Runs `session` until it completes, or until a shutdown, ban or kill closes it, which gives
-    /// `Err`. It also serves connection listings. The future must stay within one task.
+    /// Runs `session` until it completes, or until it is cut, which gives `Err`. It also serves
+    /// connection listings. The future must stay within one task.
     pub(super) async fn run_until_closed<F: Future>(
         &mut self,
         mut session: Pin<&mut F>,
@@ -258,6 +278,10 @@ impl ConnectionHandle {
             let polled = match self.check_slot() {
                 SlotStatus::Normal => return session.as_mut().poll(cx).map(Ok),
                 SlotStatus::Cut(reason) => Poll::Ready(Err(reason)),
+                SlotStatus::Yield => {
+                    cx.waker().wake_by_ref();
+                    Poll::Pending
+                }
                 SlotStatus::ReportRequested(survey) => {
                     self.poll_and_report(cx, session.as_mut(), &survey)
                 }
@@ -318,8 +342,11 @@ impl ConnectionHandle {
         if generation == SHUTDOWN_GENERATION {
             return SlotStatus::Cut(CloseReason::Shutdown);
         }
-        self.generation = generation;
         let slots = self.registry.slots.lock();
+        if let Some(status) = slots.memory.status(self.index()) {
+            return status;
+        }
+        self.generation = generation;
         if slots.sessions[self.index() as usize].client == CUT_MARKER {
             return SlotStatus::Cut(CloseReason::Ban);
         }
@@ -336,6 +363,7 @@ impl Drop for ConnectionHandle {
         let vacant = Session { client: VACANT_MARKER, waker: None };
         let session = std::mem::replace(&mut slots.sessions[index as usize], vacant);
         slots.free.push(index);
+        slots.memory.remove(index);
         slots.mark_reported(index, None);
         // Drop outside the lock, because a waker may own the task that is being dropped.
         drop(slots);

@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use once_cell::race::OnceBox;
+
+use crate::base::memory::MemoryAccount;
 use crate::base::{BackendAddr, ClientAddr, time};
 use crate::net::ByteCounter;
 
@@ -47,6 +50,7 @@ pub(super) struct SessionRecord {
     /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
     down: AtomicU64,
+    memory: OnceBox<MemoryAccount>,
 }
 
 impl SessionRecord {
@@ -77,12 +81,19 @@ impl SessionRecord {
             serves_requests: false,
             up: AtomicU64::new(0),
             down: AtomicU64::new(0),
+            memory: OnceBox::new(),
         }
     }
 
     /// The identity from the client certificate.
     pub(super) fn identity(&self) -> Option<&str> {
         self.tls.as_ref()?.identity.as_deref()
+    }
+
+    /// The account for the memory that the connection holds. It is created on first use.
+    pub(super) fn memory(&self) -> &MemoryAccount {
+        let registry = &self.listener.worker.registry;
+        self.memory.get_or_init(|| Box::new(registry.open_account(self.registry_index)))
     }
 
     /// The current version of `rule` if a reload has replaced it. Returns `None` if the rule is

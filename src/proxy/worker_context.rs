@@ -10,6 +10,7 @@ use crate::base::View;
 use crate::net::Pauses;
 
 use super::http::HttpWorker;
+use super::memory_pressure::WorkerMemory;
 use super::registry::ConnectionRegistry;
 use super::rule::Snapshot;
 
@@ -24,6 +25,7 @@ pub(super) struct WorkerContext {
     pub(super) connections: ConnectionCount,
     pub(super) pauses: Pauses,
     pub(super) lingering: AtomicU32,
+    pub(super) memory: WorkerMemory,
     /// Only the worker itself locks this, so it is never contended.
     pub(super) http: Mutex<HttpWorker>,
     /// See [`WorkerContext::start_draining`].
@@ -47,6 +49,7 @@ impl WorkerContext {
             connections: ConnectionCount::default(),
             pauses: Pauses::default(),
             lingering: AtomicU32::new(0),
+            memory: WorkerMemory::default(),
             http: Mutex::default(),
             draining: AtomicBool::new(false),
         }

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::base::{DrainWatch, ListenAddr, View, time};
 use crate::traffic::Bans;
 
+use super::memory_control::MemoryControl;
 use super::rule::Snapshot;
 use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use super::worker::{Command, run};
@@ -159,6 +160,12 @@ impl Workers {
             registries.map(|registry| registry.run_survey(&survey, deadline)).collect();
         let unreached = join_all(surveys).await.into_iter().sum();
         survey.finish(unreached)
+    }
+
+    /// The handle for the node's memory monitor.
+    #[doc(hidden)]
+    pub fn memory_control(&self) -> MemoryControl {
+        MemoryControl(self.0.iter().map(|handle| Arc::clone(&handle.worker)).collect())
     }
 
     /// How often accepting was paused, by cause.

@@ -29,6 +29,7 @@ mod http_peers;
 mod image;
 mod kubernetes;
 mod limits;
+mod memory;
 mod migration;
 mod monitoring;
 mod namespace;

@@ -19,6 +19,7 @@ mod grpc;
 mod grpc_peers;
 mod keys;
 mod limited_clients;
+mod memory;
 mod metrics;
 mod overrides;
 mod queuing;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tidegate::admin::{Client, Target};
 use tidegate::config;
-use tidegate::node::Node;
+use tidegate::node::{MemorySource, Node};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -49,11 +49,23 @@ pub(crate) struct TestNode {
 impl TestNode {
     /// Starts a node on `host` with `config_body`, two workers, and an admin listener on port 9900.
     pub(crate) async fn start(host: Ipv4Addr, config_body: &str) -> TestNode {
+        TestNode::start_with_memory(host, config_body, None).await
+    }
+
+    /// Like [`TestNode::start`]. `memory` replaces the measurement of the process's memory.
+    pub(crate) async fn start_with_memory(
+        host: Ipv4Addr,
+        config_body: &str,
+        memory: Option<Box<dyn MemorySource>>,
+    ) -> TestNode {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lb.yaml");
         std::fs::write(&file, Self::full_config(host, config_body)).unwrap();
         let plan = config::load(&file).unwrap_or_else(|errors| panic!("{errors}")).plan;
-        let node = Node::start(plan).await.unwrap();
+        let node = match memory {
+            Some(memory) => Node::start_with_memory_source(plan, memory).await.unwrap(),
+            None => Node::start(plan).await.unwrap(),
+        };
         TestNode { host, node, file, _dir: dir }
     }
 

@@ -13,6 +13,7 @@ use crate::config::schema::{Kind, Word};
 const TEXTS: &[[&str; 2]] = &[
     ["7s", "8s"],
     ["7KiB", "8KiB"],
+    ["70MiB", "80MiB"],
     ["10.0.0.7:1", "10.0.0.8:1"],
     ["10.0.0.7", "10.0.0.8"],
     ["/a", "/b"],

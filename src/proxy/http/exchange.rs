@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::base::time;
 use crate::http::message::{Framing, ResponseHead, Version};
+use crate::proxy::outcome::Reason;
 
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
@@ -58,6 +59,12 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         return Err(error.into());
     }
     let Some(route) = cx.request.route.clone() else { return Ok(Disposition::Close) };
+    // Redirects and fixed responses need no more memory than a rejection.
+    if route.is_forwarding() && !cx.session.listener.worker.memory.admit() {
+        // Closing an HTTP/1 connection frees its memory too.
+        cx.request.is_last = true;
+        return Err(ProxyError::proxy(503, Reason::MemoryLimit).with_retry_after(1).into());
+    }
     for filter in &route.filters {
         filter.on_request(cx).await?;
     }

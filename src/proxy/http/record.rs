@@ -250,7 +250,7 @@ impl ByteCounter for RequestRecord<'_> {
 }
 
 impl Drop for RequestRecord<'_> {
-    /// Logs an unfinished request, with the panic, ban, kill or shutdown that cancelled it.
+    /// Logs an unfinished request, with the panic or the cut that cancelled it.
     fn drop(&mut self) {
         if self.is_finished {
             return;

@@ -100,7 +100,7 @@ pub(super) fn send_response(
         ResponseSource::Local(reply) => reply.outcome().0,
     };
     let is_final = status >= 200 || status == 101;
-    let mut response = Response::new(source, &edits.edits, &cx.session.listener.worker);
+    let mut response = Response::new(source, &edits.edits, cx.session);
     if is_final {
         filters.iter().for_each(|filter| filter.on_response(request, &mut response));
     }

@@ -180,6 +180,10 @@ impl Client {
             return Ok(Admitted { client: self, permit: None, pacer: None });
         }
         let (rule, ip) = (&record.rule, self.address.ip());
+        // An HTTP rule rejects each request instead, with a response.
+        if rule.http.is_none() && !record.listener.worker.memory.admit() {
+            return Err(self.peer.0.reject(Outcome::new(Reason::MemoryLimit, Side::Proxy)));
+        }
         let permit = match &rule.caps {
             None => None,
             Some(caps) => {

@@ -60,6 +60,7 @@ scenarios! {
     node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];
     node::descriptors_run_out [] => [r#"TidegateAcceptPauses{cause="emfile"}"#];
     node::silent_clients_fill_the_handshake_slots [] => [r#"TidegateAcceptPauses{cause="max_handshakes"}"#];
+    node::stalled_responses_fill_the_memory [] => ["TidegateMemoryPressure"];
     node::configuration_becomes_invalid [] => ["TidegateConfigRefused"];
     node::access_log_disk_is_full [] => ["TidegateAccessLogDropped"];
 

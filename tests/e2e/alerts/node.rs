@@ -1,5 +1,6 @@
 //! Scenarios in which a single node fails or runs out of a resource.
 
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::{fs, ptr};
 
@@ -51,6 +52,31 @@ rules: [{{ listen: "{listen}", backends: ["{backend_addr}"], tls: {{ mode: passt
         let _clients: Vec<_> = (0..4).map(|_| TcpStream::connect(listen).unwrap()).collect();
         wait_for_metric(&node, ACCEPT_PAUSES, &[], |pauses| pauses > 0.0);
     })
+}
+
+/// Starts compressed responses that never end, until their encoders bring the node near its limit.
+pub(super) fn stalled_responses_fill_the_memory() -> Replay {
+    let (listen, backend) = (free_loopback_addr(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let backend_addr = backend.local_addr().unwrap();
+    let config = format!(
+        r#"max_memory: 48MiB
+rules: [{{ listen: "{listen}", protocol: http, compression: true, health_check: {{ type: none }}, backends: ["{backend_addr}"] }}]"#
+    );
+    let node = start_node("n", &config);
+    let timeline = Timeline::from_healthy(&[&node]);
+    let mut sockets = Vec::new();
+    while node.metric("tidegate_memory_pressure", &[]) == Some(0.0) {
+        assert!(sockets.len() < 400, "the node is still not near its limit");
+        let mut client = TcpStream::connect(listen).unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\n\r\n").unwrap();
+        let (mut server, _) = backend.accept().unwrap();
+        server.read_exact(&mut [0]).unwrap();
+        server.write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n").unwrap();
+        server.write_all(&[b'a'; 100_000]).unwrap();
+        client.read_exact(&mut [0]).unwrap();
+        sockets.push((client, server));
+    }
+    timeline.finish_steady(&[&node])
 }
 
 pub(super) fn configuration_becomes_invalid() -> Replay {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -96,6 +96,14 @@ impl Node {
     pub(crate) fn relaunch(&mut self) {
         self.kill();
         self.child = spawn(&self.host, &self.directory);
+    }
+
+    /// Like [`Node::relaunch`], inside the cgroup with the directory `cgroup`.
+    pub(crate) fn relaunch_in_cgroup(&mut self, cgroup: &Path) {
+        self.kill();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(binary());
+        self.child = spawn_with(shell, &self.host, &self.directory);
     }
 
     /// Waits for the process to exit. Returns its status and the time taken.
@@ -197,13 +205,18 @@ fn with_admin(admin: SocketAddr, config_text: &str) -> String {
 
 /// Starts `tidegate run` in `directory`, and appends its output to the file `log` there.
 fn spawn(host: &Host, directory: &TempDir) -> Child {
+    spawn_with(Command::new(binary()), host, directory)
+}
+
+/// Like [`spawn`]. `command` runs the binary with the arguments that are appended to it.
+fn spawn_with(mut command: Command, host: &Host, directory: &TempDir) -> Child {
     let log = File::options()
         .create(true)
         .append(true)
         .open(directory.path().join("log"))
         .expect("the log can be written");
     host.run_inside(|| {
-        Command::new(binary())
+        command
             .args(["run", "--config", "lb.yaml"])
             .current_dir(directory.path())
             .stdin(Stdio::null())

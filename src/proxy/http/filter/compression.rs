@@ -2,17 +2,23 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
+use crate::base::memory::MemoryCharge;
 use crate::http::body::BodyFilter;
-use crate::http::compression::{CompressionPlan, Encoder, is_digest};
+use crate::http::compression::{CompressionPlan, ContentEncoding, Encoder, is_digest};
 use crate::http::field_name::names_equal;
 use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::request::Request;
+use crate::proxy::session_record::SessionRecord;
 
 use super::context::HeadersContext;
 use super::response::Response;
+
+/// A connection gets no further encoder if it would then hold more memory than this.
+const MAX_CONNECTION_BYTES: usize = 8 * 1024 * 1024;
 
 pub(in crate::proxy::http) struct CompressionFilter(pub(super) Arc<CompressionPlan>);
 
@@ -28,17 +34,22 @@ impl CompressionFilter {
         // A route that sets `Content-Encoding` declares how its backends encode their responses.
         let head = response.backend_head().filter(|_| !response.edits.writes("Content-Encoding"));
         let Some(head) = head else { return };
-        let Some(change) =
-            self.0.header_changes(head, request.coding, || if_none_match_tags(request))
-        else {
-            return;
-        };
-        if let Some(coding) = change.encoding {
-            if head.body != Framing::None {
-                // If the encoder cannot be allocated, the response passes unchanged.
-                let Ok(encoder) = Encoder::new(coding, size_hint(head)) else { return };
-                response.body_filter = Some(Box::new(Compressor::new(encoder)));
+        let changes_for =
+            |coding| self.0.header_changes(head, coding, || if_none_match_tags(request));
+        let Some(mut change) = changes_for(request.coding) else { return };
+        if let Some(coding) = change.encoding
+            && head.body != Framing::None
+        {
+            match start_compressor(response.session, coding, size_hint(head)) {
+                Some(compressor) => response.body_filter = Some(Box::new(compressor)),
+                // Respond as to a client that accepts no encoding.
+                None => {
+                    let Some(uncompressed) = changes_for(None) else { return };
+                    change = uncompressed;
+                }
             }
+        }
+        if change.encoding.is_some() {
             response.exempt_from_edits(|name| names_equal(name, "content-encoding"));
         }
         if response.edits.replaces("Vary") {
@@ -47,6 +58,25 @@ impl CompressionFilter {
         }
         response.encoding = Some(change);
     }
+}
+
+/// Creates a compressor and charges it to `session`. Returns `None` if the node or the connection
+/// cannot spare the memory.
+fn start_compressor(
+    session: &SessionRecord,
+    coding: ContentEncoding,
+    size_hint: Option<u64>,
+) -> Option<Compressor> {
+    let worker = &session.listener.worker.memory;
+    if !worker.admit_encoder() {
+        return None;
+    }
+    let (account, bytes) = (session.memory(), Encoder::max_retained_bytes(coding, size_hint));
+    if account.used() + bytes > MAX_CONNECTION_BYTES {
+        worker.uncompressed_for_connection.fetch_add(1, Relaxed);
+        return None;
+    }
+    Some(Compressor::new(Encoder::new(coding, size_hint).ok()?, account.charge(bytes)))
 }
 
 /// The entity tags in the request's `If-None-Match` headers.
@@ -73,26 +103,34 @@ fn size_hint(head: &ResponseHead<'_>) -> Option<u64> {
 
 /// Compresses one body.
 pub(in crate::proxy::http) struct Compressor {
-    encoder: Encoder,
+    /// `None` after the end of the body, which a slow client may take long to read.
+    encoder: Option<(Encoder, MemoryCharge)>,
     has_unflushed_data: bool,
 }
 
 impl Compressor {
-    pub(in crate::proxy::http) fn new(encoder: Encoder) -> Self {
-        Compressor { encoder, has_unflushed_data: false }
+    /// `charge` accounts for `encoder`, and is released with it.
+    pub(in crate::proxy::http) fn new(encoder: Encoder, charge: MemoryCharge) -> Self {
+        Compressor { encoder: Some((encoder, charge)), has_unflushed_data: false }
     }
 }
 
 impl BodyFilter for Compressor {
     fn on_data(&mut self, data: &[u8], end: bool, out: &mut Vec<u8>) -> io::Result<()> {
-        self.has_unflushed_data = !end && (self.has_unflushed_data || !data.is_empty());
-        if end { self.encoder.finish(data, out) } else { self.encoder.write(data, out) }
+        let Some((encoder, _)) = &mut self.encoder else { return Ok(()) };
+        self.has_unflushed_data |= !data.is_empty();
+        if !end {
+            return encoder.write(data, out);
+        }
+        let result = encoder.finish(data, out);
+        self.encoder = None;
+        result
     }
 
     fn flush(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
-        match std::mem::take(&mut self.has_unflushed_data) {
-            true => self.encoder.flush(out),
-            false => Ok(()),
+        match (&mut self.encoder, std::mem::take(&mut self.has_unflushed_data)) {
+            (Some((encoder, _)), true) => encoder.flush(out),
+            _ => Ok(()),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::http::local::RateLimit;
 use crate::http::message::ResponseHead;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::reply::Reply;
+use crate::proxy::session_record::SessionRecord;
 use crate::proxy::worker_context::WorkerContext;
 
 /// Where a response comes from.
@@ -25,6 +26,8 @@ pub(in crate::proxy::http) enum ResponseSource<'r> {
 /// that the encoder applies to it.
 pub(in crate::proxy::http) struct Response<'r> {
     pub(in crate::proxy::http) source: ResponseSource<'r>,
+    /// The client's connection.
+    pub(in crate::proxy::http) session: &'r SessionRecord,
     /// The worker that sends it.
     pub(in crate::proxy::http) worker: &'r WorkerContext,
     /// Headers to append.
@@ -50,11 +53,12 @@ impl<'r> Response<'r> {
     pub(in crate::proxy::http) fn new(
         source: ResponseSource<'r>,
         edits: &'r Edits,
-        worker: &'r WorkerContext,
+        session: &'r SessionRecord,
     ) -> Self {
         Response {
             source,
-            worker,
+            session,
+            worker: &session.listener.worker,
             added_headers: HeaderList::default(),
             is_private: false,
             edits: Cow::Borrowed(edits),

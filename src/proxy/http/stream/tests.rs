@@ -44,7 +44,10 @@ async fn transfer(
     let keeps_chunks = output_framing == Framing::Chunked && !compresses;
     let rules = BodyRules { keeps_chunks, ..BodyRules::default() };
     let mut reader = BodyReader::new(input_framing, &start, rules).unwrap();
-    let gzip = || Box::new(Compressor::new(Encoder::new(ContentEncoding::Gzip, None).unwrap()));
+    let gzip = || {
+        let encoder = Encoder::new(ContentEncoding::Gzip, None).unwrap();
+        Box::new(Compressor::new(encoder, crate::base::memory::MemoryAccount::default().charge(0)))
+    };
     let filter = compresses.then(|| gzip() as Box<dyn BodyFilter>);
     let mut writer = BodyWriter::new(&sink, output_framing, Some(&mut reader), filter);
     let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());

@@ -1,0 +1,219 @@
+//! The thread that samples memory usage and applies the policy. It never waits for a worker or for
+//! the control runtime, so overload cannot delay it.
+
+use std::cmp::Reverse;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::policy::{Budget, MIN_CLOSED_BYTES, PressureState, count_to_close};
+use super::source::MemorySource;
+use crate::base::events::{EventKind, EventSink};
+use crate::base::metrics::Sink;
+use crate::base::{NodeName, time};
+use crate::config::MaxMemory;
+use crate::net::raise_thread_priority;
+use crate::proxy::MemoryControl;
+use crate::proxy::MemoryPressure::{self, *};
+
+/// How often freed memory is returned to the system while no connections are being closed.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
+/// A search that finds no connection to close is followed by a pause of this many times its
+/// duration, which bounds its CPU use on a node with many idle connections.
+const SEARCH_PAUSE_FACTOR: u32 = 10;
+
+/// The node's handle to the thread, which stops when this is dropped.
+pub(in crate::node) struct MemoryMonitor {
+    settings: mpsc::Sender<MaxMemory>,
+    status: Arc<Mutex<Status>>,
+}
+
+/// The latest state, for metrics.
+#[derive(Clone, Copy, Default)]
+struct Status {
+    budget: Budget,
+    pressure: MemoryPressure,
+    /// How often each step has started, indexed by [`MemoryPressure`].
+    starts: [u64; 4],
+}
+
+impl MemoryMonitor {
+    /// Starts to enforce `setting` on the `workers` threads behind `control`.
+    ///
+    /// # Errors
+    /// The thread cannot be created.
+    pub(in crate::node) fn start(
+        setting: MaxMemory,
+        mut source: Box<dyn MemorySource>,
+        (control, workers): (MemoryControl, usize),
+        (events, node): (EventSink, NodeName),
+    ) -> io::Result<MemoryMonitor> {
+        let now = time::now();
+        let budget = Budget::new(setting, source.sample(now));
+        log_limit(budget.limit);
+        let status = Arc::new(Mutex::new(Status { budget, ..Status::default() }));
+        let monitor = MonitorThread {
+            setting,
+            source,
+            control,
+            workers,
+            events,
+            node,
+            status: Arc::clone(&status),
+            state: PressureState::default(),
+            reported: Normal,
+            next_release: now,
+            next_search: now,
+        };
+        let (settings, receiver) = mpsc::channel();
+        thread::Builder::new().name("memory".to_owned()).spawn(move || monitor.run(&receiver))?;
+        Ok(MemoryMonitor { settings, status })
+    }
+
+    /// Applies the setting of a reloaded configuration.
+    pub(in crate::node) fn configure(&self, setting: MaxMemory) {
+        // The thread runs for as long as this sender exists.
+        let _ = self.settings.send(setting);
+    }
+
+    pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {
+        let Status { budget, pressure, starts } = *self.status.lock();
+        let help = "Memory that counts against the memory limit.";
+        out.gauge("tidegate_memory_used_bytes", help, &[], budget.used as f64);
+        let help = "The memory limit in effect, or 0 if there is none.";
+        out.gauge("tidegate_memory_limit_bytes", help, &[], budget.limit.unwrap_or(0) as f64);
+        for step in [StopCompressing, CloseConnections, RejectRequests] {
+            let labels = &[("step", step.label())];
+            let help = "1 while the node takes this step to stay within its memory limit.";
+            out.flag("tidegate_memory_pressure", help, labels, pressure >= step);
+            let help = "Times that the node started this step to stay within its memory limit.";
+            out.counter("tidegate_memory_steps_total", help, labels, starts[step as usize]);
+        }
+    }
+}
+
+struct MonitorThread {
+    setting: MaxMemory,
+    source: Box<dyn MemorySource>,
+    control: MemoryControl,
+    workers: usize,
+    events: EventSink,
+    node: NodeName,
+    status: Arc<Mutex<Status>>,
+    state: PressureState,
+    /// The highest step that was logged since usage was last normal.
+    reported: MemoryPressure,
+    next_release: Instant,
+    next_search: Instant,
+}
+
+impl MonitorThread {
+    fn run(mut self, settings: &mpsc::Receiver<MaxMemory>) {
+        // Without the privilege, the scheduler still favors a thread that mostly sleeps.
+        let _ = raise_thread_priority();
+        loop {
+            match settings.recv_timeout(self.check(time::now())) {
+                Ok(setting) => self.setting = setting,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    /// Measures the usage and acts on it. Returns the time until the next check.
+    fn check(&mut self, now: Instant) -> Duration {
+        // Read before the sample, so that a connection that ends in between is not missed by both.
+        let closing = self.control.closing_bytes() as u64;
+        let budget = self.measure(now);
+        let previous = self.state.pressure();
+        let pressure = self.state.update(budget, closing, now);
+        if pressure != previous {
+            self.control.set_pressure(pressure);
+        }
+        if pressure >= CloseConnections && now >= self.next_search {
+            self.close_largest(budget.excess(CloseConnections).saturating_sub(closing), budget);
+        }
+        self.report(budget, pressure);
+        match pressure == previous {
+            true => budget.sample_interval(self.workers),
+            // The next step may be due as well.
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Samples the usage. Near the limit, freed memory is returned first, so that it causes no step.
+    fn measure(&mut self, now: Instant) -> Budget {
+        let budget = Budget::new(self.setting, self.source.sample(now));
+        let is_closing = self.state.pressure() >= CloseConnections;
+        let may_close = is_closing || budget.starts(CloseConnections);
+        let is_near_limit = self.state.pressure() > Normal || budget.starts(StopCompressing);
+        if may_close && now >= self.next_search || is_near_limit && now >= self.next_release {
+            self.next_release = now + RELEASE_INTERVAL;
+            self.source.release();
+            return Budget::new(self.setting, self.source.sample(now));
+        }
+        budget
+    }
+
+    /// Closes the largest connections, to free up to `excess` bytes.
+    fn close_largest(&mut self, excess: u64, budget: Budget) {
+        if excess == 0 {
+            return;
+        }
+        let started = time::now();
+        let mut holders = self.control.holders(MIN_CLOSED_BYTES, budget.includes_sockets);
+        if holders.is_empty() {
+            let pause = (time::now() - started) * SEARCH_PAUSE_FACTOR;
+            self.next_search = started + pause;
+        }
+        holders.sort_unstable_by_key(|holder| Reverse(holder.bytes));
+        let sizes: Vec<_> = holders.iter().map(|holder| holder.bytes).collect();
+        for holder in &holders[..count_to_close(&sizes, excess)] {
+            self.control.close(holder);
+        }
+    }
+
+    /// Updates the metrics. Each step is logged once until usage is normal again, because the steps
+    /// alternate many times per second under sustained overload.
+    fn report(&mut self, budget: Budget, pressure: MemoryPressure) {
+        let mut status = self.status.lock();
+        let previous = *status;
+        status.starts[pressure as usize] += u64::from(pressure > previous.pressure);
+        (status.budget, status.pressure) = (budget, pressure);
+        drop(status);
+        if budget.limit != previous.budget.limit {
+            log_limit(budget.limit);
+        }
+        let is_news = pressure > self.reported || pressure == Normal && self.reported > Normal;
+        if !is_news {
+            return;
+        }
+        self.reported = pressure;
+        let (used, limit, node) = (budget.used, budget.limit, &self.node);
+        let action = match pressure {
+            Normal => {
+                tracing::info!(used, limit, "memory usage is normal again");
+                let text = format!("{node} has enough memory again");
+                return self.events.tell(EventKind::MemoryRecovered, node, text);
+            }
+            StopCompressing => "has stopped compressing responses",
+            CloseConnections => "is closing its largest connections",
+            RejectRequests => "is rejecting new requests",
+        };
+        tracing::warn!(step = pressure.label(), used, limit, "memory usage is near the limit");
+        let [used, limit] = [used, limit.unwrap_or(0)].map(|bytes| bytes >> 20);
+        let text = format!("{node} uses {used} of {limit} MiB of memory and {action}");
+        self.events.tell(EventKind::MemoryPressure, node, text);
+    }
+}
+
+fn log_limit(limit: Option<u64>) {
+    match limit {
+        Some(bytes) => tracing::info!(bytes, "memory limit"),
+        None => tracing::info!("no memory limit"),
+    }
+}

@@ -1,0 +1,211 @@
+//! Decides which steps keep the node within its memory limit.
+
+use std::time::{Duration, Instant};
+
+use super::source::MemorySample;
+use crate::config::MaxMemory;
+use crate::proxy::MemoryPressure::{self, *};
+
+/// A connection that holds less than this is never closed.
+pub(super) const MIN_CLOSED_BYTES: usize = 64 * 1024;
+
+/// The automatic limit, in percent of the capacity. The rest is left for the binary, the page cache
+/// and growth between two samples.
+const AUTO_PERCENT: u64 = 90;
+/// How far usage must fall below a step's threshold to end it, in percent of the limit.
+const HYSTERESIS_PERCENT: u64 = 5;
+/// How long usage must stay low before compression resumes.
+const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+/// The fastest rate at which one worker fills new memory, in bytes per second.
+const MAX_GROWTH_PER_WORKER: f64 = 2e9;
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The node's usage and limit, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Budget {
+    pub(super) used: u64,
+    pub(super) limit: Option<u64>,
+    /// Whether `used` includes socket buffers.
+    pub(super) includes_sockets: bool,
+}
+
+impl Budget {
+    pub(super) fn new(setting: MaxMemory, sample: MemorySample) -> Budget {
+        let auto = sample.capacity.map(|capacity| percent(capacity, AUTO_PERCENT));
+        let limit = match setting {
+            MaxMemory::Off => None,
+            MaxMemory::Auto => auto,
+            MaxMemory::Bytes(bytes) => Some(bytes.min(sample.capacity.unwrap_or(u64::MAX))),
+        };
+        // Kernel memory first takes up the room that a lower limit leaves in the cgroup.
+        let room = auto.zip(limit).map_or(0, |(auto, limit)| auto.saturating_sub(limit));
+        let kernel = sample.kernel.saturating_sub(room);
+        Budget { used: sample.process + kernel, limit, includes_sockets: kernel > 0 }
+    }
+
+    /// Whether usage is high enough for `step` to start.
+    pub(super) fn starts(&self, step: MemoryPressure) -> bool {
+        self.limit.is_some_and(|limit| self.used >= percent(limit, threshold_percent(step)))
+    }
+
+    /// How many bytes must be freed for `step` to end.
+    pub(super) fn excess(&self, step: MemoryPressure) -> u64 {
+        let end_percent = threshold_percent(step).saturating_sub(HYSTERESIS_PERCENT);
+        self.limit.map_or(0, |limit| self.used.saturating_sub(percent(limit, end_percent)))
+    }
+
+    /// The time until the next sample, in which `workers` cannot allocate enough to pass the
+    /// threshold for closing connections by much.
+    pub(super) fn sample_interval(&self, workers: usize) -> Duration {
+        let Some(limit) = self.limit else { return MAX_SAMPLE_INTERVAL };
+        let room = percent(limit, threshold_percent(StopCompressing)).saturating_sub(self.used);
+        let bytes = room.max(percent(limit, HYSTERESIS_PERCENT));
+        Duration::from_secs_f64(bytes as f64 / (MAX_GROWTH_PER_WORKER * workers.max(1) as f64))
+            .clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL)
+    }
+}
+
+/// The step that is in force.
+#[derive(Debug, Default)]
+pub(super) struct PressureState {
+    pressure: MemoryPressure,
+    /// Since when usage has been low enough to resume compression.
+    low_since: Option<Instant>,
+}
+
+impl PressureState {
+    pub(super) fn pressure(&self) -> MemoryPressure {
+        self.pressure
+    }
+
+    /// Moves at most one step, so that each step is tried before the next. `closing` is the memory
+    /// of the connections that are being closed.
+    pub(super) fn update(&mut self, budget: Budget, closing: u64, now: Instant) -> MemoryPressure {
+        let is_low = budget.excess(self.pressure) == 0;
+        let low_since = self.low_since.take().unwrap_or(now);
+        let after_closing = Budget { used: budget.used.saturating_sub(closing), ..budget };
+        self.pressure = match self.pressure {
+            Normal if budget.starts(StopCompressing) => StopCompressing,
+            StopCompressing if budget.starts(CloseConnections) => CloseConnections,
+            CloseConnections if after_closing.starts(RejectRequests) => RejectRequests,
+            RejectRequests if is_low => CloseConnections,
+            CloseConnections if is_low => StopCompressing,
+            StopCompressing if is_low && now >= low_since + RECOVERY_DELAY => Normal,
+            StopCompressing if is_low => {
+                self.low_since = Some(low_since);
+                StopCompressing
+            }
+            unchanged => unchanged,
+        };
+        self.pressure
+    }
+}
+
+/// How many connections to close to free `excess` bytes. `sizes` are their sizes, largest first.
+///
+/// The sizes are estimates, so one round closes at most a quarter of the connections. It also stops
+/// at those that are much smaller than the largest, which may turn out to have freed enough.
+pub(super) fn count_to_close(sizes: &[usize], excess: u64) -> usize {
+    let mut freed = 0;
+    let is_needed = |size: &&usize| {
+        let is_needed = freed < excess && **size >= sizes[0] / 4;
+        freed += **size as u64;
+        is_needed
+    };
+    sizes.iter().take(sizes.len().div_ceil(4)).take_while(is_needed).count()
+}
+
+/// The usage at which `step` starts, in percent of the limit.
+fn threshold_percent(step: MemoryPressure) -> u64 {
+    match step {
+        Normal => 0,
+        StopCompressing => 70,
+        CloseConnections => 80,
+        RejectRequests => 95,
+    }
+}
+
+fn percent(bytes: u64, percent: u64) -> u64 {
+    (u128::from(bytes) * u128::from(percent) / 100) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time;
+
+    fn budget(used: u64) -> Budget {
+        Budget { used, limit: Some(100), includes_sockets: false }
+    }
+
+    #[test]
+    fn limit_is_derived_from_the_setting_and_the_capacity() {
+        let derive = |setting, capacity| {
+            let budget = Budget::new(setting, MemorySample { process: 100, kernel: 50, capacity });
+            (budget.used, budget.limit, budget.includes_sockets)
+        };
+        assert_eq!(derive(MaxMemory::Auto, Some(1000)), (150, Some(900), true));
+        assert_eq!(derive(MaxMemory::Auto, None).1, None);
+        assert_eq!(derive(MaxMemory::Off, Some(1000)).1, None);
+        assert_eq!(derive(MaxMemory::Bytes(500), Some(1000)), (100, Some(500), false));
+        assert_eq!(derive(MaxMemory::Bytes(880), Some(1000)), (130, Some(880), true));
+        assert_eq!(derive(MaxMemory::Bytes(5000), Some(1000)).1, Some(1000));
+        assert_eq!(derive(MaxMemory::Bytes(5000), None).1, Some(5000));
+    }
+
+    #[test]
+    fn steps_start_in_order_and_end_with_hysteresis() {
+        let (mut state, start) = (PressureState::default(), time::now());
+        for (ms, used, expected) in [
+            (0, 69, Normal),
+            (1, 200, StopCompressing),
+            (2, 200, CloseConnections),
+            (3, 200, RejectRequests),
+            (4, 91, RejectRequests),
+            (5, 90, CloseConnections),
+            (6, 94, CloseConnections),
+            (7, 76, CloseConnections),
+            (8, 75, StopCompressing),
+            (9, 79, StopCompressing),
+            (10, 65, StopCompressing),
+            (900, 66, StopCompressing),
+            (1100, 65, StopCompressing),
+            (2099, 65, StopCompressing),
+            (2100, 65, Normal),
+        ] {
+            let now = start + Duration::from_millis(ms);
+            assert_eq!(state.update(budget(used), 0, now), expected, "at {ms} ms");
+        }
+    }
+
+    #[test]
+    fn requests_are_admitted_if_closing_connections_frees_enough() {
+        let mut state = PressureState { pressure: CloseConnections, low_since: None };
+        assert_eq!(state.update(budget(99), 5, time::now()), CloseConnections);
+        assert_eq!(state.update(budget(99), 4, time::now()), RejectRequests);
+    }
+
+    #[test]
+    fn only_the_largest_connections_are_closed() {
+        assert_eq!(count_to_close(&[], 100), 0);
+        assert_eq!(count_to_close(&[10], 0), 0);
+        assert_eq!(count_to_close(&[10], 100), 1);
+        assert_eq!(count_to_close(&[10; 40], 20), 2);
+        assert_eq!(count_to_close(&[10; 40], 21), 3);
+        assert_eq!(count_to_close(&[10; 40], 1000), 10);
+        assert_eq!(count_to_close(&[&[100, 50][..], &[10; 40]].concat(), 1000), 2);
+    }
+
+    #[test]
+    fn sampling_speeds_up_near_the_limit() {
+        let interval = |used, limit, workers| {
+            Budget { used, limit, includes_sockets: false }.sample_interval(workers).as_millis()
+        };
+        assert_eq!(interval(0, None, 1), 1000);
+        assert_eq!(interval(0, Some(1 << 40), 1), 1000);
+        assert_eq!(interval(200_000_000, Some(1_000_000_000), 2), 125);
+        assert_eq!(interval(900_000_000, Some(1_000_000_000), 2), 12);
+        assert_eq!(interval(0, Some(1 << 20), 2), 2);
+    }
+}

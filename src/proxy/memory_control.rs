@@ -1,0 +1,82 @@
+//! The handle through which the node's memory monitor acts on the workers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::base::metrics::Sink;
+
+use super::memory_pressure::{MemoryPressure, WorkerMemory};
+use super::worker_context::WorkerContext;
+
+/// Controls the memory use of all workers. No method waits for a worker.
+#[derive(Debug)]
+pub struct MemoryControl(pub(super) Vec<Arc<WorkerContext>>);
+
+/// An open connection that holds memory.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryHolder {
+    worker: usize,
+    slot: u32,
+    with_sockets: bool,
+    /// The estimated number of bytes that closing the connection would free.
+    pub bytes: usize,
+}
+
+impl MemoryControl {
+    /// Tells the workers which steps apply.
+    pub fn set_pressure(&self, pressure: MemoryPressure) {
+        self.0.iter().for_each(|worker| worker.memory.set_pressure(pressure));
+    }
+
+    /// The connections that hold at least `min_bytes` and are not closing yet. `with_sockets`
+    /// includes the kernel's buffers. This takes one system call per open connection.
+    pub fn holders(&self, min_bytes: usize, with_sockets: bool) -> Vec<MemoryHolder> {
+        let mut holders = Vec::new();
+        for (worker, context) in self.0.iter().enumerate() {
+            context.registry.for_each_memory(|slot, memory| {
+                let bytes = memory.estimate(with_sockets);
+                if bytes >= min_bytes {
+                    holders.push(MemoryHolder { worker, slot, with_sockets, bytes });
+                }
+            });
+        }
+        holders
+    }
+
+    /// Closes a connection with the outcome `memory_cut`, unless it has ended or has released most
+    /// of its memory in the meantime.
+    pub fn close(&self, holder: &MemoryHolder) {
+        let worker = &self.0[holder.worker];
+        let is_closing = worker.registry.close_for_memory(holder.slot, |memory| {
+            Some(memory.estimate(holder.with_sockets)).filter(|bytes| *bytes >= holder.bytes / 2)
+        });
+        worker.memory.closed_connections.fetch_add(is_closing.into(), Relaxed);
+    }
+
+    /// The bytes held by connections that were told to close and are still open.
+    pub fn closing_bytes(&self) -> usize {
+        self.0.iter().map(|worker| worker.registry.closing_bytes()).sum()
+    }
+
+    /// Reports what the workers gave up to save memory.
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
+        let sum = |counter: fn(&WorkerMemory) -> &AtomicU64| {
+            self.0.iter().map(|worker| counter(&worker.memory).load(Relaxed)).sum::<u64>()
+        };
+        let help = "Responses sent uncompressed to save memory, by the limit that was reached: \
+                    node or connection.";
+        for (limit, count) in [
+            ("node", sum(|memory| &memory.uncompressed_for_node)),
+            ("connection", sum(|memory| &memory.uncompressed_for_connection)),
+        ] {
+            let labels = &[("limit", limit)];
+            out.counter("tidegate_memory_uncompressed_responses_total", help, labels, count);
+        }
+        let help = "Connections closed because they held the most memory near the memory limit.";
+        let closed = sum(|memory| &memory.closed_connections);
+        out.counter("tidegate_memory_closed_connections_total", help, &[], closed);
+        let help = "HTTP requests and TCP connections rejected at the memory limit.";
+        let rejected = sum(|memory| &memory.rejected);
+        out.counter("tidegate_memory_rejected_requests_total", help, &[], rejected);
+    }
+}
