@@ -25,7 +25,11 @@ struct FakeUsage(Arc<AtomicU64>);
 
 impl MemorySource for FakeUsage {
     fn sample(&mut self, _: Instant) -> MemorySample {
-        MemorySample { process: self.0.load(SeqCst) * MIB, kernel: 0, capacity: Some(1000 * MIB) }
+        MemorySample {
+            process: self.0.load(SeqCst) * MIB,
+            capacity: Some(1000 * MIB),
+            ..MemorySample::default()
+        }
     }
 }
 

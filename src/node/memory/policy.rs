@@ -41,7 +41,8 @@ impl Budget {
         // Kernel memory first takes up the room that a lower limit leaves in the cgroup.
         let room = auto.zip(limit).map_or(0, |(auto, limit)| auto.saturating_sub(limit));
         let kernel = sample.kernel.saturating_sub(room);
-        Budget { used: sample.process + kernel, limit, includes_sockets: kernel > 0 }
+        let includes_sockets = kernel > 0 && sample.has_socket_buffers;
+        Budget { used: sample.process + kernel, limit, includes_sockets }
     }
 
     /// Whether usage is high enough for `step` to start.
@@ -142,7 +143,10 @@ mod tests {
     #[test]
     fn limit_is_derived_from_the_setting_and_the_capacity() {
         let derive = |setting, capacity| {
-            let budget = Budget::new(setting, MemorySample { process: 100, kernel: 50, capacity });
+            let budget = Budget::new(
+                setting,
+                MemorySample { process: 100, kernel: 50, has_socket_buffers: true, capacity },
+            );
             (budget.used, budget.limit, budget.includes_sockets)
         };
         assert_eq!(derive(MaxMemory::Auto, Some(1000)), (150, Some(900), true));

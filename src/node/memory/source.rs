@@ -12,14 +12,19 @@ use crate::net::release_free_memory;
 const LIMIT_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The entries of a cgroup v2 `memory.stat` for kernel memory that cannot be reclaimed.
 const KERNEL_ENTRIES: [&str; 4] = ["sock", "slab_unreclaimable", "pagetables", "kernel_stack"];
+/// The most kernel memory that one descriptor pins, without socket buffers. cgroup v1 reports kernel
+/// memory together with caches that can be reclaimed, so this bounds the part that counts.
+const MAX_KERNEL_BYTES_PER_DESCRIPTOR: u64 = 6 * 1024;
 
 /// One measurement, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemorySample {
     /// The resident memory of the process, without the files that it maps.
     pub process: u64,
-    /// Socket buffers and other kernel memory that count against the limit of the cgroup.
+    /// The kernel memory that counts against the limit of the cgroup.
     pub kernel: u64,
+    /// Whether `kernel` includes socket buffers, as it does in cgroup v2.
+    pub has_socket_buffers: bool,
     /// The limit of the cgroup or the memory of the host, whichever is lower. `None` if unknown.
     pub capacity: Option<u64>,
 }
@@ -39,6 +44,8 @@ pub(in crate::node) struct SystemMemory {
     status: Option<File>,
     /// The `memory.stat` of a cgroup v2.
     cgroup_stat: Option<File>,
+    /// The `memory.kmem.usage_in_bytes` of a cgroup v1.
+    kernel_usage: Option<File>,
     /// The files that may contain a limit, for the process's cgroup and all its ancestors.
     limit_files: Vec<PathBuf>,
     physical: Option<u64>,
@@ -63,10 +70,13 @@ impl SystemMemory {
         let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
         let directories: Vec<_> = ancestors.map(|path| root.join(mount).join(path)).collect();
         let v2_directory = directories.iter().find(|path| path.join("memory.max").exists());
+        let open_kernel_usage =
+            |path: &PathBuf| File::open(path.join("memory.kmem.usage_in_bytes")).ok();
         let files = directories.iter().flat_map(|path| names.map(|name| path.join(name)));
         SystemMemory {
             status: File::open(root.join("proc/self/status")).ok(),
             cgroup_stat: v2_directory.and_then(|path| File::open(path.join("memory.stat")).ok()),
+            kernel_usage: directories.iter().find_map(open_kernel_usage),
             limit_files: files.collect(),
             physical: entry(&read("proc/meminfo"), "MemTotal:").map(|kib| kib * 1024),
             cgroup_limit: None,
@@ -96,11 +106,21 @@ impl MemorySource for SystemMemory {
             self.next_refresh = Some(now + LIMIT_REFRESH_INTERVAL);
             self.cgroup_limit = self.read_cgroup_limit().unwrap_or(self.cgroup_limit);
         }
-        // Without a limit, the cgroup is often shared with unrelated processes.
-        let cgroup_stat = self.cgroup_stat.as_ref().filter(|_| self.cgroup_limit.is_some());
+        let status = self.status.as_ref().map(read_from_start).unwrap_or_default();
+        let kernel = match (&self.cgroup_stat, &self.kernel_usage) {
+            // Without a limit, the cgroup is often shared with unrelated processes.
+            _ if self.cgroup_limit.is_none() => 0,
+            (Some(stat), _) => sum_entries(&read_from_start(stat), &KERNEL_ENTRIES),
+            (None, Some(usage)) => {
+                let max = sum_entries(&status, &["FDSize:"]) * MAX_KERNEL_BYTES_PER_DESCRIPTOR;
+                read_from_start(usage).trim().parse::<u64>().unwrap_or(0).min(max)
+            }
+            (None, None) => 0,
+        };
         MemorySample {
-            process: sum_entries(self.status.as_ref(), &["RssAnon:", "VmSwap:"]) * 1024,
-            kernel: sum_entries(cgroup_stat, &KERNEL_ENTRIES),
+            process: sum_entries(&status, &["RssAnon:", "VmSwap:"]) * 1024,
+            kernel,
+            has_socket_buffers: self.cgroup_stat.is_some(),
             capacity: self.cgroup_limit.or(self.physical),
         }
     }
@@ -119,12 +139,15 @@ fn find_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<&'a str> {
     })
 }
 
-/// Reads `file` from its start, and adds up the entries with these `names`.
-fn sum_entries(file: Option<&File>, names: &[&str]) -> u64 {
+/// The current text of a kernel file, or an empty string if it cannot be read.
+fn read_from_start(file: &File) -> String {
     let mut buffer = [0; 8192];
-    let length = file.and_then(|file| file.read_at(&mut buffer, 0).ok()).unwrap_or(0);
-    let text = String::from_utf8_lossy(&buffer[..length]);
-    names.iter().filter_map(|name| entry(&text, name)).sum()
+    let length = file.read_at(&mut buffer, 0).unwrap_or(0);
+    String::from_utf8_lossy(&buffer[..length]).into_owned()
+}
+
+fn sum_entries(text: &str, names: &[&str]) -> u64 {
+    names.iter().filter_map(|name| entry(text, name)).sum()
 }
 
 /// The number after `name` in a text with one entry per line.
@@ -148,7 +171,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let common = [
             ("proc/meminfo", "MemTotal:  8388608 kB\nMemFree:  1 kB\n"),
-            ("proc/self/status", "VmRSS:\t 9 kB\nRssAnon:\t 2 kB\nRssFile:\t 7 kB\n"),
+            ("proc/self/status", "FDSize:\t64\nVmRSS:\t 9 kB\nRssAnon:\t 2 kB\nRssFile:\t 7 kB\n"),
         ];
         for (path, text) in common.iter().chain(files) {
             let path = root.path().join(path);
@@ -187,6 +210,10 @@ mod tests {
         assert_eq!(sample(&files), (0, Some(HOST)));
         files.push(("sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 5000\n"));
         assert_eq!(sample(&files), (0, Some(5000)));
+        for (usage, counted) in [("900\n", 900), ("9000000\n", 64 * 6 * 1024)] {
+            files.push(("sys/fs/cgroup/memory/memory.kmem.usage_in_bytes", usage));
+            assert_eq!(sample(&files), (counted, Some(5000)));
+        }
     }
 
     #[test]
