@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use once_cell::race::OnceBox;
+
+use crate::base::memory::MemoryAccount;
 use crate::base::{BackendAddr, ClientAddr, time};
 use crate::net::ByteCounter;
 
@@ -47,7 +50,7 @@ pub(super) struct SessionRecord {
     /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
     down: AtomicU64,
-    memory: std::sync::OnceLock<crate::base::memory::MemoryAccount>,
+    memory: OnceBox<MemoryAccount>,
 }
 
 impl SessionRecord {
@@ -78,7 +81,7 @@ impl SessionRecord {
             serves_requests: false,
             up: AtomicU64::new(0),
             down: AtomicU64::new(0),
-            memory: Default::default(),
+            memory: OnceBox::new(),
         }
     }
 
@@ -87,8 +90,10 @@ impl SessionRecord {
         self.tls.as_ref()?.identity.as_deref()
     }
 
-    pub(super) fn memory(&self) -> &crate::base::memory::MemoryAccount {
-        self.memory.get_or_init(Default::default)
+    /// The account for the memory that the connection holds. It is created on first use.
+    pub(super) fn memory(&self) -> &MemoryAccount {
+        let registry = &self.listener.worker.registry;
+        self.memory.get_or_init(|| Box::new(registry.open_account(self.registry_index)))
     }
 
     /// The current version of `rule` if a reload has replaced it. Returns `None` if the rule is
