@@ -1284,8 +1284,6 @@ components:
         requests: {type: integer, description: In-flight HTTP requests.}
         bytes_up: {type: integer, description: 'Bytes from the client. For HTTP, bodies only.'}
         bytes_down: {type: integer, description: 'Bytes to the client. For HTTP, bodies only.'}
-        memory_bytes: {type: integer, description: Estimated memory in the connection's buffers and encoders.}
-        socket_bytes: {type: integer, description: Memory in the kernel's buffers for the client's socket.}
         tls_version: {type: string}
         server_name: {type: string, description: SNI name.}
         identity: {type: string, description: Identity in the client certificate.}

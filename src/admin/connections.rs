@@ -122,12 +122,6 @@ pub struct Connection {
     pub bytes_up: u64,
     /// Bytes to the client. For HTTP, only response bodies count.
     pub bytes_down: u64,
-    /// The estimated bytes in the connection's buffers and encoders. Older nodes omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory_bytes: Option<u64>,
-    /// The bytes in the kernel's buffers for the client's socket. Older nodes omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub socket_bytes: Option<u64>,
     /// The TLS version negotiated with the client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_version: Option<String>,

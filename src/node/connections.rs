@@ -142,8 +142,6 @@ fn api_connection(connection: LiveConnection, now_ms: u64) -> Connection {
         requests: connection.requests.map(|requests| requests as u64),
         bytes_up: connection.up,
         bytes_down: connection.down,
-        memory_bytes: Some(connection.memory as u64),
-        socket_bytes: Some(connection.socket_memory as u64),
         tls_version: connection.tls.map(str::to_owned),
         server_name: connection.server_name.map(Into::into),
         identity: connection.identity.map(Into::into),

@@ -33,10 +33,6 @@ pub struct LiveConnection {
     pub up: u64,
     /// Bytes delivered to the client. For HTTP, only bodies count.
     pub down: u64,
-    /// The estimated bytes in the connection's buffers and encoders.
-    pub memory: usize,
-    /// The bytes in the kernel's buffers for the client's socket.
-    pub socket_memory: usize,
     /// The negotiated TLS version, with TLS termination.
     pub tls: Option<&'static str>,
     /// The SNI name.
@@ -160,8 +156,6 @@ impl LiveConnection {
             requests: None,
             up: 0,
             down: 0,
-            memory: 0,
-            socket_memory: 0,
             tls: None,
             server_name: None,
             identity: None,

@@ -83,15 +83,6 @@ impl Fixture {
         }
         responses
     }
-
-    /// `memory_bytes` of the open connections, in ascending order.
-    async fn connection_sizes(&self) -> Vec<u64> {
-        let list: Value = self.node.get_json("/api/v1/connections").await;
-        let rows = list["connections"].as_array().unwrap().iter();
-        let mut sizes: Vec<_> = rows.map(|row| row["memory_bytes"].as_u64().unwrap()).collect();
-        sizes.sort_unstable();
-        sizes
-    }
 }
 
 /// Responds with 2000 bytes of text. For `/endless`, they are the start of a much longer body.
@@ -141,7 +132,6 @@ async fn connection_gets_encoders_up_to_its_own_limit() {
     assert!((16..=22).contains(&compressed), "{compressed}");
     let skipped = fixture.metric("uncompressed_responses_total{limit=\"connection\"}").await;
     assert_eq!(skipped, 30 - compressed);
-    assert!((7 * MIB..10 * MIB).contains(&fixture.connection_sizes().await[0]));
     assert!(
         is_compressed(&get(&fixture.connect().await, "/").await),
         "other clients are unaffected"
@@ -149,10 +139,9 @@ async fn connection_gets_encoders_up_to_its_own_limit() {
 
     drop(responses);
     wait_until("the encoders are freed", || async {
-        fixture.connection_sizes().await.iter().all(|size| *size < MIB)
+        is_compressed(&get(&client, "/endless").await)
     })
     .await;
-    assert!(is_compressed(&get(&client, "/endless").await));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -288,7 +288,6 @@ pub(super) fn event_level(kind: &str) -> Severity {
         | "backend_ejected"
         | "circuit_opened"
         | "config_refused"
-        | "memory_pressure"
         | "certificate_expiring" => Severity::Warn,
         _ => Severity::Good,
     }

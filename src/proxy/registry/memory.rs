@@ -93,12 +93,6 @@ impl ConnectionRegistry {
         self.slots.lock().memory.accounts.entry(slot).or_default().clone()
     }
 
-    /// The memory of the session in `slot`.
-    pub(in crate::proxy) fn memory_of(&self, slot: u32) -> SessionMemory {
-        let session = self.slots.lock().memory.get(slot);
-        session.map(measure).unwrap_or_default()
-    }
-
     /// Calls `visit` with the slot and the memory of each session that is not closing. The lock is
     /// not held during system calls.
     pub(in crate::proxy) fn for_each_memory(&self, mut visit: impl FnMut(u32, SessionMemory)) {
@@ -192,6 +186,6 @@ mod tests {
         assert_eq!(registry.closing_bytes(), 0);
         assert_eq!(small.run_until_closed(pin!(ready(1))).now_or_never(), Some(Ok(1)));
         let next = registry.register_socket([10, 0, 0, 2].into(), SOCKET);
-        assert_eq!(registry.memory_of(next.index()).estimate(true), 0, "the account is not reused");
+        assert_eq!(registry.open_account(next.index()).used(), 0, "the account is not reused");
     }
 }

@@ -45,7 +45,6 @@ impl SessionRecord {
         let (slot, listener) = (self.registry_index, self.listener.address);
         let tls = self.tls.as_deref();
         let (up, down) = self.bytes();
-        let memory = self.listener.worker.registry.memory_of(slot);
         LiveConnection {
             id: ConnectionId::new(
                 self.listener.worker.registry.salt,
@@ -64,8 +63,6 @@ impl SessionRecord {
             requests: self.serves_requests.then(|| usize::from(activity >= Activity::Waiting)),
             up,
             down,
-            memory: memory.estimate(false),
-            socket_memory: memory.socket.total(),
             tls: tls.and_then(|tls| tls.version),
             server_name: tls.and_then(|tls| tls.server_name.clone()),
             identity: tls.and_then(|tls| tls.identity.clone()),

@@ -150,7 +150,7 @@ impl<'a> Upload<'a> {
                 break;
             }
             let limit = MAX_REPLAY_BYTES
-                .min(body.buffer.len().saturating_add(backend.preferred_write_len()));
+                .min(body.buffered_len().saturating_add(backend.preferred_write_len()));
             polled = pump.poll_buffer(cx, client, body, limit);
             let _ = state.writer.send(cx, backend, body.replay(&mut state.offset));
             if polled.is_ready() || !body.is_full(limit) {

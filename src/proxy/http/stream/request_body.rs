@@ -37,6 +37,11 @@ impl RequestBody {
         self.reader.remaining() == Some(0)
     }
 
+    /// The bytes in the buffer.
+    pub(in crate::proxy::http) fn buffered_len(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Whether the buffer holds `limit` bytes and more data may follow.
     pub(in crate::proxy::http) fn is_full(&self, limit: usize) -> bool {
         self.buffer.len() >= limit && !self.is_received()

@@ -44,7 +44,7 @@ fn only_a_few_uploads_of_a_distant_client_get_a_larger_window() {
         for id in (1..40).step_by(2) {
             harness.accept(id);
             (0..4).for_each(|_| harness.send(DATA, 0, id, &[0; MAX_PAYLOAD_LEN]));
-            harness.read(id);
+            assert!(harness.read(id).1.is_pending());
         }
         let updates = harness.take_values(WINDOW_UPDATE);
         let grown = updates.iter().filter(|(id, increment)| *id != 0 && *increment > 512 * 1024);
@@ -60,7 +60,7 @@ fn paused_responses_of_one_client_have_bounded_windows() {
         let id = harness.open(true);
         harness.send_head(id, 0, &[(":status", "200")]);
         harness.send(DATA, 0, id, &[0; MAX_PAYLOAD_LEN]);
-        harness.read(id);
+        assert!(harness.read(id).1.is_pending());
         let granted: u32 = harness.take_values(WINDOW_UPDATE).iter().map(|update| update.1).sum();
         let window = DEFAULT_WINDOW + granted - MAX_PAYLOAD_LEN as u32;
         assert!(window <= 256 * 1024);
