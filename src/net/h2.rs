@@ -12,12 +12,14 @@ mod server_connection;
 mod server_stream;
 mod shared_connection;
 mod stream_io;
+mod stream_slot;
 mod transport;
 
 pub(crate) use client_stream::{ClientStream, RequestRejection};
 pub(crate) use server_connection::ServerConnection;
 pub(crate) use server_stream::ServerStream;
-pub(crate) use shared_connection::{ClientKey, SharedConnection, StreamObserver};
+pub(crate) use shared_connection::SharedConnection;
+pub(crate) use stream_slot::{ClientKey, StreamObserver};
 
 use std::io;
 

@@ -5,6 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+/// The tokens of a new connection: enough for a browser that cancels hundreds of requests together.
+const INITIAL_TOKENS: i64 = 1000;
+
 /// The limits of one client connection.
 #[derive(Debug)]
 pub(super) struct FloodLimits {
@@ -12,8 +15,9 @@ pub(super) struct FloodLimits {
     /// tokens, so clients that send a few such frames per message frame never run out. Many can be
     /// saved, because a client may buffer megabytes of responses before it updates its windows.
     pub(super) overhead: TokenBucket<1000, 100, 1_000_000>,
-    /// Streams that ended before they were started: malformed, refused or reset immediately.
-    pub(super) unstarted_streams: TokenBucket<1000, 2500>,
+    /// Streams that ended before they were started: malformed, refused or reset immediately. If the
+    /// worker stalls, ordinary cancellations look like these, so the bucket holds two seconds' worth.
+    pub(super) unstarted_streams: TokenBucket<5000, 2500>,
     /// Requests that were reset after they were started, but before their response. A backend may
     /// still be working on them, although they no longer count toward the stream limit. Without
     /// tokens, new requests wait. The connection is not closed.
@@ -34,9 +38,9 @@ pub(super) struct TokenBucket<
 impl FloodLimits {
     pub(super) fn new(now: Instant) -> Self {
         FloodLimits {
-            overhead: TokenBucket::full(now),
-            unstarted_streams: TokenBucket::full(now),
-            cancellations: TokenBucket::full(now),
+            overhead: TokenBucket::new(now),
+            unstarted_streams: TokenBucket::new(now),
+            cancellations: TokenBucket::new(now),
         }
     }
 }
@@ -46,8 +50,8 @@ impl<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64>
 {
     const NANOS_PER_TOKEN: u64 = 1_000_000_000 / PER_SECOND as u64;
 
-    fn full(now: Instant) -> Self {
-        TokenBucket { tokens: CAPACITY, refilled_at: now }
+    fn new(now: Instant) -> Self {
+        TokenBucket { tokens: INITIAL_TOKENS.min(CAPACITY), refilled_at: now }
     }
 
     /// Adds tokens for useful work.
@@ -81,7 +85,7 @@ mod tests {
     fn refills_with_work_and_time_up_to_its_capacity() {
         let start = Instant::now();
         let at = |micros| start + Duration::from_micros(micros);
-        let mut bucket = TokenBucket::<10, 100>::full(start);
+        let mut bucket = TokenBucket::<10, 100>::new(start);
         assert!(bucket.spend(10, at(60_000_000)) && !bucket.spend(2, at(60_000_000)));
         assert_eq!(bucket.in_debt_until(at(60_000_000)), Some(at(60_020_000)));
         assert_eq!(bucket.in_debt_until(at(60_020_000)), None);

@@ -17,8 +17,8 @@ use crate::net::client_watch::CancellableStream;
 use crate::net::relay::message_stream::SharedStream;
 use crate::net::relay::transport::RelayIo;
 
-use super::shared_connection::{ClientKey, StreamObserver, StreamSlot};
 use super::stream_io::{Sending, StreamIo, to_io_error};
+use super::stream_slot::{ClientKey, StreamObserver, StreamSlot};
 
 /// One request to a backend, and its response.
 #[derive(Debug)]
@@ -145,6 +145,16 @@ impl ClientStream {
     /// Ready when the backend has accepted the request, so that no GOAWAY can exclude it.
     pub(crate) fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.io.connection.lock().poll_confirmed(self.io.id, cx)
+    }
+
+    /// Whether this is the first stream of its connection.
+    pub(crate) fn is_first(&self) -> bool {
+        self.io.id <= 1
+    }
+
+    /// Whether a GOAWAY has excluded the request, so that the backend has not processed it.
+    pub(crate) fn was_excluded(&self) -> bool {
+        self.failure == Some(StreamError::Unprocessed(ErrorCode::NO_ERROR))
     }
 
     /// The backend's objection, if that is why no response arrived.

@@ -67,7 +67,7 @@ impl ServerStream {
     }
 
     /// Resets the stream so that the client knows that its request was not processed.
-    pub(crate) fn refuse(mut self) {
+    pub(crate) fn refuse(&mut self) {
         self.io.reset(ErrorCode::REFUSED_STREAM);
     }
 

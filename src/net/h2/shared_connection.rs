@@ -1,11 +1,9 @@
-//! A multiplexed HTTP/2 connection to a backend, and the accounting of its streams.
+//! A multiplexed HTTP/2 connection to a backend.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,6 +16,7 @@ use crate::net::{Keepalive, MaybeTlsStream};
 use super::client_driver::ClientDriver;
 use super::client_stream::ClientStream;
 use super::stream_io::StreamIo;
+use super::stream_slot::Usage;
 
 /// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`).
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,53 +27,6 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct SharedConnection {
     state: Arc<Mutex<Connection<Client>>>,
     usage: Arc<Usage>,
-}
-
-/// The client that a stream belongs to. Streams with different keys never share a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClientKey {
-    /// Unique among the open client connections.
-    pub(crate) connection: usize,
-    /// A trusted proxy may send the requests of several clients over one connection.
-    pub(crate) address: IpAddr,
-}
-
-/// Receives the events of streams that matter to the pool of their connections.
-pub(crate) trait StreamObserver: fmt::Debug + Send + Sync {
-    /// Called after a stream of `client` was dropped.
-    fn on_stream_end(self: Arc<Self>, client: ClientKey);
-
-    /// Called when the backend requires HTTP/1.1 for a request.
-    fn on_http1_required(&self);
-
-    /// Called when a request fails because its connection ended without a GOAWAY.
-    fn on_connection_lost(&self);
-}
-
-/// The counters that a connection shares with its streams.
-#[derive(Debug)]
-pub(super) struct Usage {
-    pub(super) scheme: &'static str,
-    pub(super) carries_grpc: Arc<AtomicBool>,
-    /// Streams that we reset before their end. Each later response offsets one.
-    pub(super) cancellations: AtomicUsize,
-    /// Existing [`ClientStream`]s.
-    streams: AtomicUsize,
-    /// The number of those that have not sent their request yet.
-    reserved: AtomicUsize,
-    /// A temporary stream limit learned from refusals, which may be below the advertised limit.
-    learned_limit: AtomicUsize,
-    has_response: AtomicBool,
-    /// The driver closes the connection after this is dropped.
-    _in_use: oneshot::Sender<()>,
-}
-
-/// The share of one stream in its connection, released on drop.
-#[derive(Debug)]
-pub(super) struct StreamSlot {
-    pub(super) usage: Arc<Usage>,
-    pub(super) observer: Option<(Arc<dyn StreamObserver>, ClientKey)>,
-    is_reserved: bool,
 }
 
 impl SharedConnection {
@@ -96,16 +48,7 @@ impl SharedConnection {
             io::Error::new(io::ErrorKind::Unsupported, format!("HTTP/2 handshake failed: {cause}"))
         })?;
         tokio::spawn(poll_fn(move |cx| driver.poll(cx)));
-        let usage = Arc::new(Usage {
-            scheme,
-            carries_grpc,
-            cancellations: AtomicUsize::new(0),
-            streams: AtomicUsize::new(0),
-            reserved: AtomicUsize::new(0),
-            learned_limit: AtomicUsize::new(usize::MAX),
-            has_response: AtomicBool::new(false),
-            _in_use: in_use,
-        });
+        let usage = Arc::new(Usage::new(scheme, carries_grpc, in_use));
         Ok(SharedConnection { state, usage })
     }
 
@@ -141,52 +84,11 @@ impl SharedConnection {
 
     /// Reserves a stream for one request if there is capacity.
     pub(crate) fn try_open_stream(&self) -> Option<Box<ClientStream>> {
-        let (state, usage) = (self.state.lock(), &self.usage);
-        let limit = state.max_concurrent_streams().min(usage.learned_limit.load(Relaxed));
-        if !state.accepts_streams() || state.open_streams() + usage.reserved.load(Relaxed) >= limit
-        {
+        let state = self.state.lock();
+        if !state.accepts_streams() {
             return None;
         }
-        usage.streams.fetch_add(1, Relaxed);
-        usage.reserved.fetch_add(1, Relaxed);
-        let slot = StreamSlot { usage: Arc::clone(usage), observer: None, is_reserved: true };
+        let slot = self.usage.try_reserve(state.open_streams(), state.max_concurrent_streams())?;
         Some(Box::new(ClientStream::new(StreamIo::new(Arc::clone(&self.state), 0), slot)))
-    }
-}
-
-impl StreamSlot {
-    /// Ends the reservation, because the stream is opened or dropped. Returns whether it had one.
-    pub(super) fn take_reservation(&mut self) -> bool {
-        let was_reserved = std::mem::take(&mut self.is_reserved);
-        if was_reserved {
-            self.usage.reserved.fetch_sub(1, Relaxed);
-        }
-        was_reserved
-    }
-
-    /// Records a response on the stream. If refused streams have lowered the connection's stream
-    /// limit, each response raises that limit by one.
-    pub(super) fn record_response(&self) {
-        let Usage { has_response, learned_limit, cancellations, .. } = &*self.usage;
-        cancellations.store(cancellations.load(Relaxed).saturating_sub(1), Relaxed);
-        has_response.store(true, Relaxed);
-        learned_limit.store(learned_limit.load(Relaxed).saturating_add(1), Relaxed);
-    }
-
-    /// Records that the backend refused this stream (REFUSED_STREAM), and lowers the connection's
-    /// stream limit to the number of its other streams, but at least 1.
-    pub(super) fn record_refusal(&self) {
-        let other_streams = self.usage.streams.load(Relaxed).saturating_sub(1);
-        self.usage.learned_limit.store(other_streams.max(1), Relaxed);
-    }
-}
-
-impl Drop for StreamSlot {
-    fn drop(&mut self) {
-        self.take_reservation();
-        self.usage.streams.fetch_sub(1, Relaxed);
-        if let Some((observer, client)) = self.observer.take() {
-            observer.on_stream_end(client);
-        }
     }
 }

@@ -26,6 +26,10 @@ impl ProxyError {
     pub(super) const DROPPED: Self =
         Self::new(444, Side::Client, RequestReason::Connection(Reason::RateLimited));
 
+    /// No backend has processed the request, but too much of its body was sent to send it again. An
+    /// HTTP/2 client gets REFUSED_STREAM instead of the status, so that it can do that itself.
+    pub(super) const UNPROCESSED: Self = Self::new(502, Side::Upstream, RequestReason::Unprocessed);
+
     const fn new(status: u16, side: Side, reason: RequestReason) -> Self {
         ProxyError { status, side, reason, retry_after: None }
     }
@@ -144,6 +148,8 @@ request_reasons! {
     AuthBadResponse = "auth_bad_answer",
     /// The backend closed the connection without a response.
     NoResponse = "no_answer",
+    /// A backend's GOAWAY excluded the request after its body had left the replay buffer.
+    Unprocessed = "unprocessed",
     /// The backend sent data before it received the request.
     UnsolicitedResponse = "unasked_answer",
     FirstByteTimeout = "first_byte_timeout",

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::base::time;
 use crate::http::message::{Framing, ResponseHead, Version};
+use crate::net::h2::ServerStream;
 use crate::proxy::outcome::Reason;
 
 use super::disposition::Disposition;
@@ -120,6 +121,13 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
         Reply::Error(error) if error == ProxyError::DROPPED || error.is_cut() => {
             cx.record.finish(error.status, error.reason, error.side);
             return Disposition::Reset(error.outcome());
+        }
+        Reply::Error(error @ ProxyError::UNPROCESSED) => {
+            if let Some(stream) = cx.client.downcast_mut::<ServerStream>() {
+                stream.refuse();
+                cx.record.finish(error.status, error.reason, error.side);
+                return Disposition::Reset(error.outcome());
+            }
         }
         _ => {}
     }

@@ -101,7 +101,7 @@ impl Http2Client<'_> {
             let now = time::now();
             let received = connection.poll_receive(cx, now);
             let mut has_rule = false;
-            while let Some((request, stream)) = connection.accept(now) {
+            while let Some((request, mut stream)) = connection.accept(now) {
                 if lifecycle.refuses_requests(now) {
                     stream.refuse();
                     continue;

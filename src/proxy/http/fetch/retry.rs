@@ -2,6 +2,7 @@
 
 use crate::base::time;
 use crate::http::retry::{Failure, RetryPlan};
+use crate::net::h2::ClientStream;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::Reason;
 use crate::proxy::retry_counts::RetryResult;
@@ -11,8 +12,10 @@ use super::caller::{Caller, FetchEvent};
 use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy, Step};
 use super::upload::UploadState;
 
-/// Maximum number of times that one request is resent after HTTP/2 backends did not process it.
-const MAX_REFUSED_STREAMS: u8 = 8;
+/// Bounds how often one request is resent after HTTP/2 backends did not process it. A resend costs 1
+/// if earlier requests on the connection were served, and [`UNSERVED_RESEND_COST`] otherwise.
+const MAX_RESEND_COST: u8 = 64;
+const UNSERVED_RESEND_COST: u8 = 8;
 
 impl<C: Caller> Fetch<'_, C> {
     /// Wraps the `acquired` connection in the state of a new attempt. An earlier attempt that is
@@ -111,8 +114,17 @@ impl<C: Caller> Fetch<'_, C> {
                 self.caller.observe(FetchEvent::BodyAbandoned);
             }
         }
-        if !self.is_exhausted && self.may_resend(&error, &connection) {
+        if !self.is_exhausted && self.may_resend(&error, &mut connection) {
             return Step::Select;
+        }
+        let stream = connection.backend.downcast_mut::<ClientStream>();
+        // After an earlier attempt, some backend may have processed the request.
+        if stream.is_some_and(|stream| stream.was_excluded())
+            && self.is_body_lost
+            && self.tried.is_empty()
+            && !self.has_resent
+        {
+            return Step::Fail(ProxyError::UNPROCESSED);
         }
         let address = connection.lease.address().0;
         self.tried.push(address);
@@ -137,7 +149,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Whether the connection failed rather than the backend, and the request is safe to send on
     /// another connection. This does not count as a retry.
-    fn may_resend(&mut self, error: &AttemptError, connection: &BackendConnection) -> bool {
+    fn may_resend(&mut self, error: &AttemptError, connection: &mut BackendConnection) -> bool {
         if matches!(error, AttemptError::Http1Required) {
             // gRPC does not work over HTTP/1.1.
             let may_fall_back = self.pool.plan().protocol == BackendProtocol::Auto
@@ -145,14 +157,16 @@ impl<C: Caller> Fetch<'_, C> {
             return may_fall_back && !std::mem::replace(&mut self.needs_http1, true);
         }
         let is_http2 = connection.backend.is_multiplexed();
-        let is_unprocessed = self.refused_streams < MAX_REFUSED_STREAMS
+        let is_unprocessed = self.resend_cost < MAX_RESEND_COST
             && match error {
                 AttemptError::StaleConnection => is_http2,
                 AttemptError::RefusedStream => self.take_budget_for_refused_stream(),
                 _ => false,
             };
         if is_unprocessed {
-            self.refused_streams += 1;
+            let stream = connection.backend.downcast_mut::<ClientStream>();
+            let is_late = stream.is_some_and(|stream| stream.was_excluded() && !stream.is_first());
+            self.resend_cost += if is_late { 1 } else { UNSERVED_RESEND_COST };
             return true;
         }
         let is_safe = match (self.policy, error) {

@@ -52,7 +52,8 @@ pub(super) struct Fetch<'f, C> {
     pub(super) is_body_lost: bool,
     /// No new attempt follows. Only parked responses are left.
     pub(super) is_exhausted: bool,
-    pub(super) refused_streams: u8,
+    /// Limits how often the request is resent after HTTP/2 backends did not process it.
+    pub(super) resend_cost: u8,
     pub(super) backoffs: u8,
     /// Failed attempts that count toward `retries.attempts`.
     pub(super) failures: u32,
@@ -184,7 +185,7 @@ impl<'f, C: Caller> Fetch<'f, C> {
             has_resent: false,
             is_body_lost: false,
             is_exhausted: false,
-            refused_streams: 0,
+            resend_cost: 0,
             backoffs: 0,
             failures: 0,
             last_error: None,

@@ -72,7 +72,10 @@ pub(super) fn accept<'c>(
             exchange::run(cx)
         };
         let disposition = serving.await;
-        let timeout = http.options.header_timeout.max(Duration::from_secs(1));
+        let timeout = match rule.plan.idle_timeout {
+            Duration::ZERO => http.options.header_timeout,
+            idle_timeout => http.options.header_timeout.min(idle_timeout),
+        };
         finish(&mut stream, &request, disposition, &mut timer, timeout).await;
         timer
     })

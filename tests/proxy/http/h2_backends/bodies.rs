@@ -33,7 +33,7 @@ async fn small_body_is_written_together_with_headers() {
     let (mut backend, _) = listener.accept().await.unwrap();
     // An empty SETTINGS frame, which keeps all defaults.
     backend.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
-    let mut read = Vec::new();
+    let mut read = Vec::with_capacity(4096);
     while !read.ends_with(b"hello") {
         read.clear();
         let read_len = timeout(TEST_TIMEOUT, backend.read_buf(&mut read)).await.expect("no body");

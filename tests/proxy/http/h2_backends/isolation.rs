@@ -158,3 +158,49 @@ async fn large_upload_is_resent_after_a_goaway() {
     body.send_data(text.clone().into(), true).unwrap();
     assert!(read_response(response).await.unwrap().body == text);
 }
+
+/// The backend reads the whole body before its GOAWAY, so only the client can send the request again.
+#[tokio::test]
+async fn upload_that_cannot_be_resent_is_refused() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Proxy::start(h2_plan(&[listener.local_addr().unwrap()])).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let (response, mut body) =
+        client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+    body.send_data(vec![0; 200_000].into(), true).unwrap();
+    let (mut backend, _) = listener.accept().await.unwrap();
+    backend.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    backend.read_exact(&mut [0; 60_000]).await.unwrap();
+    let window_updates =
+        [b"\0\0\x04\x08\0\0\0\0\0\0\x10\0\0", b"\0\0\x04\x08\0\0\0\0\x01\0\x10\0\0"];
+    backend.write_all(&window_updates.map(|frame| &frame[..]).concat()).await.unwrap();
+    backend.read_exact(&mut vec![0; 140_000]).await.unwrap();
+    backend.write_all(b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0").await.unwrap();
+    let error = timeout(TEST_TIMEOUT, response).await.unwrap().unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::REFUSED_STREAM));
+}
+
+/// Each connection serves one request, and excludes the others that the client sent with it.
+#[tokio::test]
+async fn requests_are_resent_as_long_as_the_backend_makes_progress() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Proxy::start(h2_plan(&[listener.local_addr().unwrap()])).await;
+    tokio::spawn(async move {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            socket.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
+            tokio::spawn(async move {
+                let mut received = Vec::new();
+                while !received.windows(12).any(|window| window == b"x-request-id") {
+                    let Ok(1..) = socket.read_buf(&mut received).await else { return };
+                }
+                let goaway_and_response = [
+                    &b"\0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0"[..],
+                    b"\0\0\x01\x01\x04\0\0\0\x01\x88\0\0\x05\0\x01\0\0\0\x01hello",
+                ];
+                socket.write_all(&goaway_and_response.concat()).await.unwrap();
+                let _ = socket.read_to_end(&mut received).await;
+            });
+        }
+    });
+    send_multiplexed(&mut H2Client::connect(&proxy).await, &[10; 30]).await;
+}

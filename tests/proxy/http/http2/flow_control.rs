@@ -135,7 +135,8 @@ async fn stream_over_max_streams_gets_refused_stream() {
 /// the stream is reset before that.
 #[tokio::test]
 async fn upload_can_finish_after_an_early_response() {
-    let mut plan = http_plan(&[]);
+    let backend = Backend::echo().await;
+    let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
     let proxy = Proxy::start(plan).await;
     let mut client = H2Client::connect(&proxy).await;
