@@ -58,7 +58,7 @@ impl MemoryControl {
         self.0.iter().map(|worker| worker.registry.closing_bytes()).sum()
     }
 
-    /// Reports what the workers gave up to save memory.
+    /// Reports the uncompressed responses, closed connections and rejected requests.
     pub(super) fn collect(&self, out: &mut dyn Sink) {
         let sum = |counter: fn(&WorkerMemory) -> &AtomicU64| {
             self.0.iter().map(|worker| counter(&worker.memory).load(Relaxed)).sum::<u64>()

@@ -1,4 +1,4 @@
-//! The node's memory pressure as one worker sees it, and the counts of what the worker gave up.
+//! The node's memory pressure as one worker sees it, and the counters of its effects.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 

@@ -118,8 +118,8 @@ pub(super) async fn run_check(
         };
         let Some(tls) = target.tls else {
             let protocol = target.protocol.negotiated(None);
-            return run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome)
-                .await;
+            run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome).await;
+            return;
         };
         let connected = match kind {
             CheckKind::Grpc { .. } => tls.connect_plainly_by_h2(stream).await,
@@ -131,7 +131,15 @@ pub(super) async fn run_check(
                 // site.
                 let name = tls.server_name().unwrap_or(target.name);
                 let protocol = target.protocol.negotiated(Some(stream.get_ref().1.alpn_protocol()));
-                run_protocol_check(kind, ("https", name), protocol, stream, &mut outcome).await;
+                let requires_http1 =
+                    run_protocol_check(kind, ("https", name), protocol, stream, &mut outcome).await;
+                // Requests fall back to HTTP/1.1 in this case, so the check does too.
+                if requires_http1 && target.protocol == BackendProtocol::Auto {
+                    let tls = tls.offering(&[b"http/1.1"]);
+                    let target =
+                        CheckTarget { tls: Some(&tls), protocol: BackendProtocol::Http1, ..target };
+                    outcome = Some(Box::pin(run_check(plan, target, transport)).await);
+                }
             }
             Err(error) => outcome = Some(CheckOutcome::Unhealthy(format!("tls: {error}"))),
         }
@@ -172,32 +180,35 @@ fn local_proxy_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<
 
 /// Runs the HTTP, gRPC or other protocol exchange of a health check on a connected `stream`,
 /// and stores the result in `outcome`. `name` is the default `Host`. A TCP check passes
-/// immediately.
+/// immediately. Returns whether the backend rejected an HTTP check with `HTTP_1_1_REQUIRED`.
 async fn run_protocol_check(
     kind: &CheckKind,
     (scheme, name): (&str, &str),
     protocol: BackendProtocol,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     outcome: &mut Option<CheckOutcome>,
-) {
+) -> bool {
     if let CheckKind::Http { path, host, expect_status, expect_body } = kind {
         let host = host.as_deref().unwrap_or(name);
         let http = HttpCheck { path, host, expect_status, expect_body: expect_body.as_deref() };
+        let mut requires_http1 = false;
         *outcome = Some(match protocol {
-            BackendProtocol::Http2 => http.run_http2(scheme, stream).await.into(),
+            BackendProtocol::Http2 => {
+                http.run_http2(scheme, stream, &mut requires_http1).await.into()
+            }
             _ => http.run(stream).await.into(),
         });
-        return;
+        return requires_http1;
     }
     if let CheckKind::Grpc { service, host } = kind {
         let host = host.as_deref().unwrap_or(name);
-        return grpc::run_check(service, (scheme, host), stream, outcome).await;
-    }
-    let Some(mut dialogue) = dialogue(kind) else {
+        grpc::run_check(service, (scheme, host), stream, outcome).await;
+    } else if let Some(mut dialogue) = dialogue(kind) {
+        run_dialogue(&mut *dialogue, stream, outcome).await;
+    } else {
         *outcome = Some(CheckOutcome::Healthy("connected".to_owned()));
-        return;
-    };
-    run_dialogue(&mut *dialogue, stream, outcome).await;
+    }
+    false
 }
 
 /// Runs the request-response exchange of a protocol health check, such as MySQL or Redis.

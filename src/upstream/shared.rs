@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A connection carries the streams of one client at a time, as with HAProxy's `http-reuse safe`.
-//! Streams share their connection's flow control window and its fate, so a client could otherwise
-//! stall or fail the requests of others. Once its last stream has ended, any client may take it.
+//! Streams share their connection's flow control window and fail when it closes, so a client could
+//! otherwise stall or fail the requests of others. Any client may take a connection without streams.
 //!
 //! As with idle connections ([`super::idle`]), each worker has its own, keyed by the pool's backend
 //! object.

@@ -210,8 +210,9 @@ async fn http1_client_that_reads_nothing_is_closed() {
     let node = TestNode::start_with_memory(host, &config, Some(Box::new(usage.clone()))).await;
     let mut client = TcpStream::connect(node.address(8001)).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    // The automatic limit is 900 MiB.
-    usage.0.store(750, SeqCst);
+    client.read_exact(&mut [0]).await.unwrap();
+    // The automatic limit is 900 MiB. Below 95% of it, one small connection is not worth closing.
+    usage.0.store(860, SeqCst);
     wait_until("it is closed", || async { node.metrics().await.contains("reason=\"memory_cut\"") })
         .await;
     assert!(client.read_to_end(&mut Vec::new()).await.is_err(), "truncation must be visible");

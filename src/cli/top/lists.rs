@@ -288,6 +288,7 @@ pub(super) fn event_level(kind: &str) -> Severity {
         | "backend_ejected"
         | "circuit_opened"
         | "config_refused"
+        | "memory_pressure"
         | "certificate_expiring" => Severity::Warn,
         _ => Severity::Good,
     }

@@ -73,8 +73,6 @@ pub trait Role: Sized + fmt::Debug {
     /// The additional state of each stream.
     type StreamState: fmt::Debug;
 
-    /// The initial receive window of a stream.
-    const STREAM_WINDOW: u32;
     /// Whether clients open the streams toward us.
     const IS_SERVER: bool;
 

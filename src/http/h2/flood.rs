@@ -16,7 +16,8 @@ pub(super) struct FloodLimits {
     /// saved, because a client may buffer megabytes of responses before it updates its windows.
     pub(super) overhead: TokenBucket<1000, 100, 1_000_000>,
     /// Streams that ended before they were started: malformed, refused or reset immediately. If the
-    /// worker stalls, ordinary cancellations look like these, so the bucket holds two seconds' worth.
+    /// worker stalls, ordinary cancellations arrive together with their requests and count here, so
+    /// the capacity covers 2 s at the refill rate.
     pub(super) unstarted_streams: TokenBucket<5000, 2500>,
     /// Requests that were reset after they were started, but before their response. A backend may
     /// still be working on them, although they no longer count toward the stream limit. Without

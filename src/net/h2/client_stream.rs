@@ -194,6 +194,11 @@ impl ClientStream {
         if self.was_refused_for_overload() {
             self.slot.record_refusal();
         }
+        self.notify_observer(error);
+        error
+    }
+
+    fn notify_observer(&self, error: StreamError) {
         match (error, &self.slot.observer) {
             (_, Some((observer, _))) if error.code() == Some(ErrorCode::HTTP_1_1_REQUIRED) => {
                 observer.on_http1_required();
@@ -203,7 +208,6 @@ impl ClientStream {
             }
             _ => {}
         }
-        error
     }
 }
 
@@ -249,7 +253,12 @@ impl RelayIo for ClientStream {
         buf: &mut [u8],
         max: usize,
     ) -> Poll<io::Result<usize>> {
-        let read = ready!(self.io.poll_read(cx, buf, max))?;
+        let read = ready!(self.io.poll_read(cx, buf, max)).inspect_err(|_| {
+            let error = self.io.connection.lock().stream_failure(self.io.id);
+            if let Some(error) = error {
+                self.notify_observer(error);
+            }
+        })?;
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(read as u64));
         Poll::Ready(Ok(read))
     }

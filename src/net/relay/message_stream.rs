@@ -351,7 +351,8 @@ impl MessageStream {
 
     /// Declares whether the next send is the last one on this connection. With plain TCP, the kernel
     /// then holds its last segment back and sends it with the FIN, which saves a packet and its
-    /// acknowledgment. The caller must call [`MessageStream::finish_last_write`] without waiting.
+    /// acknowledgment. Call [`MessageStream::finish_last_write`] before the task next waits, or
+    /// the kernel delays that segment.
     pub(crate) fn set_last_write(&mut self, is_last: bool) {
         self.is_last_write = is_last && self.stream.plain_socket().is_some();
     }

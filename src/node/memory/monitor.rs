@@ -30,6 +30,17 @@ const SEARCH_PAUSE_FACTOR: u32 = 10;
 pub(in crate::node) struct MemoryMonitor {
     settings: mpsc::Sender<MaxMemory>,
     status: Arc<Mutex<Status>>,
+    /// Declared after `settings`, because dropping the sender stops the thread.
+    _thread: JoinOnDrop,
+}
+
+/// The thread holds a reference to the access log, which is flushed only when it is dropped.
+struct JoinOnDrop(Option<thread::JoinHandle<()>>);
+
+impl Drop for JoinOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.take().map(thread::JoinHandle::join);
+    }
 }
 
 /// The latest state, for metrics.
@@ -70,8 +81,10 @@ impl MemoryMonitor {
             next_search: now,
         };
         let (settings, receiver) = mpsc::channel();
-        thread::Builder::new().name("memory".to_owned()).spawn(move || monitor.run(&receiver))?;
-        Ok(MemoryMonitor { settings, status })
+        let thread = thread::Builder::new()
+            .name("memory".to_owned())
+            .spawn(move || monitor.run(&receiver))?;
+        Ok(MemoryMonitor { settings, status, _thread: JoinOnDrop(Some(thread)) })
     }
 
     /// Applies the setting of a reloaded configuration.
@@ -126,7 +139,8 @@ impl MonitorThread {
 
     /// Measures the usage and acts on it. Returns the time until the next check.
     fn check(&mut self, now: Instant) -> Duration {
-        // Read before the sample, so that a connection that ends in between is not missed by both.
+        // Read before sampling. Otherwise, a connection that ends in between would count as used but
+        // not as closing.
         let closing = self.control.closing_bytes() as u64;
         let budget = self.measure(now);
         let previous = self.state.pressure();
@@ -145,7 +159,8 @@ impl MonitorThread {
         }
     }
 
-    /// Samples the usage. Near the limit, freed memory is returned first, so that it causes no step.
+    /// Samples the usage. Near the limit, it first returns freed memory to the kernel, so that this
+    /// memory does not trigger a step.
     fn measure(&mut self, now: Instant) -> Budget {
         let budget = Budget::new(self.setting, self.source.sample(now));
         let is_closing = self.state.pressure() >= CloseConnections;
@@ -166,9 +181,12 @@ impl MonitorThread {
         }
         let started = time::now();
         let mut holders = self.control.holders(MIN_CLOSED_BYTES, budget.includes_sockets);
-        if holders.is_empty() {
-            let pause = (time::now() - started) * SEARCH_PAUSE_FACTOR;
-            self.next_search = started + pause;
+        let total: u64 = holders.iter().map(|holder| holder.bytes as u64).sum();
+        // If almost all of the excess is held elsewhere, closing would only break healthy transfers.
+        let is_futile = self.state.pressure() < RejectRequests && total < excess / 10;
+        if holders.is_empty() || is_futile {
+            self.next_search = started + (time::now() - started) * SEARCH_PAUSE_FACTOR;
+            return;
         }
         holders.sort_unstable_by_key(|holder| Reverse(holder.bytes));
         let sizes: Vec<_> = holders.iter().map(|holder| holder.bytes).collect();

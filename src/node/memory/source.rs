@@ -12,6 +12,8 @@ use crate::net::release_free_memory;
 const LIMIT_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The entries of a cgroup v2 `memory.stat` for kernel memory that cannot be reclaimed.
 const KERNEL_ENTRIES: [&str; 4] = ["sock", "slab_unreclaimable", "pagetables", "kernel_stack"];
+/// The inode and dentry of an open socket. cgroup v2 reports them as reclaimable, but they are not.
+const PINNED_BYTES_PER_DESCRIPTOR: u64 = 1024;
 /// The most kernel memory that one descriptor pins, without socket buffers. cgroup v1 reports kernel
 /// memory together with caches that can be reclaimed, so this bounds the part that counts.
 const MAX_KERNEL_BYTES_PER_DESCRIPTOR: u64 = 6 * 1024;
@@ -110,7 +112,12 @@ impl MemorySource for SystemMemory {
         let kernel = match (&self.cgroup_stat, &self.kernel_usage) {
             // Without a limit, the cgroup is often shared with unrelated processes.
             _ if self.cgroup_limit.is_none() => 0,
-            (Some(stat), _) => sum_entries(&read_from_start(stat), &KERNEL_ENTRIES),
+            (Some(stat), _) => {
+                let stat = read_from_start(stat);
+                let max_pinned = sum_entries(&status, &["FDSize:"]) * PINNED_BYTES_PER_DESCRIPTOR;
+                let pinned = sum_entries(&stat, &["slab_reclaimable"]).min(max_pinned);
+                sum_entries(&stat, &KERNEL_ENTRIES) + pinned
+            }
             (None, Some(usage)) => {
                 let max = sum_entries(&status, &["FDSize:"]) * MAX_KERNEL_BYTES_PER_DESCRIPTOR;
                 read_from_start(usage).trim().parse::<u64>().unwrap_or(0).min(max)
@@ -196,9 +203,9 @@ mod tests {
         ];
         assert_eq!(sample(&files), (0, Some(HOST)));
         files.push(("sys/fs/cgroup/a/memory.max", "7000\n"));
-        assert_eq!(sample(&files), (320, Some(7000)));
+        assert_eq!(sample(&files), (390, Some(7000)));
         files.push(("sys/fs/cgroup/a/b/memory.high", "6000\n"));
-        assert_eq!(sample(&files), (320, Some(6000)));
+        assert_eq!(sample(&files), (390, Some(6000)));
     }
 
     #[test]

@@ -60,7 +60,7 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         return Err(error.into());
     }
     let Some(route) = cx.request.route.clone() else { return Ok(Disposition::Close) };
-    // Redirects and fixed responses need no more memory than a rejection.
+    // Only forwarded requests are rejected, because a local response costs no more than a 503.
     if route.is_forwarding() && !cx.session.listener.worker.memory.admit() {
         // Closing an HTTP/1 connection frees its memory too.
         cx.request.is_last = true;

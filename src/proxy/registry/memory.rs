@@ -12,8 +12,8 @@ use super::{CloseReason, ConnectionRegistry, MAX_SCAN_SLOTS, SlotStatus};
 
 /// The socket of a free slot.
 const NO_SOCKET: RawFd = -1;
-/// The most data that a stalled HTTP/1 or TCP transfer keeps on the heap. It is not charged to an
-/// account, so that transfers that do not stall pay nothing.
+/// The maximum heap buffer of a stalled HTTP/1 or TCP transfer. It is estimated instead of charged,
+/// to keep accounting off the fast path.
 const STALLED_TRANSFER_BYTES: usize = 64 * 1024;
 
 /// The memory that one session holds.
@@ -66,8 +66,8 @@ impl MemorySlots {
         }
     }
 
-    /// What the session in `slot` must do while any session has to close. The others wait, because
-    /// they could allocate much more before the worker reaches the closing ones in its queue.
+    /// Returns `Cut` for a session that must close and `Yield` for the others, so that they allocate
+    /// nothing until it has closed. Returns `None` if no session is closing.
     pub(super) fn status(&self, slot: u32) -> Option<SlotStatus> {
         if self.closing.is_empty() {
             return None;
@@ -91,6 +91,12 @@ impl ConnectionRegistry {
     /// Creates the account of the session in `slot`.
     pub(in crate::proxy) fn open_account(&self, slot: u32) -> MemoryAccount {
         self.slots.lock().memory.accounts.entry(slot).or_default().clone()
+    }
+
+    /// Stops measuring the session in `slot`. Call this if its socket closes long before it ends,
+    /// because the descriptor is then reused for another socket.
+    pub(in crate::proxy) fn forget_socket(&self, slot: u32) {
+        self.slots.lock().memory.sockets[slot as usize] = NO_SOCKET;
     }
 
     /// Calls `visit` with the slot and the memory of each session that is not closing. The lock is
@@ -119,9 +125,10 @@ impl ConnectionRegistry {
             return false;
         };
         slots.memory.closing.insert(slot, bytes);
+        // Under the lock, so that a session that stores its waker later sees the new generation.
+        self.advance_generation();
         let waker = slots.sessions[slot as usize].waker.clone();
         drop(slots);
-        self.advance_generation();
         if let Some(waker) = waker {
             waker.wake();
         }

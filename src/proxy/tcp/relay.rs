@@ -24,6 +24,9 @@ struct RelayState<'a> {
 impl RelayState<'_> {
     async fn close(self, end: RelayEnd) -> RelayEnd {
         let RelayState { client, upstream, session, permit, .. } = self;
+        if matches!(end, RelayEnd::Failed { side: net::Side::Client, .. }) {
+            session.record.listener.worker.registry.forget_socket(session.record.registry_index);
+        }
         net::close_both(end, (client, permit), (upstream, session.lease)).await
     }
 }

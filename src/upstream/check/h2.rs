@@ -13,11 +13,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{CLOSE_TIMEOUT, HttpCheck, MAX_HEADER_BYTES};
 
 impl HttpCheck<'_> {
-    /// Like [`HttpCheck::run`], over HTTP/2.
+    /// Like [`HttpCheck::run`], over HTTP/2. Sets `requires_http1` if the backend rejects the request
+    /// with `HTTP_1_1_REQUIRED`.
     pub(super) async fn run_http2(
         &self,
         scheme: &str,
         stream: impl AsyncRead + AsyncWrite + Unpin,
+        requires_http1: &mut bool,
     ) -> Result<String, String> {
         let request = Request::get(format!("{scheme}://{}{}", self.host, self.path))
             .header(header::USER_AGENT, concat!("tidegate/", env!("CARGO_PKG_VERSION"), " check"))
@@ -37,7 +39,10 @@ impl HttpCheck<'_> {
                 .map_err(describe_error)?
                 .send_request(request, true)
                 .map_err(describe_error)?;
-            self.evaluate(response.await.map_err(describe_error)?.map(ResponseBody)).await
+            let response = response.await.inspect_err(|error| {
+                *requires_http1 = error.reason() == Some(::h2::Reason::HTTP_1_1_REQUIRED);
+            });
+            self.evaluate(response.map_err(describe_error)?.map(ResponseBody)).await
         });
         let mut connection = pin!(connection);
         // Drive the connection here, so that a check leaves no task behind.

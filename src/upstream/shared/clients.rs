@@ -21,8 +21,8 @@ const SURPLUS_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_LONG_IDLE: usize = 32;
 /// Maximum idle connections per backend and worker.
 const MAX_IDLE: usize = 1024;
-/// A connection with this many cancelled streams never passes to another client. The backend may
-/// still be running those requests, and may delay new ones or close the connection because of them.
+/// A connection with this many cancelled streams (or half its stream limit) never passes to another
+/// client. The backend may still be running those requests, and may delay new ones because of them.
 const MAX_CANCELLATIONS: usize = 16;
 
 /// Up to this many connection attempts continue although their requests were cancelled, so that
@@ -158,8 +158,10 @@ impl Clients {
     pub(super) fn release_unused(&mut self, key: ClientKey, now: impl Fn() -> Instant) {
         let Entry::Occupied(mut client) = self.active.entry(key) else { return };
         let is_released = |connection: &mut SharedConnection| {
-            connection.is_idle()
-                && (connection.cancellations() < MAX_CANCELLATIONS || connection.is_closed())
+            let limit = || MAX_CANCELLATIONS.min(connection.max_concurrent_streams().div_ceil(2));
+            let is_clean =
+                || connection.cancellations() == 0 || connection.cancellations() < limit();
+            connection.is_idle() && (is_clean() || connection.is_closed())
         };
         for connection in client.get_mut().connections.extract_if(.., is_released) {
             if !connection.is_closed() {

@@ -9,9 +9,7 @@ use crate::base::memory::MemoryAccount;
 
 use super::super::encode::HeadBuilder;
 use super::super::field_block::FieldBlock;
-use super::super::frame::{
-    DEFAULT_WINDOW, ErrorCode, MAX_STREAM_ID, MAX_WINDOW, StreamId, kind, setting,
-};
+use super::super::frame::{ErrorCode, MAX_STREAM_ID, MAX_WINDOW, StreamId, kind, setting};
 use super::super::response::may_have_body;
 use super::stream::{Receiving, Stream};
 use super::{Connection, Event, ReceivedBlock, Role, StreamError, has_elapsed};
@@ -136,8 +134,7 @@ impl Connection<Client> {
         let id = (self.last_stream_id + 1) | 1;
         let exchange =
             Exchange { is_head_request: head.is_head_request(), is_tunnel, ..Exchange::default() };
-        let windows = (Client::STREAM_WINDOW, self.peer.initial_window);
-        self.streams.insert(id, Stream::new(exchange, windows, account, 0));
+        self.streams.insert(id, Stream::new(exchange, self.peer.initial_window, account, 0));
         (self.last_stream_id, self.role.progress.sent_request) = (id, true);
         self.open_streams += 1;
         self.send_block(id, is_last, |block| {
@@ -284,7 +281,6 @@ impl Connection<Client> {
 impl Role for Client {
     type StreamState = Exchange;
 
-    const STREAM_WINDOW: u32 = DEFAULT_WINDOW;
     const IS_SERVER: bool = false;
 
     fn max_stream_window(&self) -> u32 {

@@ -28,7 +28,13 @@ impl<R: Role> Connection<R> {
             stream.register(cx.waker());
             return error.map_or(Poll::Pending, |error| Poll::Ready(Err(error)));
         }
-        let length = stream.data.pop(buf);
+        // The reader keeps what its destination does not accept, which must stay small next to the
+        // window. A socket does not report its capacity in advance.
+        let max_length = match R::IS_SERVER {
+            true => buf.len().min(stream.receive_window.size().div_ceil(4) as usize),
+            false => buf.len(),
+        };
+        let length = stream.data.pop(&mut buf[..max_length]);
         stream.update_charge();
         if self.closed.is_none() {
             self.output.window_update(id, stream.release(length, self.role.max_stream_window()));

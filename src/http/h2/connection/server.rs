@@ -8,15 +8,17 @@ use crate::base::memory::MemoryAccount;
 use super::super::encode::HeadBuilder;
 use super::super::field_block::{FieldBlock, Pseudo};
 use super::super::flood::FloodLimits;
-use super::super::frame::{ErrorCode, MAX_STREAM_ID, StreamId, kind, setting};
-use super::stream::{Receiving, Stream};
+use super::super::frame::{
+    DEFAULT_WINDOW, ErrorCode, MAX_STREAM_ID, MAX_WINDOW, StreamId, kind, setting,
+};
+use super::stream::{MAX_MEMORY_FOR_GROWTH, Receiving, Stream};
 use super::{Connection, Event, ReceivedBlock, Role, StreamError, has_elapsed};
 
-/// The window of the connection. Several uploads can stall without blocking the others.
-const CONNECTION_WINDOW: u32 = 16 * Server::STREAM_WINDOW;
+/// The window of an upload that is being consumed.
+const BUSY_STREAM_WINDOW: u32 = 256 * 1024;
 /// The window of an upload from a distant client. It allows 80 Mbit/s at a round trip of 100 ms.
 const DISTANT_STREAM_WINDOW: u32 = 1024 * 1024;
-/// Below this round-trip time, the initial window already allows 100 Mbit/s.
+/// Below this round-trip time, the smaller window already allows 100 Mbit/s.
 const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The memory of a request in flight, without its head and its bodies.
 const REQUEST_MEMORY: usize = 6 * 1024;
@@ -106,11 +108,14 @@ impl Connection<Server> {
         };
         let settings = [
             (setting::MAX_CONCURRENT_STREAMS, limits.max_streams),
-            (setting::INITIAL_WINDOW_SIZE, Server::STREAM_WINDOW),
             (setting::MAX_HEADER_LIST_SIZE, limits.max_header_list),
             (setting::ENABLE_CONNECT_PROTOCOL, 1),
         ];
-        let connection = Connection::new(role, &settings, CONNECTION_WINDOW, account);
+        // Queued uploads must not exhaust the connection's window, or those that they wait for could
+        // never finish. It therefore covers the windows of all streams.
+        let window = limits.max_streams.saturating_mul(DEFAULT_WINDOW);
+        let window = window.saturating_add(MAX_MEMORY_FOR_GROWTH as u32).min(MAX_WINDOW);
+        let connection = Connection::new(role, &settings, window, account);
         Connection { max_header_list: limits.max_header_list as usize, ..connection }
     }
 
@@ -241,9 +246,9 @@ impl Connection<Server> {
                 self.role.settings_sent_at.is_some() && id <= MAX_UNINFORMED_STREAM_ID;
             return if is_uninformed { Ok(()) } else { self.role.charge_unstarted_stream(now) };
         }
-        let windows = (Server::STREAM_WINDOW, self.peer.initial_window);
+        let window = self.peer.initial_window;
         let memory = REQUEST_MEMORY + head.allocated();
-        let mut stream = Stream::new(Progress::Waiting, windows, self.charge.account(), memory);
+        let mut stream = Stream::new(Progress::Waiting, window, self.charge.account(), memory);
         stream.receiving = Receiving::Body;
         // The data of a tunnel is not content (RFC 9110, section 9.3.6).
         stream.remaining =
@@ -285,11 +290,10 @@ impl Server {
 impl Role for Server {
     type StreamState = Progress;
 
-    const STREAM_WINDOW: u32 = 256 * 1024;
     const IS_SERVER: bool = true;
 
     fn max_stream_window(&self) -> u32 {
-        if self.is_distant { DISTANT_STREAM_WINDOW } else { Self::STREAM_WINDOW }
+        if self.is_distant { DISTANT_STREAM_WINDOW } else { BUSY_STREAM_WINDOW }
     }
 
     fn last_processed_id(&self, last_stream_id: StreamId) -> StreamId {

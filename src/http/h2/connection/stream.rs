@@ -6,12 +6,13 @@ use crate::base::memory::{MemoryAccount, MemoryCharge};
 use crate::http::header_list::HeaderList;
 
 use super::super::byte_queue::ByteQueue;
+use super::super::frame::DEFAULT_WINDOW;
 use super::StreamError;
 use super::window::ReceiveWindow;
 
 /// A window grows only while its client holds less memory than this. The enlarged window counts as
 /// held, so a client with hundreds of streams gets only a few large windows.
-const MAX_MEMORY_FOR_GROWTH: usize = 4 * 1024 * 1024;
+pub(super) const MAX_MEMORY_FOR_GROWTH: usize = 4 * 1024 * 1024;
 
 /// One stream. `S` is the state that depends on the connection's role.
 #[derive(Debug)]
@@ -59,7 +60,7 @@ impl<S> Stream<S> {
     /// A stream that is open in both directions, with `base_memory` charged to `account`.
     pub(super) fn new(
         state: S,
-        (receive_window, send_window): (u32, u32),
+        send_window: u32,
         account: &MemoryAccount,
         base_memory: usize,
     ) -> Box<Self> {
@@ -72,7 +73,7 @@ impl<S> Stream<S> {
             trailers: None,
             remaining: None,
             discarded: None,
-            receive_window: ReceiveWindow::new(receive_window),
+            receive_window: ReceiveWindow::new(DEFAULT_WINDOW),
             send_window: send_window.into(),
             allowance: 0,
             is_queued: false,

@@ -162,7 +162,7 @@ impl<C: Caller> Fetch<'_, C> {
             AttemptError::Closed | AttemptError::StaleConnection => {
                 let is_failure = match backend.is_multiplexed() {
                     true if matches!(error, AttemptError::StaleConnection) => false,
-                    true => !connection.is_reused || !backend.closed_before_receiving(0),
+                    true => !backend.closed_before_receiving(0),
                     false => !connection.is_reused,
                 };
                 if is_failure {

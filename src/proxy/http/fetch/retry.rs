@@ -13,7 +13,7 @@ use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy, Step};
 use super::upload::UploadState;
 
 /// Bounds how often one request is resent after HTTP/2 backends did not process it. A resend costs 1
-/// if earlier requests on the connection were served, and [`UNSERVED_RESEND_COST`] otherwise.
+/// if a GOAWAY excluded it behind earlier requests on its connection, and [`UNSERVED_RESEND_COST`] otherwise.
 const MAX_RESEND_COST: u8 = 64;
 const UNSERVED_RESEND_COST: u8 = 8;
 

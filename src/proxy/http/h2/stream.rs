@@ -74,7 +74,7 @@ pub(super) fn accept<'c>(
         let disposition = serving.await;
         let timeout = match rule.plan.idle_timeout {
             Duration::ZERO => http.options.header_timeout,
-            idle_timeout => http.options.header_timeout.min(idle_timeout),
+            idle_timeout => idle_timeout,
         };
         finish(&mut stream, &request, disposition, &mut timer, timeout).await;
         timer

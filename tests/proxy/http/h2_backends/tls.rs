@@ -1,5 +1,6 @@
 //! TLS backends that negotiate the HTTP version with ALPN.
 
+use tidegate::health::{CheckKind, CheckPlan};
 use tidegate::net::tls::Trust;
 use tidegate::upstream::PoolPlan;
 use tokio_rustls::server::TlsStream;
@@ -81,6 +82,23 @@ async fn request_is_resent_over_http1_if_the_backend_requires_it() {
             assert!(response.contains(expected), "{protocol:?} {path}: {response}");
         }
     }
+}
+
+#[tokio::test]
+async fn health_check_falls_back_to_http1_if_the_backend_requires_it() {
+    let ca = TestCa::new();
+    let backend = alpn_backend(&ca, &["h2", "http/1.1"]).await;
+    let mut plan = tls_backend_plan(&ca, backend.address, BackendProtocol::Auto);
+    let kind = CheckKind::Http {
+        path: "/reset".to_owned(),
+        host: None,
+        expect_status: vec![(200, 200)],
+        expect_body: None,
+    };
+    plan.pool.check = CheckPlan { kind: Some(kind), timeout: TEST_TIMEOUT, ..CheckPlan::default() };
+    let proxy = Proxy::start(plan).await;
+    let backends = format!("{:?}", proxy.snapshot.current().rules[0].pool.snapshot().backends);
+    assert!(backends.contains("status 200"), "{backends}");
 }
 
 #[tokio::test]

@@ -28,18 +28,18 @@ async fn stalled_uploads_do_not_block_other_streams() {
     let proxy = Proxy::start(http_plan(&[stalled.address])).await;
     let mut client = H2Client::connect(&proxy).await;
     let mut uploads = Vec::new();
-    for _ in 0..8 {
+    for _ in 0..20 {
         let (response, mut body) =
             client.start_request(Request::post("http://a/").body(()).unwrap()).await;
         let upstream = stalled.accept().await;
-        assert!(fill_window(&mut body).await > 250_000);
+        assert!(fill_window(&mut body).await > 60_000);
         uploads.push((response, body, upstream));
     }
     proxy.reload(http_plan(&[echo.address])).await;
     let (response, mut body) =
         client.start_request(Request::post("http://a/").body(()).unwrap()).await;
-    body.reserve_capacity(200_000);
-    while body.capacity() < 200_000 {
+    body.reserve_capacity(60_000);
+    while body.capacity() < 60_000 {
         let capacity = std::future::poll_fn(|cx| body.poll_capacity(cx));
         timeout(TEST_TIMEOUT, capacity)
             .await
@@ -47,8 +47,8 @@ async fn stalled_uploads_do_not_block_other_streams() {
             .unwrap()
             .unwrap();
     }
-    body.send_data(vec![b'y'; 200_000].into(), true).unwrap();
-    assert!(read_response(response).await.unwrap().body.matches('y').count() >= 200_000);
+    body.send_data(vec![b'y'; 60_000].into(), true).unwrap();
+    assert!(read_response(response).await.unwrap().body.matches('y').count() >= 60_000);
 }
 
 #[tokio::test]

@@ -6,12 +6,11 @@ use super::*;
 fn window_of_one_byte_frames_takes_no_more_memory_than_the_window() {
     let mut harness = Harness::server(10);
     harness.accept(1);
-    let window = Server::STREAM_WINDOW as usize;
+    let window = DEFAULT_WINDOW as usize;
     harness.connection.receive(&frame(DATA, 0, 1, b"a").repeat(window), harness.now);
     harness.assert_open();
     assert!((window..window + 32 * 1024).contains(&harness.account.used()));
     assert_eq!(harness.read(1).0.len(), window);
-    assert!(harness.account.used() < 16 * 1024);
     harness.connection.release(1);
     harness.take_frames();
     assert_eq!(harness.account.used(), 0);
@@ -21,16 +20,16 @@ fn window_of_one_byte_frames_takes_no_more_memory_than_the_window() {
 fn padding_and_dropped_data_return_to_the_connection_window() {
     let mut harness = Harness::server(10);
     let payload = [&[255][..], &[0; 1023]].concat();
-    // Each stream uses 256 KiB, so a leak would exhaust the connection's window.
-    for id in (1..200).step_by(2) {
+    // Each stream uses 120 KiB, so a leak would exhaust the connection's window.
+    for id in (1..2000).step_by(2) {
         harness.accept(id);
-        (0..128).for_each(|_| harness.send(DATA, PADDED, id, &payload));
+        (0..60).for_each(|_| harness.send(DATA, PADDED, id, &payload));
         match id % 4 {
             1 => harness.cancel(id),
             _ => _ = harness.connection.discard_input(id, &mut cx()),
         }
         harness.connection.release(id);
-        (0..128).for_each(|_| harness.send(DATA, 0, id, &payload));
+        (0..60).for_each(|_| harness.send(DATA, 0, id, &payload));
     }
     harness.assert_open();
 }
@@ -43,13 +42,31 @@ fn only_a_few_uploads_of_a_distant_client_get_a_larger_window() {
         harness.send(SETTINGS, ACK, 0, &[]);
         for id in (1..40).step_by(2) {
             harness.accept(id);
-            (0..4).for_each(|_| harness.send(DATA, 0, id, &[0; MAX_PAYLOAD_LEN]));
+            (0..3).for_each(|_| harness.send(DATA, 0, id, &[0; MAX_PAYLOAD_LEN]));
             assert!(harness.read(id).1.is_pending());
         }
         let updates = harness.take_values(WINDOW_UPDATE);
         let grown = updates.iter().filter(|(id, increment)| *id != 0 && *increment > 512 * 1024);
         assert_eq!(grown.count(), expected);
     }
+}
+
+#[test]
+fn unread_uploads_never_exhaust_the_connection_window() {
+    let mut harness = Harness::server(256);
+    for id in (1..512).step_by(2) {
+        harness.accept(id);
+        harness.send(DATA, 0, id, &[0; MAX_PAYLOAD_LEN]);
+        // Like a queued request, the stream reads only the start of its body.
+        assert!(harness.read(id).1.is_pending());
+        let updates = harness.take_values(WINDOW_UPDATE);
+        let granted =
+            updates.iter().filter(|update| update.0 == id).map(|update| update.1 as usize);
+        let window = DEFAULT_WINDOW as usize - MAX_PAYLOAD_LEN + granted.sum::<usize>();
+        vec![0; window].chunks(MAX_PAYLOAD_LEN).for_each(|data| harness.send(DATA, 0, id, data));
+    }
+    harness.assert_open();
+    assert!(harness.account.used() < 24 << 20, "{}", harness.account.used());
 }
 
 #[test]
