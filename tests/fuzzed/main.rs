@@ -5,6 +5,7 @@
 #[path = "../fuzz/src/lib.rs"]
 mod targets;
 
+mod http2_frames;
 mod seeds;
 
 use std::fs;
