@@ -107,7 +107,8 @@ async fn closes_connection_when_client_stops_reading() {
         options.keep_alive = Duration::from_millis(10);
         options.header_timeout = Duration::from_secs(1);
     });
-    plan.idle_timeout = Duration::from_millis(200);
+    // Long enough for the socket to fill before the request times out.
+    plan.idle_timeout = Duration::from_secs(1);
     let proxy = Proxy::start(plan).await;
     let mut client = RawH2Client::connect(&proxy).await;
     // Maximize the window, so that only the socket applies backpressure.
