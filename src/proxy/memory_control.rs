@@ -53,7 +53,7 @@ impl MemoryControl {
         worker.memory.closed_connections.fetch_add(is_closing.into(), Relaxed);
     }
 
-    /// The bytes held by connections that were told to close and are still open.
+    /// The bytes held by connections that are marked for closing and are still open.
     pub fn closing_bytes(&self) -> usize {
         self.0.iter().map(|worker| worker.registry.closing_bytes()).sum()
     }

@@ -5,9 +5,9 @@
 //!   socket ◀─ output ◀─ frames ◀──────────────── poll_write ─── request
 //! ```
 //!
-//! The memory for bodies is bounded in both directions. A stream queues at most its flow control window of unread
-//! data, and nothing for sending: `poll_write` accepts only what fits the peer's windows and the
-//! connection's one output buffer.
+//! The memory for bodies is bounded in both directions. A stream queues at most its flow control
+//! window of unread data, and nothing for sending: `poll_write` accepts only what fits the peer's
+//! windows and the connection's one output buffer.
 
 mod client;
 mod control;

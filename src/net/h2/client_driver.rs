@@ -29,7 +29,7 @@ pub(super) struct ClientDriver {
     transport: Transport,
     state: Arc<Mutex<Connection<Client>>>,
     carries_grpc: Arc<AtomicBool>,
-    /// Resolves when nobody can use the connection any more. `None` afterwards.
+    /// Resolves when the pool and all streams have dropped the connection. `None` afterwards.
     unused: Option<oneshot::Receiver<()>>,
     liveness: Liveness,
     /// `None` while nothing is expected from the backend, so that idle connections never wake.

@@ -139,7 +139,7 @@ impl Clients {
     }
 
     /// Takes the waiting requests of `key` that depend on one connection attempt, which has failed.
-    /// Those that its other attempts can serve keep waiting.
+    /// Requests that the client's other attempts can serve keep waiting.
     pub(super) fn take_failed_waiters(&mut self, key: ClientKey) -> Vec<Waiter> {
         let Some(client) = self.active.get_mut(&key) else { return Vec::new() };
         client.unused_connections = 0;

@@ -78,7 +78,7 @@ pub struct ResponseBlock {
     pub has_ended: bool,
 }
 
-/// What has happened on a connection during an interval.
+/// The activity on a connection during an interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeerProgress {
     /// A request was sent.

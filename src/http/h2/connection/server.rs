@@ -47,7 +47,7 @@ pub struct ServerLimits {
 pub struct Server {
     max_streams: usize,
     limits: FloodLimits,
-    /// Requests that were received but not accepted. Those that were reset come first.
+    /// Requests that were received but not accepted. Reset requests come first.
     waiting: VecDeque<(StreamId, FieldBlock)>,
     waiting_memory: usize,
     /// Accepted streams that have not been released.
@@ -181,7 +181,7 @@ impl Connection<Server> {
     }
 
     /// Gives up an accepted stream. If the response is complete but the request is not, the reset
-    /// tells the client to keep the response and stop sending (RFC 9113, section 8.1).
+    /// signals that the client should keep the response and stop sending (RFC 9113, section 8.1).
     pub fn release(&mut self, id: StreamId) {
         let is_complete = self.streams.get(&id).is_some_and(|stream| !stream.is_sending);
         self.remove_stream(id, if is_complete { ErrorCode::NO_ERROR } else { ErrorCode::CANCEL });
