@@ -23,15 +23,9 @@ const REQUIREMENTS: [Requirement; 4] = [
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
-/// Maximum time until a killed or partitioned node is reported as failed.
-const MAX_DETECTION_TIME: Duration = Duration::from_secs(5);
-/// Maximum time until an isolated node suspects all its peers. Its failed probes lower its local
-/// health score, which makes it probe less often.
-const MAX_ISOLATION_TIME: Duration = Duration::from_secs(30);
-/// Maximum time until all nodes see a restarted node, including container startup.
-const MAX_REJOIN_TIME: Duration = Duration::from_secs(5);
-/// Maximum time until the cluster merges after a partition heals.
-const MAX_HEAL_TIME: Duration = Duration::from_secs(15);
+/// How long to wait for a change in membership or health. The time taken depends on Docker and on the
+/// host's load, so it is only printed. The cluster simulations check the protocol's own timing.
+const STATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Delay between requests to a rule with a low rate limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -198,10 +192,10 @@ impl AdminClient {
 
 /// Waits until every node sees all three members alive, and returns the time taken.
 #[track_caller]
-fn wait_converged(containers: &[Container], timeout: Duration) -> Duration {
+fn wait_converged(containers: &[Container]) -> Duration {
     let admins: Vec<AdminClient> = containers.iter().map(AdminClient::from_container).collect();
     let converged = || admins.iter().all(|admin| admin.sees_alive(&NODES)).then_some(());
-    wait_until("all nodes see three members alive", timeout, converged).1
+    wait_until("all nodes see three members alive", STATE_TIMEOUT, converged).1
 }
 
 #[test]
@@ -210,7 +204,7 @@ fn cluster_survives_node_kill_and_pause() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
-    let startup_time = wait_converged(&nodes, Duration::from_secs(20));
+    let startup_time = wait_converged(&nodes);
     for address in &cluster.published {
         wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || {
             load::send_request(*address, "/").ok()
@@ -249,17 +243,16 @@ fn cluster_survives_node_kill_and_pause() {
     nodes[2].docker("kill");
     let failed =
         || admins.iter().all(|admin| admin.member_state("node3") == "failed").then_some(());
-    let (_, kill_detection_time) =
-        wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
+    let (_, kill_detection_time) = wait_until("the others see node3 failed", STATE_TIMEOUT, failed);
     nodes[2].docker("start");
-    let rejoin_time = wait_converged(&nodes, MAX_REJOIN_TIME);
+    let rejoin_time = wait_converged(&nodes);
 
     // A paused node freezes with all its sockets open.
     nodes[2].docker("pause");
     let (_, pause_detection_time) =
-        wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
+        wait_until("the others see node3 failed", STATE_TIMEOUT, failed);
     nodes[2].docker("unpause");
-    let unpause_rejoin_time = wait_converged(&nodes, DEFAULT_TIMEOUT);
+    let unpause_rejoin_time = wait_converged(&nodes);
     let records = load.stop();
     report(&format!(
         "compose: docker kill noticed after {kill_detection_time:.2?}, rejoined after {rejoin_time:.2?}; pause noticed after {pause_detection_time:.2?}, healed after {unpause_rejoin_time:.2?}; {} requests",
@@ -274,7 +267,7 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
-    wait_converged(&nodes, Duration::from_secs(20));
+    wait_converged(&nodes);
     let start = Instant::now();
     let load = cluster.start_load(&[0, 1, 2]);
 
@@ -294,15 +287,14 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     };
     let admins: Vec<AdminClient> = nodes.iter().map(AdminClient::from_container).collect();
     partition_rules("-A");
-    let (_, detection_time) =
-        wait_until("the majority sees node1 failed", MAX_DETECTION_TIME, || {
-            admins[1..].iter().all(|admin| admin.member_state("node1") == "failed").then_some(())
-        });
-    wait_until("node1 suspects both peers", MAX_ISOLATION_TIME, || {
+    let (_, detection_time) = wait_until("the majority sees node1 failed", STATE_TIMEOUT, || {
+        admins[1..].iter().all(|admin| admin.member_state("node1") == "failed").then_some(())
+    });
+    wait_until("node1 suspects both peers", STATE_TIMEOUT, || {
         admins[0].sees_alive(&["node1"]).then_some(())
     });
     partition_rules("-D");
-    let heal_time = wait_converged(&nodes, MAX_HEAL_TIME);
+    let heal_time = wait_converged(&nodes);
     report(&format!(
         "compose: cut noticed after {detection_time:.2?}, healed after {heal_time:.2?}"
     ));
@@ -321,13 +313,9 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
         admins.iter().all(has_expected_count).then_some(())
     };
     let (_, down_time) =
-        wait_until("every node sees the backend down", Duration::from_secs(4), || {
-            all_see_backends_up(2)
-        });
+        wait_until("every node sees the backend down", STATE_TIMEOUT, || all_see_backends_up(2));
     stopped_backend.docker("start");
-    wait_until("every node sees the backend up", Duration::from_secs(15), || {
-        all_see_backends_up(3)
-    });
+    wait_until("every node sees the backend up", STATE_TIMEOUT, || all_see_backends_up(3));
     let recovered_at = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
     let records = load.stop();

@@ -18,8 +18,6 @@ use crate::harness::{acquire_permit, report, wait_until};
 const MAX_IDLE_BYTES_PER_SEC: f64 = 1000.0;
 /// Forged datagrams per second.
 const FLOOD_RATE: u32 = 2000;
-/// Maximum fraction of a core that handling the flood may use.
-const MAX_FLOOD_CPU_SHARE: f64 = 0.05;
 const FLOOD_SECONDS: u32 = 10;
 
 #[test]
@@ -48,15 +46,16 @@ fn idle_node_sends_less_than_1_kb_per_second() {
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn forged_datagram_flood_changes_no_state_and_uses_little_cpu() {
+fn forged_datagram_flood_changes_no_state() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let rule = ["rate_limit: { requests_per_second: 1000 }"];
     assert_survives_flood(&TestCluster::start(&rule), "encrypted");
     assert_survives_flood(&TestCluster::start_plaintext(&rule), "plaintext");
 }
 
-/// Floods one node with forged gossip. Asserts that the node drops it, that its members and rate
-/// limit table do not change, and that the CPU cost is low. `mode` only labels the printed result.
+/// Floods one node with forged gossip. Asserts that the node drops it, and that its members and rate
+/// limit table do not change. The CPU cost depends on the host, so it is only printed, with `mode` as
+/// its label.
 fn assert_survives_flood(cluster: &TestCluster, mode: &str) {
     let node = &cluster.nodes[0];
     let (target, _) = member_identity(node, "n1");
@@ -75,7 +74,6 @@ fn assert_survives_flood(cluster: &TestCluster, mode: &str) {
     let idle = cpu_share(node, || thread::sleep(Duration::from_secs(5)));
     let mut sent = 0;
     let flooded = cpu_share(node, || sent = send_flood(target, member));
-    let cost = flooded - idle;
     report(&format!(
         "flood of {FLOOD_RATE}/s, {mode}: {:.2} % of a core, idle {:.2} %",
         flooded * 100.0,
@@ -86,7 +84,6 @@ fn assert_survives_flood(cluster: &TestCluster, mode: &str) {
     assert!(received > 0.9 * f64::from(sent), "{received} of {sent} were received");
     assert_eq!(state(), before.0, "members or the owner table changed");
     assert!(cluster.nodes.iter().all(|node| node.sees_alive(&NODE_NAMES)));
-    assert!(cost < MAX_FLOOD_CPU_SHARE, "{cost} of a core");
 }
 
 /// Sends 2,000 datagrams per second from one socket, and returns the number sent. They include

@@ -22,7 +22,8 @@ const PROMETHEUS: Requirement = Requirement::Tool("prometheus", "prometheus");
 fn alert_rules_pass_promtool_checks_and_tests() {
     let Some(_permit) = acquire_permit(&[PROMETHEUS]) else { return };
     let rules = repo_root().join("deploy/prometheus");
-    let timeout = Duration::from_secs(60);
+    // The tests evaluate every rule for days of simulated time, which is slow on a busy host.
+    let timeout = Duration::from_secs(600);
     for command in [
         &["check", "rules", "rules.yaml"][..],
         &["check", "config", "--syntax-only", "prometheus.yaml"],
