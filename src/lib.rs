@@ -46,6 +46,8 @@ pub mod health;
 pub mod http;
 pub mod traffic;
 
+#[doc(hidden)]
+pub mod cache;
 pub mod net;
 
 #[cfg(feature = "node")]

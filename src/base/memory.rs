@@ -35,6 +35,11 @@ impl MemoryCharge {
         &self.account
     }
 
+    /// The bytes that are charged.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Changes the charge to `bytes`.
     pub fn set(&mut self, bytes: usize) {
         let previous = std::mem::replace(&mut self.bytes, bytes);

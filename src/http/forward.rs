@@ -319,19 +319,19 @@ fn write_received_values(out: &mut Vec<u8>, received: &[Field<'_>], role: Role) 
 
 /// A bit set of the indexes of the fields that `Connection` lists and may remove.
 #[derive(Clone, Copy, Default)]
-struct ConnectionListed(u128);
+pub(super) struct ConnectionListed(u128);
 
 const _: () = assert!(MAX_FIELDS + PROXY_FIELDS <= 128, "every field index needs a bit");
 
 impl ConnectionListed {
-    fn contains(self, index: usize) -> bool {
+    pub(super) fn contains(self, index: usize) -> bool {
         self.0 != 0 && self.0 >> (index % 128) & 1 == 1
     }
 }
 
 /// Returns a bit set of the indexes of the fields that `Connection` lists as hop-by-hop. Usually
 /// there are none.
-fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
+pub(super) fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
     let mut hop_by_hop = ConnectionListed::default();
     let connections = fields.iter().filter(|field| equals_lowercase(field.name, b"connection"));
     let lists = connections.map(|field| field.value).filter(|value| !is_control_option(value));

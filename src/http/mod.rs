@@ -11,6 +11,7 @@
 pub mod accept;
 pub mod authority;
 pub mod body;
+pub mod cache;
 pub mod chunked;
 pub mod client;
 pub mod compression;

@@ -31,6 +31,7 @@ use crate::base::{
     Actor, BootId, DrainWatch, Draining, NodeId, drain_signal, publish_and_view, spawn_supervised,
     stable_hash, time,
 };
+use crate::cache::Caches;
 use crate::cluster::overrides::Overrides;
 use crate::cluster::{Cluster, ClusterDeps, ClusterError, PeerRequestSender};
 use crate::config::{AdminPlan, Plan};
@@ -106,6 +107,7 @@ impl Node {
         let permits = Arc::new(PermitStore::default());
         let pacers = Arc::new(SharedPacers::default());
         let tickets = TicketKeys::new();
+        let caches = Arc::new(Caches::default());
         let sockets = SocketRegistry::default();
         let (digest, digest_view) = publish_and_view(plan.digest.clone());
 
@@ -176,6 +178,7 @@ impl Node {
             close_notify: Arc::default(),
             tickets,
             cookie_keys,
+            caches,
             passwords: Arc::default(),
             loads,
             circuits,

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::base::{RuleName, time};
+use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
@@ -45,6 +46,8 @@ pub(super) struct RuleDeps {
     pub(super) tickets: Arc<TicketKeys>,
     /// The keys of sticky cookies.
     pub(super) cookie_keys: Arc<CookieKeys>,
+    /// The HTTP caches.
+    pub(super) caches: Arc<Caches>,
     /// The threads that verify password hashes.
     pub(super) passwords: Arc<PasswordThreads>,
     /// Equal on every node of the cluster, so that keys hash to the same values.

@@ -20,6 +20,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("http", 1),
     ("traffic", 1),
     ("crdt", 1),
+    ("cache", 2),
     ("net", 2),
     ("upstream", 3),
     ("cluster", 3),

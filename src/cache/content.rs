@@ -1,0 +1,104 @@
+//! A complete body, and its compressed forms.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use super::blocks::{Blocks, allocation_size};
+use crate::base::memory::MemoryCharge;
+use crate::http::compression::ContentEncoding;
+
+/// The memory that a [`Content`] takes in addition to its blocks.
+pub(super) const CONTENT_OVERHEAD: usize = size_of::<Content>() + 16;
+
+/// A complete body. The entries that a revalidation creates share it.
+#[derive(Debug)]
+pub struct Content {
+    blocks: Blocks,
+    encodings: [EncodingSlot; ContentEncoding::ALL.len()],
+    charge: MemoryCharge,
+}
+
+#[derive(Debug, Default)]
+struct EncodingSlot {
+    content: OnceLock<Arc<Content>>,
+    is_being_recorded: AtomicBool,
+}
+
+impl Content {
+    /// Freezes `blocks`, and adjusts `charge` to their size.
+    pub(super) fn new(mut blocks: Blocks, mut charge: MemoryCharge) -> Arc<Content> {
+        blocks.close_block();
+        charge.set(blocks.size() + allocation_size(CONTENT_OVERHEAD));
+        Arc::new(Content { blocks, encodings: Default::default(), charge })
+    }
+
+    /// The length in bytes.
+    pub fn length(&self) -> u64 {
+        self.blocks.end()
+    }
+
+    /// The next bytes from `offset`. Empty only at the end.
+    #[inline]
+    pub fn slice(&self, offset: u64) -> &[u8] {
+        self.blocks.closed_slice(offset)
+    }
+
+    /// The body as this node compressed it with `coding`, if that is stored.
+    pub fn encoded(&self, coding: ContentEncoding) -> Option<&Arc<Content>> {
+        self.encodings[coding as usize].content.get()
+    }
+
+    /// The memory of the body and its compressed forms.
+    pub fn size(&self) -> usize {
+        let encoded = self.encodings.iter().filter_map(|slot| slot.content.get());
+        self.charge.bytes() + encoded.map(|content| content.size()).sum::<usize>()
+    }
+
+    /// Starts recording the output of a compressor. Returns `None` if another client is doing that.
+    pub fn record_encoding(self: &Arc<Self>, coding: ContentEncoding) -> Option<EncodingRecorder> {
+        let is_taken = self.encodings[coding as usize].is_being_recorded.swap(true, Relaxed);
+        (!is_taken).then(|| EncodingRecorder {
+            original: Arc::clone(self),
+            coding,
+            blocks: Blocks::default(),
+            charge: self.charge.account().charge(0),
+        })
+    }
+
+    pub(super) fn read(&self, offset: u64, max: usize) -> Bytes {
+        self.blocks.read(offset, max)
+    }
+}
+
+/// Collects the compressed form of a body. Dropping it unfinished lets another client try.
+#[derive(Debug)]
+pub struct EncodingRecorder {
+    original: Arc<Content>,
+    coding: ContentEncoding,
+    blocks: Blocks,
+    charge: MemoryCharge,
+}
+
+impl EncodingRecorder {
+    /// Appends compressed data.
+    pub fn append(&mut self, data: &[u8]) {
+        self.blocks.append(data, None);
+        self.charge.set(self.blocks.size());
+    }
+
+    /// Attaches the complete compressed form to the original body.
+    pub fn finish(mut self) {
+        let charge = self.charge.account().charge(0);
+        let content = Content::new(std::mem::take(&mut self.blocks), charge);
+        // If the slot is already set, it has the same content.
+        let _ = self.original.encodings[self.coding as usize].content.set(content);
+    }
+}
+
+impl Drop for EncodingRecorder {
+    fn drop(&mut self) {
+        self.original.encodings[self.coding as usize].is_being_recorded.store(false, Relaxed);
+    }
+}

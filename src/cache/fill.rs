@@ -1,0 +1,193 @@
+//! A fill: one fetch whose response may be stored, and that concurrent requests can wait for.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::watch;
+
+use super::entry::{Entry, FetchedHead, Stored};
+use super::key::CacheKey;
+use super::outcome::{FillOutcome, OutcomeSender};
+use super::resource::Resource;
+use super::store::{FillId, Index, Store};
+use super::stream::{StreamReader, StreamWriter};
+use super::uncacheable::UncacheableResponse;
+use crate::http::cache::vary;
+use crate::http::header_list::Fields;
+
+/// Which requests share a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing<'a> {
+    /// No other request.
+    None,
+    /// Requests with the same key, and the same values for these `Vary` names.
+    ByHeaders(&'a str),
+}
+
+/// The result of [`Store::join`].
+#[derive(Debug)]
+pub enum Joined {
+    /// The caller must fetch the response.
+    Leader(Fill),
+    /// Another request is fetching it.
+    Waiter(FillWaiter),
+    /// The stored response has changed since the caller looked it up.
+    Changed,
+}
+
+impl Store {
+    /// Joins the fetch for a request, or starts one. `request` has the headers for the backend, and
+    /// `found` is the stored response that the caller could not use.
+    pub fn join(
+        self: &Arc<Self>,
+        (key, request): (&CacheKey, &Fields<'_>),
+        found: Option<&Stored>,
+        sharing: Sharing<'_>,
+        now: Instant,
+    ) -> Joined {
+        let url = Arc::<str>::from(&*key.url);
+        let shared_id = match sharing {
+            Sharing::None => None,
+            Sharing::ByHeaders(names) => {
+                let selection = vary::selection(names, request);
+                let parts = [&key.context[..], names.as_bytes(), &selection];
+                Some(FillId::Shared(parts.join(&0).into()))
+            }
+        };
+        let mut index = self.index.lock();
+        let resource = self.peek(&url);
+        let current =
+            resource.as_ref().and_then(|all| all.select(&key.context, || request.clone(), now));
+        let address = |stored: &Stored| Arc::as_ptr(&stored.entry);
+        // Without a stale response to revalidate, an unshared fetch does not depend on the store.
+        if current.map(address) != found.map(address) && (found.is_some() || shared_id.is_some()) {
+            return Joined::Changed;
+        }
+        index.next_fill += 1;
+        let slot = (url, shared_id.unwrap_or(FillId::Unshared(index.next_fill)));
+        if let Some(outcome) = index.fills.get(&slot) {
+            let (receiver, outcome) = (outcome.subscribe(), Arc::clone(outcome));
+            return Joined::Waiter(FillWaiter { receiver, handle: Handle { slot, outcome } });
+        }
+        let outcome = Arc::new(OutcomeSender::new(None));
+        index.fills.insert(slot.clone(), Arc::clone(&outcome));
+        Joined::Leader(Fill { store: Arc::clone(self), handle: Handle { slot, outcome } })
+    }
+}
+
+/// Identifies one fill in the index.
+#[derive(Clone, Debug)]
+struct Handle {
+    slot: (Arc<str>, FillId),
+    outcome: Arc<OutcomeSender>,
+}
+
+impl Handle {
+    /// Removes the fill from `index`. Returns `false` if a purge or a waiter has already done so.
+    fn unregister(&self, index: &mut Index) -> bool {
+        let registered = index.fills.get(&self.slot);
+        registered.is_some_and(|outcome| Arc::ptr_eq(outcome, &self.outcome))
+            && index.fills.remove(&self.slot).is_some()
+    }
+}
+
+/// The right to store one response. Dropping it releases the waiters.
+#[derive(Debug)]
+pub struct Fill {
+    store: Arc<Store>,
+    handle: Handle,
+}
+
+impl Fill {
+    /// Registers interest in the outcome, which keeps the fill from counting as abandoned.
+    pub fn subscribe(&self) -> FillWaiter {
+        FillWaiter { receiver: self.handle.outcome.subscribe(), handle: self.handle.clone() }
+    }
+
+    /// Resolves when every [`FillWaiter`] has been dropped.
+    pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+        let outcome = Arc::clone(&self.handle.outcome);
+        async move { outcome.closed().await }
+    }
+
+    /// Creates the entry for a response to a request with `key` and these backend headers.
+    pub fn new_entry(&self, head: FetchedHead, key: &CacheKey, request: &Fields<'_>) -> Arc<Entry> {
+        Arc::new(Entry::new(head, key, request, &self.store.account))
+    }
+
+    /// Creates the body of the response, with its first reader.
+    pub fn new_body(&self, length: Option<u64>) -> (StreamWriter, StreamReader) {
+        StreamWriter::new(length, self.store.account.charge(0))
+    }
+
+    /// Releases the waiters. Unless the response is shared, later requests start another fill.
+    pub fn publish(&self, outcome: FillOutcome) {
+        if !matches!(outcome, FillOutcome::Shared(..)) {
+            self.handle.unregister(&mut self.store.index.lock());
+        }
+        self.handle.outcome.send_replace(Some(outcome));
+    }
+
+    /// Stores the complete response, unless it was purged since the fill started.
+    pub fn commit(&self, stored: Stored, request: &Fields<'_>) {
+        let (url, _) = &self.handle.slot;
+        let mut index = self.store.index.lock();
+        if self.handle.unregister(&mut index) && !self.store.has_purged_tag(&stored.entry) {
+            self.store.insert(&mut index, url, stored, request);
+            drop(index);
+            self.store.uncacheable.forget(url);
+        }
+    }
+
+    /// Records that the response is not stored. If other clients would get such a response too, it
+    /// supersedes the stored one.
+    pub fn reject(&self, key: &CacheKey, request: &Fields<'_>, response: UncacheableResponse) {
+        let (url, _) = &self.handle.slot;
+        self.store.uncacheable.record(key, response);
+        let mut index = self.store.index.lock();
+        if self.handle.unregister(&mut index)
+            && response.is_representative()
+            && let Some(resource) = self.store.peek(url)
+        {
+            let others = Resource::new(resource.without(&key.context, request));
+            drop(resource);
+            self.store.replace(&mut index, url, others);
+        }
+    }
+}
+
+impl Drop for Fill {
+    fn drop(&mut self) {
+        self.handle.unregister(&mut self.store.index.lock());
+        self.handle.outcome.send_if_modified(|outcome| {
+            let is_pending = outcome.is_none();
+            outcome.get_or_insert(FillOutcome::Failed);
+            is_pending
+        });
+    }
+}
+
+/// A request's interest in a fill.
+#[derive(Debug)]
+pub struct FillWaiter {
+    receiver: watch::Receiver<Option<FillOutcome>>,
+    handle: Handle,
+}
+
+impl FillWaiter {
+    /// Whether the response head has already arrived.
+    pub fn has_outcome(&self) -> bool {
+        self.receiver.borrow().is_some()
+    }
+
+    /// Waits for the response head.
+    pub async fn outcome(&mut self) -> FillOutcome {
+        let outcome = self.receiver.wait_for(Option::is_some).await;
+        outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(FillOutcome::Failed)
+    }
+
+    /// Keeps later requests from joining the fill, and its response from being stored.
+    pub fn retire(self, store: &Store) {
+        self.handle.unregister(&mut store.index.lock());
+    }
+}

@@ -1,0 +1,52 @@
+//! The state of a store that hits never touch: the indexes for purging, and the fetches in progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cache::outcome::OutcomeSender;
+use crate::cache::resource::Resource;
+
+/// Distinguishes the fetches for one URL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::cache) enum FillId {
+    /// A fetch that no other request joins.
+    Unshared(u64),
+    /// The fetch for all requests with this context and `Vary` selection.
+    Shared(Arc<[u8]>),
+}
+
+#[derive(Default)]
+pub(in crate::cache) struct Index {
+    pub(super) urls: BTreeSet<Arc<str>>,
+    /// Each hashed tag with the URLs that have it.
+    pub(super) tags: BTreeSet<(u64, Arc<str>)>,
+    /// A purge removes the fetches for its URLs, which keeps their responses out of the store.
+    pub(in crate::cache) fills: BTreeMap<(Arc<str>, FillId), Arc<OutcomeSender>>,
+    pub(in crate::cache) next_fill: u64,
+    pub(super) max_size: usize,
+    pub(super) responses: u64,
+    pub(super) evictions: u64,
+    pub(super) purged: u64,
+}
+
+impl Index {
+    pub(super) fn add(&mut self, url: &Arc<str>, resource: &Resource) {
+        self.urls.insert(Arc::clone(url));
+        self.tags.extend(resource.tags().map(|tag| (tag, Arc::clone(url))));
+        self.responses += resource.variants().len() as u64;
+    }
+
+    pub(super) fn remove(&mut self, url: &Arc<str>, resource: &Resource) {
+        self.urls.remove(url);
+        for tag in resource.tags() {
+            self.tags.remove(&(tag, Arc::clone(url)));
+        }
+        self.responses -= resource.variants().len() as u64;
+    }
+
+    /// The fetches for `url`.
+    pub(super) fn fill_ids(&self, url: &Arc<str>) -> impl Iterator<Item = &FillId> {
+        let from_url = self.fills.range((Arc::clone(url), FillId::Unshared(0))..);
+        from_url.map_while(move |((other, id), _)| (other == url).then_some(id))
+    }
+}

@@ -1,0 +1,270 @@
+//! A body that one fetch writes while any number of clients read it, each at its own pace.
+//!
+//! A body that may be stored is *retained*: the writer never waits, and readers can join at any time.
+//! Otherwise it is *relayed*: blocks are freed as soon as they are read, and the writer waits for the
+//! slowest reader.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::blocks::{Blocks, body_size};
+use super::content::Content;
+use crate::base::memory::MemoryCharge;
+use crate::http::header_list::HeaderList;
+
+/// The shared state of a body in transit.
+#[derive(Debug)]
+pub struct BodyStream {
+    /// The length that the response declared.
+    length: Option<u64>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    phase: Phase,
+    blocks: Blocks,
+    charge: MemoryCharge,
+    readers: HashMap<u64, Cursor>,
+    next_reader: u64,
+    writer: Option<Waker>,
+    trailers: Option<HeaderList>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Retaining,
+    Relaying,
+    /// A retained body is complete.
+    Retained(Arc<Content>),
+    /// A relayed body is complete.
+    Relayed,
+    Aborted,
+}
+
+#[derive(Debug, Default)]
+struct Cursor {
+    offset: u64,
+    waker: Option<Waker>,
+}
+
+/// Why a reader cannot get the rest of a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    /// The fetch failed.
+    Aborted,
+    /// The reader delayed the other readers for too long.
+    TooSlow,
+}
+
+impl BodyStream {
+    /// The length that the response declared.
+    pub fn length(&self) -> Option<u64> {
+        self.length
+    }
+
+    /// The complete body, if it was retained.
+    pub fn content(&self) -> Option<Arc<Content>> {
+        let Phase::Retained(content) = &self.state.lock().phase else { return None };
+        Some(Arc::clone(content))
+    }
+
+    /// Adds a reader. Returns `None` if the body has failed or is no longer retained.
+    pub fn join(self: &Arc<Self>) -> Option<StreamReader> {
+        let mut state = self.state.lock();
+        matches!(state.phase, Phase::Retaining | Phase::Retained(_))
+            .then(|| state.add_reader(Arc::clone(self)))
+    }
+}
+
+impl State {
+    fn add_reader(&mut self, stream: Arc<BodyStream>) -> StreamReader {
+        self.next_reader += 1;
+        self.readers.insert(self.next_reader, Cursor::default());
+        StreamReader { stream, id: self.next_reader }
+    }
+
+    fn wake_readers(&mut self) {
+        self.readers.values_mut().filter_map(|cursor| cursor.waker.take()).for_each(Waker::wake);
+    }
+
+    fn wake_writer(&mut self) {
+        self.writer.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The writing end. Dropping it unfinished aborts the body.
+#[derive(Debug)]
+pub struct StreamWriter(Arc<BodyStream>);
+
+impl StreamWriter {
+    /// Creates a retained body, and its first reader. Its memory is added to `charge`.
+    pub(super) fn new(length: Option<u64>, charge: MemoryCharge) -> (StreamWriter, StreamReader) {
+        let state = Mutex::new(State {
+            phase: Phase::Retaining,
+            blocks: Blocks::default(),
+            charge,
+            readers: HashMap::new(),
+            next_reader: 0,
+            writer: None,
+            trailers: None,
+        });
+        let stream = Arc::new(BodyStream { length, state });
+        let reader = stream.state.lock().add_reader(Arc::clone(&stream));
+        (StreamWriter(stream), reader)
+    }
+
+    /// The state that readers join.
+    pub fn stream(&self) -> &Arc<BodyStream> {
+        &self.0
+    }
+
+    /// The number of bytes that were written.
+    pub fn written(&self) -> u64 {
+        self.0.state.lock().blocks.end()
+    }
+
+    /// Charges the memory for the whole declared length in advance.
+    pub fn reserve(&self) {
+        self.0.state.lock().charge.set(body_size(self.0.length.unwrap_or(0)));
+    }
+
+    /// Appends `data`, and returns whether that increased the charged memory.
+    pub fn append(&self, data: &[u8]) -> bool {
+        let mut state = self.0.state.lock();
+        let is_relaying = matches!(state.phase, Phase::Relaying);
+        let length =
+            if is_relaying { Some(state.blocks.end() + data.len() as u64) } else { self.0.length };
+        state.blocks.append(data, length);
+        if is_relaying {
+            state.blocks.close_block();
+        }
+        state.wake_readers();
+        let (size, charged) = (state.blocks.size(), state.charge.bytes());
+        state.charge.set(size.max(charged));
+        size > charged
+    }
+
+    /// Switches to relaying, and releases the reservation.
+    pub fn stop_retaining(&self) {
+        let state = &mut *self.0.state.lock();
+        state.phase = Phase::Relaying;
+        state.blocks.close_block();
+        state.charge.set(state.blocks.size());
+    }
+
+    /// Ready with `true` when more data may be appended, or with `false` when the data is no longer
+    /// needed. A relayed body also wakes the task when its last reader leaves.
+    pub fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<bool> {
+        let state = &mut *self.0.state.lock();
+        if !matches!(state.phase, Phase::Relaying) {
+            return Poll::Ready(true);
+        }
+        let Some(slowest) = state.readers.values().map(|cursor| cursor.offset).min() else {
+            return Poll::Ready(false);
+        };
+        state.blocks.discard_before(slowest);
+        state.charge.set(state.blocks.size());
+        state.writer = Some(cx.waker().clone());
+        if slowest >= state.blocks.end() { Poll::Ready(true) } else { Poll::Pending }
+    }
+
+    /// Whether a reader has read everything, and is waiting for more.
+    pub fn has_waiting_reader(&self) -> bool {
+        let state = self.0.state.lock();
+        state.readers.values().any(|cursor| cursor.waker.is_some())
+    }
+
+    /// Fails the readers that have not read everything.
+    pub fn drop_slow_readers(&self) {
+        let state = &mut *self.0.state.lock();
+        let end = state.blocks.end();
+        state.readers.retain(|_, cursor| cursor.offset >= end);
+    }
+
+    /// Completes the body, and returns it if it was retained.
+    pub fn finish(self, trailers: Option<HeaderList>) -> Option<Arc<Content>> {
+        let state = &mut *self.0.state.lock();
+        state.trailers = trailers;
+        let content = matches!(state.phase, Phase::Retaining).then(|| {
+            let empty = state.charge.account().charge(0);
+            let charge = std::mem::replace(&mut state.charge, empty);
+            Content::new(std::mem::take(&mut state.blocks), charge)
+        });
+        state.phase = content.clone().map_or(Phase::Relayed, Phase::Retained);
+        content
+    }
+}
+
+impl Drop for StreamWriter {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        if matches!(state.phase, Phase::Retaining | Phase::Relaying) {
+            state.phase = Phase::Aborted;
+        }
+        state.wake_readers();
+    }
+}
+
+/// One reading end.
+#[derive(Debug)]
+pub struct StreamReader {
+    stream: Arc<BodyStream>,
+    id: u64,
+}
+
+impl StreamReader {
+    /// The state that this reader shares.
+    pub fn stream(&self) -> &Arc<BodyStream> {
+        &self.stream
+    }
+
+    /// Reads up to `max` bytes from `offset`, which must never decrease. No bytes means the end.
+    ///
+    /// # Errors
+    /// The body ends early. The bytes that arrived before that are returned first.
+    pub fn poll_read(
+        &self,
+        cx: &mut Context<'_>,
+        offset: u64,
+        max: usize,
+    ) -> Poll<Result<Bytes, ReadError>> {
+        let state = &mut *self.stream.state.lock();
+        let cursor = state.readers.get_mut(&self.id).ok_or(ReadError::TooSlow)?;
+        let data = match &state.phase {
+            Phase::Retained(content) => content.read(offset, max),
+            _ => state.blocks.read(offset, max),
+        };
+        let previous = std::mem::replace(&mut cursor.offset, offset + data.len() as u64);
+        let has_advanced = cursor.offset > previous;
+        let polled = match state.phase {
+            _ if !data.is_empty() => Poll::Ready(Ok(data)),
+            Phase::Retained(_) | Phase::Relayed => Poll::Ready(Ok(data)),
+            Phase::Aborted => Poll::Ready(Err(ReadError::Aborted)),
+            Phase::Retaining | Phase::Relaying => Poll::Pending,
+        };
+        let starts_waiting =
+            polled.is_pending() && cursor.waker.replace(cx.waker().clone()).is_none();
+        if has_advanced || starts_waiting {
+            state.wake_writer();
+        }
+        polled
+    }
+
+    /// The trailers, once the body has ended.
+    pub fn trailers(&self) -> Option<HeaderList> {
+        self.stream.state.lock().trailers.clone()
+    }
+}
+
+impl Drop for StreamReader {
+    fn drop(&mut self) {
+        let mut state = self.stream.state.lock();
+        state.readers.remove(&self.id);
+        state.wake_writer();
+    }
+}

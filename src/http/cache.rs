@@ -1,0 +1,40 @@
+//! The rules of a shared HTTP cache (RFC 9111), without storage or I/O.
+//!
+//! ```text
+//!   request ── request ─▶ Requester ─┐
+//!   response ─ directives, date ─────┴─ storable ─▶ Freshness, or why it is Uncacheable
+//!   stored response + request ─ vary, freshness, conditional, range ─▶ the response to send
+//! ```
+//!
+//! A malformed header never fails a request. It is ignored, or it makes the response stale.
+
+pub mod conditional;
+pub mod date;
+pub mod directives;
+pub mod freshness;
+pub mod range;
+pub mod request;
+pub mod status;
+pub mod storable;
+pub mod stored_head;
+pub mod tags;
+#[cfg(test)]
+mod tests;
+pub mod vary;
+
+use super::header_list::Fields;
+
+/// The values of all lines of the header `name`.
+fn values<'a>(fields: Fields<'a>, name: &'a str) -> impl Iterator<Item = &'a [u8]> + Clone {
+    fields.filter(move |field| field.name.eq_ignore_ascii_case(name)).map(|field| field.value)
+}
+
+/// Parses decimal digits. A number that is too large becomes `u64::MAX`.
+fn parse_digits(text: &[u8]) -> Option<u64> {
+    let add_digit = |number: u64, byte: &u8| {
+        let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
+        Some(number.saturating_mul(10).saturating_add(digit))
+    };
+    text.first()?;
+    text.iter().try_fold(0, add_digit)
+}

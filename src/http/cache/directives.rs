@@ -1,0 +1,146 @@
+//! Parses `Cache-Control` (RFC 9111, section 5.2) and `CDN-Cache-Control` (RFC 9213).
+
+use std::time::Duration;
+
+use sfv::{BareItem, Dictionary, ListEntry, Parser};
+
+use super::{parse_digits, values};
+use crate::http::head::is_token_byte;
+use crate::http::header_list::Fields;
+
+/// Stands in for any larger number of seconds (RFC 9111, section 1.2.2).
+const MAX_SECONDS: u64 = 1 << 31;
+
+/// The cache directives of a request or a response. Unknown directives are ignored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each field is the directive of the same name")]
+pub struct Directives {
+    pub max_age: Option<Duration>,
+    pub s_maxage: Option<Duration>,
+    pub stale_while_revalidate: Option<Duration>,
+    pub stale_if_error: Option<Duration>,
+    pub min_fresh: Option<Duration>,
+    pub max_stale: Option<Duration>,
+    pub no_store: bool,
+    /// Also set by the form that lists headers, which then applies to the whole response.
+    pub no_cache: bool,
+    /// Also set by the form that lists headers, which then applies to the whole response.
+    pub private: bool,
+    pub public: bool,
+    pub must_revalidate: bool,
+    pub proxy_revalidate: bool,
+    pub must_understand: bool,
+    pub only_if_cached: bool,
+}
+
+impl Directives {
+    /// Parses all `Cache-Control` lines in `fields`.
+    pub fn from_cache_control(fields: Fields<'_>) -> Directives {
+        let mut directives = Directives::default();
+        values(fields, "cache-control").for_each(|line| directives.add_line(line));
+        directives
+    }
+
+    /// Parses `CDN-Cache-Control`. Returns `None` if it is absent, empty or malformed, in which case
+    /// `Cache-Control` applies.
+    pub fn from_cdn_cache_control(fields: Fields<'_>) -> Option<Directives> {
+        let lines = Vec::from_iter(values(fields, "cdn-cache-control"));
+        let dictionary: Dictionary = Parser::new(&lines.join(&b',')).parse().ok()?;
+        let mut directives = Directives::default();
+        for (name, entry) in &dictionary {
+            let item = match entry {
+                ListEntry::Item(item) => Some(&item.bare_item),
+                ListEntry::InnerList(_) => None,
+            };
+            let seconds = match item {
+                Some(BareItem::Boolean(false)) => continue,
+                Some(BareItem::Integer(number)) => u64::try_from(i64::from(*number)).ok(),
+                _ => None,
+            };
+            directives.add(name.as_str().as_bytes(), seconds);
+        }
+        (!dictionary.is_empty()).then_some(directives)
+    }
+
+    /// Adds the directives in one `Cache-Control` line.
+    pub fn add_line(&mut self, line: &[u8]) {
+        for directive in split_directives(line) {
+            let name_len = directive.iter().take_while(|byte| is_token_byte(**byte)).count();
+            let (name, rest) = directive.split_at(name_len);
+            let seconds = match rest {
+                [] if name.eq_ignore_ascii_case(b"max-stale") => Some(MAX_SECONDS),
+                [b'=', b'"', digits @ .., b'"'] | [b'=', digits @ ..] => parse_digits(digits),
+                _ => None,
+            };
+            self.add(name, seconds);
+        }
+    }
+
+    /// Adds one directive. `seconds` is `None` if its argument is absent or not a number. Invalid and
+    /// conflicting durations resolve toward the shorter lifetime (RFC 9111, section 4.2.1).
+    fn add(&mut self, name: &[u8], seconds: Option<u64>) {
+        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        let durations = [
+            ("max-age", &mut self.max_age),
+            ("s-maxage", &mut self.s_maxage),
+            ("stale-while-revalidate", &mut self.stale_while_revalidate),
+            ("stale-if-error", &mut self.stale_if_error),
+            ("min-fresh", &mut self.min_fresh),
+            ("max-stale", &mut self.max_stale),
+        ];
+        if let Some((_, slot)) = durations.into_iter().find(|(known, _)| is(known)) {
+            let duration = delta_seconds(seconds.unwrap_or(0));
+            *slot = Some(slot.map_or(duration, |earlier| earlier.min(duration)));
+            return;
+        }
+        let flags = [
+            ("no-store", &mut self.no_store),
+            ("no-cache", &mut self.no_cache),
+            ("private", &mut self.private),
+            ("public", &mut self.public),
+            ("must-revalidate", &mut self.must_revalidate),
+            ("proxy-revalidate", &mut self.proxy_revalidate),
+            ("must-understand", &mut self.must_understand),
+            ("only-if-cached", &mut self.only_if_cached),
+        ];
+        if let Some((_, flag)) = flags.into_iter().find(|(known, _)| is(known)) {
+            *flag = true;
+        }
+    }
+}
+
+/// Converts a number of seconds from a header, which may be arbitrarily large.
+pub(super) fn delta_seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds.min(MAX_SECONDS))
+}
+
+/// Splits a line at the separators outside quoted strings. Two mistakes must not hide `private` or
+/// `no-store`: a semicolon also separates, and quotes are ignored if one of them is unclosed.
+fn split_directives(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut quotes = QuoteState::default();
+    line.iter().for_each(|byte| quotes.advance(*byte));
+    let has_unclosed_quote = std::mem::take(&mut quotes).is_quoted;
+    let is_separator = move |byte: &u8| {
+        quotes.advance(*byte);
+        matches!(byte, b',' | b';') && (has_unclosed_quote || !quotes.is_quoted)
+    };
+    line.split(is_separator).map(<[u8]>::trim_ascii)
+}
+
+/// Tracks whether a position in a header value is inside a quoted string.
+#[derive(Default)]
+struct QuoteState {
+    is_quoted: bool,
+    is_escaped: bool,
+}
+
+impl QuoteState {
+    fn advance(&mut self, byte: u8) {
+        match byte {
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' => self.is_escaped = self.is_quoted,
+            b'"' => self.is_quoted = !self.is_quoted,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Selects the part of a complete response that `Range` requests (RFC 9110, section 14).
+
+use std::ops::Range;
+
+use super::{parse_digits, values};
+use crate::http::header_list::Fields;
+
+/// The response to a range request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selected {
+    /// A 200 with all content. This is the response to an invalid header, and to several ranges.
+    Whole,
+    /// A 206 with these bytes. The range is not empty.
+    Part(Range<u64>),
+    /// A 416.
+    Unsatisfiable,
+}
+
+/// Applies the `Range` header in `request` to content of `length` bytes.
+pub fn select(request: Fields<'_>, length: u64) -> Selected {
+    let mut lines = values(request, "range");
+    let range = lines.next().filter(|_| lines.next().is_none() && length > 0);
+    match range.and_then(|range| parse(range, length)) {
+        None => Selected::Whole,
+        Some(range) if range.is_empty() => Selected::Unsatisfiable,
+        Some(range) => Selected::Part(range),
+    }
+}
+
+/// The length of the whole representation, from the `Content-Range` header of a 206.
+pub fn complete_length(content_range: &[u8]) -> Option<u64> {
+    parse_digits(content_range.rsplit(|byte| *byte == b'/').next()?)
+}
+
+/// Parses a single byte range, and limits it to `length`.
+fn parse(value: &[u8], length: u64) -> Option<Range<u64>> {
+    let (unit, range) = value.split_at_checked("bytes=".len())?;
+    let (first, last) = range.split_at(range.iter().position(|byte| *byte == b'-')?);
+    if !unit.eq_ignore_ascii_case(b"bytes=") {
+        return None;
+    }
+    match (first.trim_ascii_start(), &last[1..]) {
+        ([], suffix) => Some(length.saturating_sub(parse_digits(suffix)?)..length),
+        (first, []) => Some(parse_digits(first)?..length),
+        (first, last) => {
+            let (first, last) = (parse_digits(first)?, parse_digits(last)?);
+            (first <= last).then(|| first..last.saturating_add(1).min(length))
+        }
+    }
+}

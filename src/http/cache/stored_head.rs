@@ -1,0 +1,85 @@
+//! A response head that outlives its connection, and how a 304 updates it.
+
+use super::conditional::weak_match;
+use crate::http::field_name::Role;
+use crate::http::forward::listed_in_connection;
+use crate::http::header_list::HeaderList;
+use crate::http::message::{Field, MAX_FIELDS, ResponseHead};
+use crate::http::sink::FieldSink as _;
+
+/// Headers that describe the stored bytes, so that a 304 cannot change them.
+const CONTENT_HEADERS: [&str; 5] =
+    ["content-encoding", "content-range", "content-md5", "content-digest", "etag"];
+
+/// An owned response head.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredHead {
+    /// The status code.
+    pub status: u16,
+    /// The reason phrase.
+    pub reason: Box<str>,
+    /// The headers.
+    pub fields: HeaderList,
+}
+
+impl StoredHead {
+    /// Copies `head` unchanged.
+    pub fn verbatim(head: &ResponseHead<'_>) -> StoredHead {
+        let fields = head.fields.iter().copied().collect();
+        StoredHead { status: head.status, reason: head.reason.into(), fields }
+    }
+
+    /// Copies the headers of `head` that a cache stores (RFC 9111, section 3.1), which excludes
+    /// `Content-Length`. `date` supplies the `Date` header if the backend sent none.
+    pub fn end_to_end(head: &ResponseHead<'_>, date: impl FnOnce() -> String) -> StoredHead {
+        let hop_by_hop = listed_in_connection(head.fields);
+        let is_stored = |(index, field): &(usize, &Field<'_>)| {
+            // `Connection` must not hide a header that restricts reuse.
+            let restricts_reuse = ["vary", "cdn-cache-control"]
+                .iter()
+                .any(|name| field.name.eq_ignore_ascii_case(name));
+            !Role::of(field.name).is_connection_specific()
+                && (!hop_by_hop.contains(*index) || restricts_reuse)
+        };
+        let fields = head.fields.iter().enumerate().filter(is_stored);
+        let mut fields: HeaderList = fields.map(|(_, field)| *field).collect();
+        if fields.get("date").is_none() {
+            fields.add("Date", date().as_bytes());
+        }
+        // A clone has no spare capacity.
+        StoredHead { status: head.status, reason: head.reason.into(), fields: fields.clone() }
+    }
+
+    /// Returns this head with the headers of a 304 (RFC 9111, section 3.2), or `None` if the 304 is
+    /// about another representation.
+    pub fn updated_by(&self, not_modified: &StoredHead) -> Option<StoredHead> {
+        if let Some(etag) = not_modified.fields.get("etag")
+            && self.fields.get("etag").is_some_and(|stored| !weak_match(stored, etag))
+        {
+            return None;
+        }
+        let describes_content =
+            |name: &str| CONTENT_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
+        let updates = not_modified.fields.iter().filter(|field| !describes_content(field.name));
+        let is_kept = |field: &Field<'_>| {
+            let is_replaced = not_modified.fields.get(field.name).is_some();
+            describes_content(field.name) || !is_replaced && !field.name.eq_ignore_ascii_case("age")
+        };
+        let fields: HeaderList = self.fields.iter().filter(is_kept).chain(updates).collect();
+        // Each 304 could otherwise add headers.
+        let fits = fields.iter().count() <= MAX_FIELDS;
+        fits.then(|| StoredHead {
+            status: self.status,
+            reason: self.reason.clone(),
+            fields: fields.clone(),
+        })
+    }
+
+    /// The headers of a conditional request for this response.
+    pub fn validators(&self) -> impl Iterator<Item = Field<'_>> {
+        let names = [("etag", "If-None-Match"), ("last-modified", "If-Modified-Since")];
+        // A backend ignores conditions if its response would not be a success.
+        let names = names.into_iter().filter(|_| (200..300).contains(&self.status));
+        names.filter_map(|(stored, name)| Some(Field { name, value: self.fields.get(stored)? }))
+    }
+}
