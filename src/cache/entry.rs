@@ -116,9 +116,19 @@ impl Entry {
     #[inline]
     pub fn usability(&self, now: Instant, request: &Directives) -> Usability {
         match self.freshness.usability(self.age(now), request) {
-            Usability::OnError if self.has_failed.load(Relaxed) => Usability::WhileRevalidating,
+            Usability::OnError if self.has_failed() => Usability::WhileRevalidating,
             usability => usability,
         }
+    }
+
+    /// Whether the last revalidation failed.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.load(Relaxed)
+    }
+
+    /// The [`CacheKey::context`] of the requests that this response may serve.
+    pub fn context(&self) -> &[u8] {
+        &self.context
     }
 
     /// The request headers that select this response, joined by commas.

@@ -1,11 +1,15 @@
 //! Fetching through the node that owns a URL, for `scope: cluster`.
 
+mod connections;
 mod keys;
 pub mod message;
 mod owners;
 
+use std::sync::atomic::AtomicU64;
+
 use arc_swap::{ArcSwap, ArcSwapOption};
 
+pub use connections::{PeerConnections, PeerStream};
 pub use keys::PeerKeys;
 pub use owners::{CacheNode, Owners};
 
@@ -16,4 +20,31 @@ pub struct Peers {
     pub owners: ArcSwap<Owners>,
     /// `None` without cluster keys, in which case no connection is made or accepted.
     pub keys: ArcSwapOption<PeerKeys>,
+    /// This node's fetches through owners, indexed by [`PeerResult`].
+    pub fetches: [AtomicU64; PeerResult::ALL.len()],
+}
+
+/// How a fetch through an owner ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerResult {
+    /// The owner responded, if only with a timeout of its backend.
+    Ok,
+    /// The owner had no usable response, so the request went to a backend.
+    Declined,
+    /// The owner could not be reached, or failed while it was responding.
+    Failed,
+}
+
+impl PeerResult {
+    /// All results, in the order of their discriminants.
+    pub const ALL: [PeerResult; 3] = [Self::Ok, Self::Declined, Self::Failed];
+
+    /// The name in metrics.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Declined => "declined",
+            Self::Failed => "failed",
+        }
+    }
 }

@@ -102,6 +102,13 @@ impl UrlPattern {
         &self.target
     }
 
+    /// The resource URL of this pattern on the host `authority`, or `None` if it names another host.
+    pub fn on_host(&self, authority: &str) -> Option<String> {
+        let mut url = format!("{}{HOST_SEPARATOR}", self.target);
+        write_host(&mut url, authority);
+        self.exact().contains(&url).then_some(url)
+    }
+
     /// The resource URLs that equal this pattern.
     pub(super) fn exact(&self) -> UrlRange {
         let host = self.host().unwrap_or_default();

@@ -17,10 +17,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::entry::{Entry, Stored};
 use super::history::PurgeHistory;
 use super::key::CacheKey;
+use super::purge::hash_tag;
 use super::resource::Resource;
 use super::stats::{RouteCounters, StoreUsage};
 use super::uncacheable::{UncacheableResponse, UncacheableUrls};
 use crate::base::memory::MemoryAccount;
+use crate::http::cache::tags::tags;
 use crate::http::header_list::Fields;
 pub(super) use index::{FillId, Index};
 
@@ -114,10 +116,12 @@ impl Store {
         !entry.tags.is_empty() && self.history.is_tag_purged_since(&entry.tags, entry.fetched_at)
     }
 
-    /// Whether `entry`, a response for `url`, may have been purged or invalidated since it was
-    /// fetched.
-    pub fn is_purged(&self, url: &str, entry: &Entry) -> bool {
-        self.has_purged_tag(entry) || self.history.is_url_purged_since(url, entry.fetched_at)
+    /// Whether a peer's `response` for `url` may have been purged or invalidated on this node since
+    /// the peer fetched it.
+    pub fn is_purged(&self, url: &str, response: Fields<'_>, fetched_at: Instant) -> bool {
+        let tags = Vec::from_iter(tags(response).map(hash_tag));
+        self.history.is_tag_purged_since(&tags, fetched_at)
+            || self.history.is_url_purged_since(url, fetched_at)
     }
 
     /// Evicts responses to make up for the memory that was just charged. Returns `false` if the memory

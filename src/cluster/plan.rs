@@ -18,6 +18,8 @@ pub struct ClusterPlan {
     pub advertise: Option<SocketAddr>,
     /// Address that push/pull is bound to (TCP).
     pub sync_bind: SocketAddr,
+    /// Address on which other nodes fetch from this node's HTTP cache (TCP).
+    pub cache_bind: Option<SocketAddr>,
     /// Seeds, which are resolved again on each use.
     pub peers: Vec<Endpoint>,
     /// Name of the node. Defaults to the host name and gossip port.
@@ -98,6 +100,7 @@ impl ClusterPlan {
         ClusterPlan {
             bind,
             sync_bind: bind,
+            cache_bind: None,
             advertise: None,
             peers: Vec::new(),
             node_name,

@@ -27,7 +27,7 @@ fn canonical(file: &File) -> Value {
     let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
     remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin"]);
     if let Some(cluster) = json.get_mut("cluster") {
-        let addresses = ["bind_addr", "sync_addr", "advertise_addr", "peers"];
+        let addresses = ["bind_addr", "sync_addr", "cache_addr", "advertise_addr", "peers"];
         remove_keys(cluster, &addresses);
         remove_keys(cluster, &["node_name", "state_dir", "keys_file"]);
     }

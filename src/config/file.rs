@@ -11,6 +11,7 @@ mod macros;
 mod admin;
 mod auth;
 mod authorization;
+mod cache;
 mod cluster;
 mod compression;
 mod cors;
@@ -49,6 +50,7 @@ use crate::proxy::http_plan::HttpOptions;
 pub(super) use admin::*;
 pub(super) use auth::*;
 pub(super) use authorization::*;
+pub(super) use cache::*;
 pub(super) use cluster::*;
 pub(super) use compression::*;
 pub(super) use cors::*;
@@ -182,6 +184,7 @@ impl File {
             rule.auth = rule.auth.take().filter(|auth| auth.enabled);
             rule.compression = rule.compression.take().filter(|compression| compression.enabled);
             Cors::remove_disabled(rule);
+            Cache::remove_disabled(rule);
             for route in rule.routes.iter_mut().flatten() {
                 normalize_limits(&mut route.rate_limit);
                 // A disabled `auth` is kept if it overrides the rule's `auth`.

@@ -59,6 +59,7 @@ pub(super) fn is_disabled(node: &SpannedNode) -> bool {
     pairs.iter().any(|(key, value)| has_text(key, "enabled") && is_false(value))
 }
 
-fn has_text(node: &SpannedNode, word: &str) -> bool {
+/// Whether `node` is the keyword `word`.
+pub(super) fn has_text(node: &SpannedNode, word: &str) -> bool {
     matches!(&node.value, Value::Scalar { text, .. } if matches_keyword(text.trim(), word))
 }

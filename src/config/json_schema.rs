@@ -68,7 +68,7 @@ impl Builder {
     /// Builds the JSON Schema of one key, with its description. Returns `None` for a reserved key.
     fn property(&mut self, key: &Key, scope: &Scope) -> Option<Value> {
         let (kind, may_be_empty) = match &key.presence {
-            Presence::Optional(kind) | Presence::NoOp(kind) => (kind, true),
+            Presence::Optional(kind) => (kind, true),
             Presence::Guard(kind, guard) => (kind, guard.unless.is_some()),
             Presence::Required(kind) | Presence::RequiredUnless(kind, _) => (kind, false),
             Presence::Reserved => return None,
@@ -129,7 +129,6 @@ impl Builder {
             Kind::Pairs(..) => vec![map(text())],
             Kind::PairsOfMore(..) => vec![map(any_of(list_or_single(vec![text()])))],
             Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
-            Kind::Disabled => vec![disabled_section()],
         }
     }
 

@@ -8,9 +8,7 @@
 //! ```
 //!
 //! A value that the schema rejects is removed and checking continues, so that one run reports every
-//! error. Keys and values reserved for a later release are rejected by name, never ignored. A
-//! reserved key is accepted if it only requests the current behavior, as in
-//! `cache: { enabled: false }`.
+//! error. Keys and values reserved for a later release are rejected by name, never ignored.
 
 mod digest;
 mod documents;

@@ -44,8 +44,6 @@ pub(super) enum Presence {
     Required(Kind),
     /// A possibly empty list that is required unless the named key is set.
     RequiredUnless(Kind, &'static str),
-    /// Accepted only if it requests the current behavior, so the value is not used.
-    NoOp(Kind),
     /// Reserved for a later release and rejected by name.
     Reserved,
 }
@@ -100,8 +98,6 @@ pub(super) enum Kind {
     PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>),
     /// A mapping from names that this function accepts to values of the given kind.
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
-    /// A reserved section that is accepted only with `enabled: false`.
-    Disabled,
 }
 
 /// An accepted keyword.
@@ -139,12 +135,6 @@ pub(super) const fn required(kind: Kind) -> Key {
 
 pub(super) const fn required_unless(kind: Kind, sibling: &'static str) -> Key {
     Key::new(Presence::RequiredUnless(kind, sibling))
-}
-
-/// Declares a key that is accepted only if it requests the current behavior. Its value is
-/// unused.
-pub(super) const fn no_op(kind: Kind) -> Key {
-    Key::new(Presence::NoOp(kind))
 }
 
 /// Declares a key that is reserved for a later release, and is rejected if it is set.

@@ -11,15 +11,18 @@ use std::sync::Arc;
 
 use super::error::{ConfigError, Problem, quote};
 use super::file::{Mapping, Yaml};
-use super::guard::{empty_guard_error, is_disabled};
+use super::guard::{empty_guard_error, has_text, is_disabled};
 use super::positions::Positions;
 use super::scalars::matches_keyword;
 use super::schema::walk::join;
-use super::schema::{Key, Kind, Presence};
+use super::schema::{BYTES, Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
 use unknown::{key_list, unknown_key_error};
 use values::{check_scalar, type_mismatch, unsupported};
+
+/// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
+const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
 
 /// Checks the document against `schema`. Returns the valid values, the position of each field,
 /// and the errors. `files` names the files of a configuration directory.
@@ -100,12 +103,6 @@ impl Checker {
                 },
                 _ => self.section(keys, node, field),
             },
-            Kind::Disabled => {
-                if !is_disabled(node) {
-                    return self.reject(node, field, unsupported("", "remove it"));
-                }
-                Some(Yaml::Null)
-            }
             Kind::Pairs(check_name, check_value) => {
                 self.pairs(*check_name, *check_value, false, node, field)
             }
@@ -323,16 +320,10 @@ impl Checker {
                 _ if is_empty => {
                     seen.remove(name);
                 }
-                Presence::NoOp(Kind::Disabled) if !is_disabled(value) => {
-                    self.reject(key_node, &child_field, unsupported("", "remove it"));
-                }
-                // Version 0.1.0 reserved this key, and accepts anything next to `enabled: false`.
-                Presence::Optional(_) if key.name == "compression" && is_disabled(value) => {
-                    let disabled = [(Yaml::from("enabled"), Yaml::Bool(false))];
-                    checked.insert(key.name.into(), Yaml::Mapping(disabled.into_iter().collect()));
-                }
-                Presence::NoOp(kind) => {
-                    self.value(kind, value, &child_field);
+                Presence::Optional(_)
+                    if ONCE_RESERVED.contains(&key.name) && is_disabled(value) =>
+                {
+                    checked.insert(key.name.into(), disabled_section(value));
                 }
                 Presence::Required(_) if matches!(&value.value, Value::List(items) if items.is_empty()) =>
                 {
@@ -423,6 +414,18 @@ fn has_section_key(kind: &Kind, pairs: &[(SpannedNode, SpannedNode)]) -> bool {
         _ => String::new(),
     };
     pairs.iter().any(|(name, _)| keys.iter().any(|key| matches_keyword(&text(name), key.name)))
+}
+
+/// The checked form of a disabled section in [`ONCE_RESERVED`]. Only a valid `max_size` is kept,
+/// because a rule whose cache is disabled still sets the size for its routes.
+fn disabled_section(node: &SpannedNode) -> Yaml {
+    let mut section = Mapping::from_iter([(Yaml::from("enabled"), Yaml::Bool(false))]);
+    if let Value::Map(pairs) = &node.value {
+        let size = pairs.iter().find(|(key, _)| has_text(key, "max_size"));
+        let size = size.and_then(|(_, value)| check_scalar(&BYTES, value).ok());
+        section.extend(size.map(|size| (Yaml::from("max_size"), size)));
+    }
+    Yaml::Mapping(section)
 }
 
 /// Escapes and truncates an unknown key for display.

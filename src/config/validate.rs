@@ -137,9 +137,15 @@ pub(super) fn plan(
     let filters = filters::plans(file, &rules, &mut diagnostics);
     let admin = admin(&file.admin, &mut diagnostics);
     let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync_bind));
+    let cache =
+        cluster.as_ref().and_then(|cluster| Some(("cluster.cache_addr", cluster.cache_bind?)));
     let health = admin.health.map(|health| ("admin.health_endpoint", health));
-    let internal_listeners: Vec<_> =
-        [("admin.listen", admin.listen)].into_iter().chain(health).chain(sync).collect();
+    let internal_listeners: Vec<_> = [("admin.listen", admin.listen)]
+        .into_iter()
+        .chain(health)
+        .chain(sync)
+        .chain(cache)
+        .collect();
     listeners::check(&rules, &internal_listeners, &mut diagnostics);
     let uses_trusted_proxies = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {

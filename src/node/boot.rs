@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 use super::admin_view::AdminView;
 use super::backend_overrides;
 use super::build::{self, RuleDeps};
+use super::cache::{self, PeerListener};
 use super::disk_writes::DiskWriteStats;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
@@ -64,6 +65,9 @@ pub enum BootError {
     /// The health endpoint's listener.
     #[error("`admin.health_endpoint`: {0}")]
     Health(ListenError),
+    /// The listener for the caches of other nodes.
+    #[error("`cluster.cache_addr`: {0}")]
+    CachePeers(ListenError),
     /// Name resolution.
     #[error("cannot set up name resolution: {0}")]
     Resolver(#[from] ResolveError),
@@ -120,6 +124,8 @@ impl Node {
             plan.admin.health.map(|address| ControlListener::health(&sockets, address));
         let health_listener = health_listener.transpose().map_err(BootError::Health)?;
 
+        let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
+
         let name = match &plan.cluster {
             Some(cluster) => cluster.node_name.clone(),
             None => "local".into(),
@@ -165,8 +171,11 @@ impl Node {
             None => stable_hash(0, cluster.label.as_bytes()),
         });
         let cookie_keys = Arc::new(CookieKeys::new(salt));
-        if let Some(keys) = plan.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()) {
+        if let Some(cluster) = &plan.cluster
+            && let Some(keys) = &cluster.keys
+        {
             cookie_keys.publish(keys.keyring.roots());
+            cache::install_keys(&caches, &keys.keyring, &cluster.label);
         }
         let rule_deps = RuleDeps {
             resolver,
@@ -278,6 +287,8 @@ impl Node {
             }
             return Err(error);
         }
+        node.listeners.lock().await.cache_peers =
+            cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
         node.serving.store(true, Relaxed);
         let bans_and_drains = maintain_bans_and_drains(Arc::downgrade(&node), bans_changed);
         let backends = maintain_backends(Arc::downgrade(&node), backends_changed);

@@ -156,6 +156,7 @@ impl Node {
         let plan = self.plan();
         self.sync_pool_overrides(&plan, &next);
         build::install_certificates(&next);
+        super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
         build::close_replaced_pools(&next, previous);

@@ -14,6 +14,8 @@ use crate::proxy::Workers;
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
     open: BTreeMap<ListenAddr, Registration>,
+    /// `cluster.cache_addr`, which no reload changes.
+    pub(super) cache_peers: Option<Registration>,
 }
 
 /// Sockets that are bound but not served yet. Dropping this closes them.
@@ -34,8 +36,8 @@ pub(super) struct ControlListener {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}{}", bind_error_hint(.error, .address))]
 pub struct ListenError {
-    address: SocketAddr,
-    error: io::Error,
+    pub(super) address: SocketAddr,
+    pub(super) error: io::Error,
 }
 
 impl Listeners {
@@ -89,6 +91,7 @@ impl Listeners {
     /// Closes all listeners, after accepting the connections in their queues.
     pub(super) async fn close_all(&mut self, workers: &Workers) {
         self.open.clear();
+        self.cache_peers = None;
         workers.unlisten_all().await;
     }
 }

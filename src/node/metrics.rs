@@ -24,6 +24,9 @@ impl Node {
             Some(cluster) => {
                 cluster.collect(out);
                 self.rule_deps.permits.collect(out);
+                if self.boot_plan.cluster.as_ref().is_some_and(|plan| plan.cache_bind.is_some()) {
+                    super::cache::collect_peer_metrics(&self.rule_deps.caches, out);
+                }
             }
             None => Cluster::collect_standalone(out),
         }

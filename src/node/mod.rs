@@ -14,6 +14,7 @@ mod admin_view;
 mod backend_overrides;
 mod boot;
 mod build;
+mod cache;
 mod changes;
 mod cluster_events;
 mod commands;

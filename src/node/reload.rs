@@ -266,12 +266,14 @@ impl Node {
         result
     }
 
-    /// Passes new gossip keys to the cluster. If they changed, also updates the sticky cookie keys,
-    /// which are derived from them.
+    /// Passes new gossip keys to the cluster. If they changed, also updates the keys of sticky
+    /// cookies and of cache peers, which are derived from them.
     fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), KeyringError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {
             self.rule_deps.cookie_keys.publish(ring.roots());
+            let label = self.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
+            super::cache::install_keys(&self.rule_deps.caches, ring, label);
             tracing::info!(seals = %ring.primary().id, keys = ?ring.ids(), "gossip keys changed");
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
 use crate::base::metrics::Sink;
+use crate::http::cache::status::CacheResult;
 use crate::http::grpc::GrpcStatus;
 
 impl Workers {
@@ -36,6 +37,7 @@ impl Snapshot {
             if let Some(http) = &rule.http {
                 collect_request_metrics(rule, &name, out);
                 collect_route_metrics(http, &name, out);
+                collect_cache_metrics(http, &name, out);
             }
         }
     }
@@ -147,5 +149,30 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
     }
     for limit in http.limits() {
         limit.limiter().collect(limit.name(), out);
+    }
+}
+
+fn collect_cache_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
+    let Some(store) = http.cache_store() else { return };
+    let (usage, labels) = (store.usage(), &[("rule", name)]);
+    let help = "Memory that the cache uses, including fetches in progress.";
+    out.gauge("tidegate_cache_bytes", help, labels, usage.bytes as f64);
+    let help = "The limit on the cache's memory.";
+    out.gauge("tidegate_cache_max_bytes", help, labels, usage.max_bytes as f64);
+    out.gauge("tidegate_cache_responses", "Stored responses.", labels, usage.responses as f64);
+    let help = "Stored responses that were removed to make room.";
+    out.counter("tidegate_cache_evictions_total", help, labels, usage.evictions);
+    let help = "Stored responses that were removed by purges and by requests with unsafe methods.";
+    out.counter("tidegate_cache_invalidations_total", help, labels, usage.purged);
+    for (route, cache) in http.routes().filter_map(|route| Some((&*route.name, route.cache()?))) {
+        let counts = cache.counters.counts();
+        let help = "Requests that reached the cache, by result.";
+        for (result, count) in CacheResult::ALL.into_iter().zip(counts.requests) {
+            let labels = &[("rule", name), ("route", route), ("result", result.label())];
+            out.counter("tidegate_cache_requests_total", help, labels, count);
+        }
+        let help = "Body bytes of hits, stale responses and coalesced responses.";
+        let labels = &[("rule", name), ("route", route)];
+        out.counter("tidegate_cache_hit_bytes_total", help, labels, counts.hit_bytes);
     }
 }

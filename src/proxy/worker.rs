@@ -9,7 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::base::{DrainWatch, Draining, ListenAddr};
+use crate::cache::Caches;
 
+use super::http::accept_peers;
 use super::listener::accept::accept;
 use super::listener::context::ListenerContext;
 use super::worker_context::WorkerContext;
@@ -18,6 +20,8 @@ use super::worker_context::WorkerContext;
 pub(super) enum Command {
     /// Accept from this socket.
     Listen(ListenAddr, std::net::TcpListener),
+    /// Accept the fetches of other nodes' caches from this socket.
+    ListenForCachePeers(ListenAddr, std::net::TcpListener, Arc<Caches>),
     /// Drain the backlog and close the listener.
     Unlisten(ListenAddr),
     /// Drain the backlogs and close all listeners.
@@ -55,9 +59,17 @@ pub(super) async fn run(
         match command {
             None => return,
             Some(Command::Listen(address, socket)) => {
-                let previous = spawn_accept_loop(&worker, address, socket)
+                let context = Arc::new(ListenerContext::new(Arc::clone(&worker), address));
+                let accept_loop = |listener, stop| accept(listener, context, stop);
+                let previous = spawn_accept_loop(address, socket, accept_loop)
                     .and_then(|task| accept_tasks.insert(address, task));
                 stopping_tasks.extend(previous.map(AcceptTask::stop));
+            }
+            Some(Command::ListenForCachePeers(address, socket, caches)) => {
+                let context = (Arc::clone(&worker), caches);
+                let accept_loop = |listener, stop| accept_peers(listener, context, stop);
+                let task = spawn_accept_loop(address, socket, accept_loop);
+                accept_tasks.extend(task.map(|task| (address, task)));
             }
             Some(Command::Unlisten(address)) => {
                 stopping_tasks.extend(accept_tasks.remove(&address).map(AcceptTask::stop));
@@ -80,10 +92,10 @@ pub(super) async fn run(
     }
 }
 
-fn spawn_accept_loop(
-    worker: &Arc<WorkerContext>,
+fn spawn_accept_loop<F: Future<Output = ()> + Send + 'static>(
     address: ListenAddr,
     socket: std::net::TcpListener,
+    accept_loop: impl FnOnce(TcpListener, oneshot::Receiver<()>) -> F,
 ) -> Option<AcceptTask> {
     let listener = match TcpListener::from_std(socket) {
         Ok(listener) => listener,
@@ -92,9 +104,8 @@ fn spawn_accept_loop(
             return None;
         }
     };
-    let context = Arc::new(ListenerContext::new(Arc::clone(worker), address));
     let (stop, stopped) = oneshot::channel();
-    Some(AcceptTask { stop, task: tokio::spawn(accept(listener, context, stopped)) })
+    Some(AcceptTask { stop, task: tokio::spawn(accept_loop(listener, stopped)) })
 }
 
 impl AcceptTask {

@@ -11,6 +11,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::base::{DrainWatch, ListenAddr, View, time};
+use crate::cache::Caches;
 use crate::traffic::Bans;
 
 use super::memory_control::MemoryControl;
@@ -59,6 +60,19 @@ impl Workers {
     pub fn listen(&self, address: ListenAddr, sockets: Vec<TcpListener>) {
         for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
             handle.send(Command::Listen(address, socket));
+        }
+    }
+
+    /// Like [`Workers::listen`], for the sockets on which other nodes fetch from `caches`.
+    #[doc(hidden)]
+    pub fn listen_for_cache_peers(
+        &self,
+        address: ListenAddr,
+        sockets: Vec<TcpListener>,
+        caches: &Arc<Caches>,
+    ) {
+        for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
+            handle.send(Command::ListenForCachePeers(address, socket, Arc::clone(caches)));
         }
     }
 

@@ -12,6 +12,7 @@ section! {
         bind_addr: Scalar<SocketAddr> = Scalar(SocketAddr::from(([0, 0, 0, 0], 9090)))
             => optional(SOCKET_ADDRESS);
         sync_addr: Option<Scalar<SocketAddr>> => optional(SOCKET_ADDRESS);
+        cache_addr: Option<Scalar<SocketAddr>> => optional(SOCKET_ADDRESS), omit_if "Option::is_none";
         peers: Items<Scalar<Endpoint>> => optional(List(&Text(any::<Endpoint>)));
         node_name: Option<String> => optional(NAME);
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable));

@@ -82,8 +82,9 @@ rule_and_route! {
     shared auth: Option<Auth>
         => guard(AnyOf(&["basic", "forward"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
         omit_if "Option::is_none";
-    #[serde(skip)]
-    shared _cache as "cache": Reserved => no_op(Kind::Disabled);
+    /// A route's section replaces the rule's, except for `max_size`.
+    shared cache: Option<Cache>
+        => optional(Shorthand(Cache::KEYS)).http_only(), omit_if "Option::is_none";
     inherited compression: Option<Compression>
         => optional(Shorthand(Compression::KEYS)).http_only(), omit_if "Option::is_none";
     /// A route's section replaces the rule's. If it is disabled, the route has no CORS policy.

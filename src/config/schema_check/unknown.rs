@@ -85,9 +85,9 @@ fn supported(keys: &[Key]) -> impl Iterator<Item = &'static str> {
     keys.iter().filter(|key| is_supported(key)).map(|key| key.name)
 }
 
-/// Whether a hint may suggest `key`. Reserved keys and keys without an effect are excluded.
+/// Whether a hint may suggest `key`. Reserved keys are excluded.
 fn is_supported(key: &Key) -> bool {
-    !matches!(key.presence, Presence::Reserved | Presence::NoOp(_))
+    !matches!(key.presence, Presence::Reserved)
 }
 
 /// The nested keys, if the key's value is a section.

@@ -1,6 +1,6 @@
 //! Validation of `cluster:`: names, keys, and the addresses that plaintext gossip may use.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,6 +9,16 @@ use crate::base::{Host, NodeName, time};
 use crate::cluster::transport::keyring::file as keys_file;
 use crate::cluster::{ClusterPlan, Keys, Profile, is_public};
 use crate::config::file::{self, values};
+
+/// The address on which other nodes fetch from this node's cache.
+fn cache_address(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> Option<SocketAddr> {
+    let address = cluster.cache_addr.as_ref()?.0;
+    if !has_keys(cluster, diagnostics) {
+        let message = "requires cluster keys, which authenticate and encrypt its connections";
+        diagnostics.error("cluster.cache_addr", message, ENCRYPTION_HINT);
+    }
+    Some(address)
+}
 
 /// Builds the cluster plan. Without gossip keys, public addresses are errors unless `insecure`
 /// is set.
@@ -60,6 +70,7 @@ pub(super) fn plan(
     let name = name.unwrap_or_else(|| format!("{}:{}", host_name(), bind.port()));
     ClusterPlan {
         sync_bind: sync,
+        cache_bind: cache_address(cluster, diagnostics),
         advertise,
         peers: values(&cluster.peers),
         label: cluster.label.clone(),

@@ -1,5 +1,6 @@
 //! Builds the filter settings, which are stored separately from the released plan types.
 
+mod cache;
 mod cors;
 
 use std::collections::HashMap;
@@ -10,6 +11,8 @@ use crate::base::RuleName;
 use crate::config::file::{self, File};
 use crate::proxy::RulePlan;
 use crate::proxy::http::filter::{FilterSettings, RuleFilterSettings};
+use crate::proxy::http_plan::RoutePlan;
+use cache::CacheContext;
 
 /// The settings of each HTTP rule. `rules` has each rule's plan with its index in the file.
 pub(super) fn plans(
@@ -23,7 +26,8 @@ pub(super) fn plans(
         let (path, clustered) = (format!("rules[{i}]"), file.cluster.is_some());
         let context =
             RuleContext { rule, rule_path: &path, name: &plan.name, path: &path, clustered };
-        let base = for_rule(context, diagnostics);
+        let cache = CacheContext::new(file, plan, context, diagnostics);
+        let base = for_rule(&cache, context, diagnostics);
         let mut routes = Vec::with_capacity(rule.routes.len());
         // The plan also omits rejected routes, so the indexes agree.
         let route_configs = rule.routes.iter().enumerate();
@@ -34,27 +38,34 @@ pub(super) fn plans(
             let name = super::http::full_name(&plan.name, &route_plan.name);
             let context =
                 RuleContext { name: &name, path: &format!("{path}.routes[{j}]"), ..context };
-            routes.push(for_route(route, &base, context, diagnostics));
+            routes.push(for_route((route, route_plan), (&base, &cache), context, diagnostics));
         }
-        plans.insert(plan.name.clone(), RuleFilterSettings { rule: base, routes });
+        let is_cached = routes.iter().chain([&base]).any(|settings| settings.cache.is_some());
+        let cache_size = is_cached.then_some(cache.max_size);
+        plans.insert(plan.name.clone(), RuleFilterSettings { rule: base, routes, cache_size });
     }
     plans
 }
 
-/// Builds the HTTP filter settings of a rule, which consist of its CORS policy.
-fn for_rule(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) -> FilterSettings {
+/// Builds the HTTP filter settings of a rule.
+fn for_rule(
+    cache: &CacheContext<'_>,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> FilterSettings {
     let rule = context.rule;
     let cors = cors::plan(rule.cors.as_ref(), None, &rule.response_headers, context, diagnostics);
-    FilterSettings { cors }
+    FilterSettings { cors, cache: cache.for_rule(context, diagnostics) }
 }
 
 /// Builds the HTTP filter settings of a route, which inherits the rule's settings in `base`.
 fn for_route(
-    route: &file::Route,
-    base: &FilterSettings,
+    (route, plan): (&file::Route, &RoutePlan),
+    (base, cache): (&FilterSettings, &CacheContext<'_>),
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> FilterSettings {
     let (config, edits) = (route.cors.as_ref(), &route.response_headers);
-    FilterSettings { cors: cors::plan(config, base.cors.as_ref(), edits, context, diagnostics) }
+    let cors = cors::plan(config, base.cors.as_ref(), edits, context, diagnostics);
+    FilterSettings { cors, cache: cache.for_route(route, plan, context, diagnostics) }
 }

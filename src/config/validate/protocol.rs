@@ -36,6 +36,7 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
     unsupported.retain(|key| match *key {
         "compression" => rule.compression.is_some(),
         "auth" => rule.auth.is_some(),
+        "cache" => rule.cache.is_some(),
         "cors" => rule.cors.is_some(),
         _ => true,
     });

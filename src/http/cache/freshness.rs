@@ -60,6 +60,12 @@ impl Freshness {
         if is_within(self.stale_if_error) { Usability::OnError } else { Usability::Expired }
     }
 
+    /// Whether the response could serve more than the request that fetched it. The time that the
+    /// fetch took is disregarded, because the requests that waited for it are just as old.
+    pub fn is_reusable(&self) -> bool {
+        self.reported_age < self.lifetime + self.stale_while_revalidate
+    }
+
     /// The remaining lifetime at this `age`, in whole seconds. It is negative for a stale response.
     pub fn ttl_seconds(&self, age: Duration) -> i64 {
         self.lifetime.as_secs() as i64 - age.as_secs() as i64

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::directives::Directives;
+use super::freshness::Freshness;
 use crate::http::client::Origin;
 use crate::http::field_name::{Role, fold, is_alias};
 use crate::http::header_list::Fields;
@@ -32,6 +33,15 @@ pub struct Requester {
     pub audience: Audience,
     /// The request has the `no-store` directive.
     pub no_store: bool,
+}
+
+impl Requester {
+    /// Whether this request may get a stored response. A backend might respond differently to a
+    /// client with credentials, unless it has marked the response as shared.
+    #[inline]
+    pub fn accepts(&self, freshness: &Freshness) -> bool {
+        self.audience != Audience::Credentials || freshness.allows_credentials
+    }
 }
 
 /// The caching headers of a request.

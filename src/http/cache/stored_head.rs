@@ -4,7 +4,7 @@ use super::conditional::weak_match;
 use crate::http::field_name::Role;
 use crate::http::forward::listed_in_connection;
 use crate::http::header_list::HeaderList;
-use crate::http::message::{Field, MAX_FIELDS, ResponseHead};
+use crate::http::message::{Field, Framing, MAX_FIELDS, ResponseHead, Version};
 use crate::http::sink::FieldSink as _;
 
 /// Headers that describe the stored bytes, so that a 304 cannot change them.
@@ -73,6 +73,24 @@ impl StoredHead {
             reason: self.reason.clone(),
             fields: fields.clone(),
         })
+    }
+
+    /// The borrowed form of this head, with other `fields` and a body of this `framing`.
+    pub fn with_fields<'a>(
+        &'a self,
+        fields: &'a [Field<'a>],
+        framing: Framing,
+    ) -> ResponseHead<'a> {
+        ResponseHead {
+            status: self.status,
+            reason: &self.reason,
+            version: Version::Http11,
+            fields,
+            body: framing,
+            keep_alive: true,
+            max_idle_secs: 0,
+            length: 0,
+        }
     }
 
     /// The headers of a conditional request for this response.

@@ -15,13 +15,15 @@ pub struct HeaderChanges {
     etag: Option<Vec<u8>>,
     /// Replaces the first `Vary` header, or is added. `None` if no change is needed.
     vary: Option<Vec<u8>>,
+    /// The length of the compressed body, if it is known in advance.
+    pub length: Option<u64>,
 }
 
 impl HeaderChanges {
     /// The changes for an eligible response with these `fields`.
     pub(super) fn new(fields: &[Field<'_>], encoding: Option<ContentEncoding>) -> Self {
         let etag = encoding.and_then(|_| strong_etag(fields));
-        Self { encoding, etag: etag.map(to_weak_etag), vary: updated_vary(fields) }
+        Self { encoding, etag: etag.map(to_weak_etag), vary: updated_vary(fields), length: None }
     }
 
     /// The changes for a 304 if `if_none_match` contains the weak tag of a compressed response. A
@@ -34,6 +36,7 @@ impl HeaderChanges {
             encoding: None,
             etag: Some(etag),
             vary: updated_vary(fields),
+            length: None,
         })
     }
 
@@ -67,10 +70,12 @@ impl HeaderChanges {
     }
 
     /// Returns `head` with the `fields` produced by [`HeaderChanges::fields`]. A compressed body
-    /// becomes chunked, because its length is not known in advance.
+    /// becomes chunked, unless its length is known in advance.
     pub fn head<'a>(&self, head: &ResponseHead<'a>, fields: &'a [Field<'a>]) -> ResponseHead<'a> {
         let body = match head.body {
-            Framing::Length(_) | Framing::UntilClose if self.encoding.is_some() => Framing::Chunked,
+            Framing::Length(_) | Framing::UntilClose if self.encoding.is_some() => {
+                self.length.map_or(Framing::Chunked, Framing::Length)
+            }
             body => body,
         };
         ResponseHead { fields, body, ..*head }

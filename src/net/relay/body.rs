@@ -93,17 +93,28 @@ impl<'a> BodyTransfer<'a> {
         max: usize,
         consume: impl FnOnce(&mut Context<'_>, &mut MessageStream, &mut [u8]) -> (usize, T),
     ) -> Poll<io::Result<T>> {
-        let allowed = ready!(self.direction.poll_read_quota(cx, &mut self.active)).min(max);
+        let allowed = ready!(self.poll_quota(cx)).min(max);
         with_shared_buffer(|buffer| {
             let read = ready!(from.poll_read(cx, buffer, allowed))?;
             let (consumed, result) = consume(cx, from, &mut buffer[..read]);
             if consumed < read {
                 from.put_back(&buffer[consumed..read]);
             }
-            self.active = true;
-            self.direction.charge(consumed);
+            self.charge(consumed);
             Poll::Ready(Ok(result))
         })
+    }
+
+    /// For a body that comes from memory: waits until the pacers allow more bytes, and returns their
+    /// maximum number. Report the bytes that were sent to [`BodyTransfer::charge`].
+    pub(crate) fn poll_quota(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
+        self.direction.poll_read_quota(cx, &mut self.active)
+    }
+
+    /// Counts `bytes` against the pacers.
+    pub(crate) fn charge(&mut self, bytes: usize) {
+        self.active = true;
+        self.direction.charge(bytes);
     }
 
     /// Copies chunks from `from` to `to` until the body is complete and flushed. Yields to other

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::net::prefetch;
+use crate::net::tls::TlsMode;
+use crate::proxy::http::RuleCache;
 use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
@@ -57,7 +59,19 @@ pub(super) fn build(
         stats: previous.stats(""),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
-    let mut rule = HttpRule::with_filter_settings(http, default_route, routes, filters)?;
+    let cache = filters.cache_size.map(|max_size| RuleCache {
+        // The size of a reused store changes when the snapshot is published.
+        store: previous
+            .rule
+            .and_then(HttpRule::cache_store)
+            .cloned()
+            .unwrap_or_else(|| deps.caches.new_store(max_size)),
+        node: Arc::clone(&deps.caches),
+        has_client_certificates: plan.tls.as_ref().is_some_and(
+            |tls| matches!(&tls.mode, TlsMode::Terminate(terminate) if terminate.clients.is_some()),
+        ),
+    });
+    let mut rule = HttpRule::with_filter_settings(http, default_route, routes, filters, cache)?;
     if let Some(old) = previous.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::policy::{Budget, MIN_CLOSED_BYTES, PressureState, count_to_close};
-use super::source::MemorySource;
+use super::source::{MemorySample, MemorySource};
 use crate::base::events::{EventKind, EventSink};
 use crate::base::metrics::Sink;
 use crate::base::{NodeName, time};
@@ -29,6 +29,8 @@ const SEARCH_PAUSE_FACTOR: u32 = 10;
 /// The node's handle to the thread, which stops when this is dropped.
 pub(in crate::node) struct MemoryMonitor {
     settings: mpsc::Sender<MaxMemory>,
+    /// Has the capacity of the host or the cgroup.
+    first_sample: MemorySample,
     status: Arc<Mutex<Status>>,
     /// Declared after `settings`, because dropping the sender stops the thread.
     _thread: JoinOnDrop,
@@ -64,7 +66,8 @@ impl MemoryMonitor {
         (events, node): (EventSink, NodeName),
     ) -> io::Result<MemoryMonitor> {
         let now = time::now();
-        let budget = Budget::new(setting, source.sample(now));
+        let first_sample = source.sample(now);
+        let budget = Budget::new(setting, first_sample);
         log_limit(budget.limit);
         let status = Arc::new(Mutex::new(Status { budget, ..Status::default() }));
         let monitor = MonitorThread {
@@ -84,13 +87,18 @@ impl MemoryMonitor {
         let thread = thread::Builder::new()
             .name("memory".to_owned())
             .spawn(move || monitor.run(&receiver))?;
-        Ok(MemoryMonitor { settings, status, _thread: JoinOnDrop(Some(thread)) })
+        Ok(MemoryMonitor { settings, first_sample, status, _thread: JoinOnDrop(Some(thread)) })
     }
 
     /// Applies the setting of a reloaded configuration.
     pub(in crate::node) fn configure(&self, setting: MaxMemory) {
         // The thread runs for as long as this sender exists.
         let _ = self.settings.send(setting);
+    }
+
+    /// The limit in bytes that `setting` results in.
+    pub(in crate::node) fn limit(&self, setting: MaxMemory) -> Option<u64> {
+        Budget::new(setting, self.first_sample).limit
     }
 
     pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {

@@ -69,6 +69,9 @@ fn write_request_fields(line: &mut FieldWriter<'_>, request: &RequestDetails) {
     if request.encoding.is_some() {
         line.label("encoding", request.encoding);
     }
+    if request.cache.is_some() {
+        line.label("cache", request.cache);
+    }
 }
 
 /// Writes the combined log format of Apache and nginx.

@@ -50,6 +50,8 @@ pub(crate) struct RequestDetails {
     pub(crate) first_byte: Duration,
     /// The content encoding, if this node compressed the response.
     pub(crate) encoding: Option<&'static str>,
+    /// What the cache did, if the request reached it.
+    pub(crate) cache: Option<&'static str>,
 }
 
 /// The TLS details of a session, and any error text.

@@ -161,6 +161,10 @@ request_reasons! {
     NoWebSocket = "no_websocket",
     BadWebSocketAccept = "bad_websocket_accept",
     WebSocketNotAccepted = "websocket_not_accepted",
+    /// The request has `only-if-cached`, and no stored response is usable.
+    NotCached = "not_cached",
+    /// The client delayed the other clients of a coalesced response for too long.
+    SlowReader = "slow_reader",
 }
 
 impl From<Reason> for RequestReason {

@@ -10,6 +10,7 @@ use crate::http::message::{Framing, ResponseHead, Version};
 use crate::net::h2::ServerStream;
 use crate::proxy::outcome::Reason;
 
+use super::cache;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
@@ -70,7 +71,15 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         filter.on_request(cx).await?;
     }
     Err(match &route.action {
-        Action::Forward(groups) => return Ok(forward(cx, &route, groups).await?),
+        Action::Forward(groups) => {
+            // Boxed, so that routes without a cache do not pay for its size.
+            if route.cache.is_some()
+                && let Some(disposition) = Box::pin(cache::serve(cx, &route, groups)).await?
+            {
+                return Ok(disposition);
+            }
+            return Ok(forward(cx, &route, groups).await?);
+        }
         // Any success would tell an HTTP/2 client that its WebSocket is open.
         Action::Respond(fixed)
             if (200..300).contains(&fixed.status) && cx.request.websocket_accept.is_some() =>

@@ -13,6 +13,7 @@
 
 mod access;
 mod auth;
+mod cache;
 mod compression;
 mod concurrency;
 mod context;
@@ -28,9 +29,10 @@ use std::sync::Arc;
 
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 
-use super::route::RouteParts;
+use super::route::{CacheSettings, RouteParts, RuleCache};
 use access::AccessFilter;
 use auth::AuthFilter;
+use cache::CacheFilter;
 use compression::CompressionFilter;
 #[cfg(test)]
 pub(super) use compression::Compressor;
@@ -50,6 +52,8 @@ pub(super) use sticky::sticky_pool;
 pub struct FilterSettings {
     /// The CORS policy. `None` leaves CORS to the backend.
     pub cors: Option<Arc<CorsPolicy>>,
+    /// `None` if the route does not use the cache.
+    pub cache: Option<CacheSettings>,
 }
 
 /// The filter settings of a rule and of its routes.
@@ -61,6 +65,8 @@ pub struct RuleFilterSettings {
     /// In the order of the plan's routes, with inheritance resolved. A route without an entry uses
     /// the rule's settings.
     pub routes: Vec<FilterSettings>,
+    /// The `max_size` of the rule's cache. `None` if no route uses it.
+    pub cache_size: Option<u64>,
 }
 
 impl RuleFilterSettings {
@@ -79,16 +85,22 @@ pub(super) struct RuleFilters {
     preflights: Option<Preflights>,
     /// Whether any route of the rule matches on `Origin`.
     matches_origin: bool,
+    pub(super) cache: Option<RuleCache>,
 }
 
 impl RuleFilters {
-    pub(super) fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Self {
+    pub(super) fn new(
+        plan: &HttpPlan,
+        settings: &RuleFilterSettings,
+        cache: Option<RuleCache>,
+    ) -> Self {
         let matches_origin = cors::matches_origin(plan);
         let cors = CorsFilter::new(&settings.rule, matches_origin).map(Filter::Cors);
         RuleFilters {
             unrouted: cors.into_iter().chain([Filter::Grpc]).collect(),
             preflights: Preflights::new(plan, settings),
             matches_origin,
+            cache,
         }
     }
 }
@@ -101,6 +113,7 @@ pub(super) enum Filter {
     Concurrency(ConcurrencyFilter),
     Sticky,
     Headers,
+    Cache(CacheFilter),
     Compression(CompressionFilter),
     Cors(CorsFilter),
     Grpc,
@@ -123,6 +136,7 @@ impl Filter {
             parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency),
             options.sticky.is_some().then_some(Filter::Sticky),
             Some(Filter::Headers),
+            rule_filters.cache.as_ref().map(CacheFilter::new).map(Filter::Cache),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
             CorsFilter::new(settings, rule_filters.matches_origin).map(Filter::Cors),
             Some(Filter::Grpc),

@@ -7,25 +7,25 @@ use std::task::Context;
 
 use crate::base::memory::MemoryAccount;
 use crate::http::forward::ClientFraming;
-use crate::http::grpc::GrpcStatus;
 use crate::http::head::HeadLimits;
-use crate::http::message::{Framing, ResponseHead, Version};
+use crate::http::message::{ResponseHead, Version};
 use crate::net::h2::ClientKey;
 use crate::net::{ByteCounter as _, HeaderVersion, MessageStream};
 use crate::proxy::live_connection::Activity;
-use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::outcome::Reason;
 use crate::proxy::rule::Rule;
-use crate::upstream::{ConnectionOwner, Lease, Pool, PrivateScope, SelectionParams};
+use crate::upstream::{Lease, Pool, PrivateScope, SelectionParams};
 
 use super::bandwidth::ClientBandwidth;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::{
-    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchOutcome,
-    FetchRequest, ReceivedResponse, RetryPolicy, fetch,
+    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest,
+    ReceivedResponse, RetryPolicy, fetch,
 };
 use super::filter::{RequestContext, ResponseSource, sticky_pool};
 use super::respond::{Download, OutgoingResponse, send_response};
+use super::response_end::{abort, finish};
 use super::route::{Action, Groups, Route};
 use super::stream::OutgoingHead;
 
@@ -47,9 +47,11 @@ pub(super) async fn forward(
     match (proxied.progress, result) {
         (ResponseProgress::TunnelEnded(disposition), _) => Ok(disposition),
         (ResponseProgress::Responding(framing), Ok(outcome)) => {
-            Ok(proxied.finish(framing, outcome))
+            Ok(finish(proxied.cx, framing, outcome))
         }
-        (ResponseProgress::Responding(framing), Err(error)) => Ok(proxied.abort(framing, error)),
+        (ResponseProgress::Responding(framing), Err(error)) => {
+            Ok(abort(proxied.cx, framing, error))
+        }
         (ResponseProgress::Waiting, result) => {
             Err(result.err().unwrap_or(ProxyError::upstream(502, RequestReason::NoResponse)))
         }
@@ -88,19 +90,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
     /// Prepares to forward the request of `cx`: looks up the client's bandwidth limits, and whether
     /// an NTLM or Negotiate login requires backend connections reserved for this client.
     fn new(cx: &'a mut RequestContext<'c>, route: &'a Route, groups: &'a Groups) -> Self {
-        let request = &*cx.request;
-        let has_connection_auth = request.sends_connection_auth(route, |out| {
-            request.write_backend_head(out, route, cx.info.identity(), true);
-        });
-        let private_scope = cx.info.private_connections.scope_for(
-            connection_owner(cx),
-            has_connection_auth,
-            || groups.pools(),
-        );
-        let limits = [cx.rule.client_pacers.as_ref(), route.parts.client_pacers.as_ref()];
-        // A load balancer's own health check uses no client's bandwidth.
-        let limits = if cx.session.is_health_check { [None; 2] } else { limits };
-        let bandwidth = ClientBandwidth::for_client(limits, request.client.ip());
+        let (private_scope, bandwidth) = (cx.private_scope(route, groups), cx.bandwidth(route));
         ProxiedRequest {
             cx,
             route,
@@ -133,8 +123,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
     /// Ties the client's sticky session to the backend of `lease`, which is in `pool`.
     fn bind_sticky_session(&mut self, pool: &Pool, lease: &Lease) {
         if let Some(binding) = &mut self.cx.request.binding {
-            let has_groups = self.route.parts.pools.len() > 1;
-            binding.bind(lease, has_groups.then(|| self.route.group_index(pool)));
+            binding.bind(lease, self.route.sticky_group(pool));
         }
     }
 
@@ -157,46 +146,6 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
             _ => Ok(()),
         }
     }
-
-    /// Logs a response that was sent completely, and returns what to do with the client's connection.
-    fn finish(&mut self, framing: ClientFraming, outcome: FetchOutcome) -> Disposition {
-        let cx = &mut *self.cx;
-        match outcome.last_failure {
-            None => cx.record.finish_with_sent_status(Reason::Ok.into(), Side::Client),
-            Some(reason) => cx.record.finish_with_sent_status(reason, Side::Upstream),
-        }
-        if outcome.is_request_sent && framing.keep_alive {
-            Disposition::KeepAlive(cx.record.ended_at())
-        } else if outcome.is_request_sent && !cx.request.keep_alive && cx.client.can_close_cleanly()
-        {
-            // The client sends nothing more, so closing immediately cannot discard the response.
-            Disposition::Ended(Outcome::new(Reason::Ok, Side::Proxy))
-        } else {
-            Disposition::Close
-        }
-    }
-
-    /// Logs a response that failed after its head was sent. The client's connection is closed
-    /// normally if the framing reveals the truncation, and is reset otherwise.
-    fn abort(&mut self, framing: ClientFraming, error: ProxyError) -> Disposition {
-        let cx = &mut *self.cx;
-        if error == ProxyError::CLIENT_GONE {
-            let reason = cx.stream_error().unwrap_or(error.reason);
-            cx.record.finish_with_sent_status(reason, error.side);
-            return Disposition::Ended(error.outcome());
-        }
-        if let (Some(call), RequestReason::BodyTooLarge) = (&cx.request.grpc, error.reason) {
-            call.set_status(GrpcStatus::ResourceExhausted);
-        }
-        cx.record.finish_with_sent_status(error.reason, error.side);
-        let shows_truncation = error.has_reason(Reason::AnswerTruncated)
-            && framing.framing != Framing::UntilClose
-            && cx.request.head.version != Version::Http2;
-        match shows_truncation {
-            true => Disposition::CloseTruncated(error.outcome()),
-            false => Disposition::Reset(error.outcome()),
-        }
-    }
 }
 
 impl Caller for ProxiedRequest<'_, '_> {
@@ -213,7 +162,7 @@ impl Caller for ProxiedRequest<'_, '_> {
                 keeps_alive: self.route.keeps_connections,
                 private_scope: self.private_scope.as_deref(),
                 private_connections: &cx.info.private_connections,
-                owner: connection_owner(cx),
+                owner: cx.connection_owner(),
             },
             timeouts: cx.timeouts(),
             response_limits: HeadLimits::for_responses(cx.http.options.max_header),
@@ -343,14 +292,14 @@ impl Caller for ProxiedRequest<'_, '_> {
         let record = &mut self.cx.record;
         match event {
             FetchEvent::Connected { pool, reached: acquired } => {
-                record.record_connect(acquired);
+                record.timings.record_connect(acquired);
                 self.bind_sticky_session(pool, &acquired.lease);
             }
             FetchEvent::Resumed { pool, lease } => {
-                record.set_backend(lease.address());
+                record.timings.backend = Some(lease.address());
                 self.bind_sticky_session(pool, lease);
             }
-            FetchEvent::ConnectFailed(error) => record.record_connect_failure(error),
+            FetchEvent::ConnectFailed(error) => record.timings.record_connect_failure(error),
             FetchEvent::Waiting { is_request_sent: true } => {
                 record.report(Activity::Answering, |_| ())
             }
@@ -359,7 +308,7 @@ impl Caller for ProxiedRequest<'_, '_> {
             }
             FetchEvent::Uploaded(0) => {}
             FetchEvent::Uploaded(bytes) => record.moved(bytes, 0),
-            FetchEvent::AttemptEnded => record.record_attempt_end(),
+            FetchEvent::AttemptEnded => record.timings.record_attempt_end(),
             // Further bytes from the client belong to this body, so the connection cannot be reused.
             FetchEvent::BodyAbandoned => {
                 (self.cx.request.body, self.cx.request.keep_alive) = (None, false)
@@ -397,12 +346,11 @@ impl Caller for ProxiedRequest<'_, '_> {
     }
 
     fn fallback_pool(&self, tried: &[Arc<Pool>]) -> Option<Arc<Pool>> {
-        let pool = self.groups.pick_except(tried, |bound| self.random_below(bound));
-        pool.or_else(|| self.groups.last_resort(tried)).cloned()
+        self.groups.fallback(tried, |bound| self.random_below(bound))
     }
 
     fn backend_count(&self, _: &Pool) -> usize {
-        self.groups.pools().map(|pool| pool.members().len()).sum()
+        self.groups.backend_count()
     }
 
     /// Switches a queued request to the reloaded version of its route, and returns the new pool.
@@ -415,9 +363,4 @@ impl Caller for ProxiedRequest<'_, '_> {
         self.reloaded = Some((rule, route));
         Some(pool)
     }
-}
-
-#[inline]
-fn connection_owner(cx: &RequestContext<'_>) -> ConnectionOwner {
-    ConnectionOwner { client: cx.request.client.ip(), is_auth_service: false }
 }

@@ -52,7 +52,7 @@ impl IdentityHeaders {
         let (mut names, mut address_names) = (Vec::<&String>::new(), Vec::<&String>::new());
         for (edits, options) in routes.chain([(&plan.request_headers, &plan.options)]) {
             let written = edits.set.iter().chain(&edits.add);
-            let identities = written.filter(|(_, value)| has_identity_placeholder(value));
+            let identities = written.filter(|(_, value)| has_placeholder(value, "{identity}"));
             let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
             names.extend(identities.map(|(name, _)| name));
             address_names.extend(addresses.map(|(name, _)| name));
@@ -106,8 +106,9 @@ fn reservable_names(mut names: Vec<&String>) -> Vec<String> {
     names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect()
 }
 
-fn has_identity_placeholder(template: &str) -> bool {
-    template.replace("{{", "").contains("{identity}")
+/// Whether a header template contains `placeholder`, which includes its braces.
+pub(super) fn has_placeholder(template: &str, placeholder: &str) -> bool {
+    template.replace("{{", "").contains(placeholder)
 }
 
 /// Whether the header name contains one of the [`IDENTITY_WORDS`].

@@ -3,7 +3,8 @@
 //! ```text
 //!   client (HTTP/1), h2 ─ request::RequestReader ─▶ Request ─▶ exchange::run
 //!                           route, Filter::on_headers            │ Filter::on_request
-//!                                                                ├─ forward ─ fetch ─▶ backend
+//!                                                                ├─ cache, on a miss ─┐
+//!                                                                ├─ forward ──────── fetch ─▶ backend
 //!                           respond::send_response ◀─────────────┘ or a local reply
 //!                           Filter::on_response
 //! ```
@@ -11,7 +12,9 @@
 //! An idle connection holds only its own future, and no buffer.
 
 mod auth;
+mod backend_timings;
 mod bandwidth;
+mod cache;
 mod client;
 mod client_info;
 mod connection_access;
@@ -32,6 +35,7 @@ mod reply;
 mod request;
 mod request_strings;
 mod respond;
+mod response_end;
 mod route;
 mod rule;
 mod sticky;
@@ -40,6 +44,7 @@ mod timeouts;
 mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};
+pub(super) use cache::accept_peers;
 pub(super) use client::{ClientProtocol, HttpClient};
 pub(super) use client_info::{ClientInfo, ProxyProtocolInfo};
 pub use matches::ShadowedRoute;
@@ -47,6 +52,6 @@ pub use matches::ShadowedRoute;
 pub(crate) use matches::match_plans;
 pub use plan_error::HttpPlanError;
 pub(super) use request_strings::RequestStrings;
-pub use route::{Route, RouteParts};
+pub use route::{CacheSettings, Route, RouteCache, RouteParts, RuleCache};
 pub use rule::HttpRule;
 pub(super) use worker::HttpWorker;

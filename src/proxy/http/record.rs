@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::base::{BackendAddr, ClientAddr, time};
+use crate::base::{ClientAddr, time};
+use crate::http::cache::status::CacheResult;
 use crate::http::compression::ContentEncoding;
 use crate::http::grpc::GrpcStatus;
 use crate::net::ByteCounter;
@@ -13,8 +14,8 @@ use crate::proxy::live_connection::{Activity, LiveConnection};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::{AcquiredConnection, DialError};
 
+use super::backend_timings::BackendTimings;
 use super::error::RequestReason;
 use super::grpc_call::GrpcCall;
 use super::request::Request;
@@ -29,13 +30,9 @@ pub(super) struct RequestRecord<'c> {
     route: Option<Arc<Route>>,
     grpc: Option<GrpcCall>,
     started_at: Instant,
-    backend: Option<BackendAddr>,
+    pub(super) timings: BackendTimings,
     /// `None` without an access log.
     log_fields: Option<Box<LogFields>>,
-    /// When the current wait for a backend started. A failed attempt does not count as waiting.
-    waiting_since: Instant,
-    wait: Duration,
-    connect: Duration,
     first_byte: Duration,
     /// 0 until a response is sent.
     status: u16,
@@ -47,7 +44,6 @@ pub(super) struct RequestRecord<'c> {
 struct LogFields {
     details: RequestDetails,
     client: ClientAddr,
-    attempts: u32,
     /// Body bytes. They are atomic because a relay counts them through a shared reference.
     up: AtomicU64,
     down: AtomicU64,
@@ -62,7 +58,6 @@ impl<'c> RequestRecord<'c> {
             Box::new(LogFields {
                 details: RequestDetails { strings, version, route, ..Default::default() },
                 client: request.client,
-                attempts: 0,
                 up: AtomicU64::new(0),
                 down: AtomicU64::new(0),
             })
@@ -73,11 +68,8 @@ impl<'c> RequestRecord<'c> {
             route: request.route.clone(),
             grpc: request.grpc.clone(),
             started_at: request.started_at,
-            backend: None,
+            timings: BackendTimings::new(request.started_at),
             log_fields,
-            waiting_since: request.started_at,
-            wait: Duration::ZERO,
-            connect: Duration::ZERO,
             first_byte: Duration::ZERO,
             status: 0,
             is_finished: false,
@@ -92,43 +84,11 @@ impl<'c> RequestRecord<'c> {
         }
     }
 
-    pub(super) fn set_backend(&mut self, address: BackendAddr) {
-        self.backend = Some(address);
-    }
-
-    /// Records the backend of an `acquired` connection, its connect attempts, and the time spent
-    /// waiting and connecting.
-    pub(super) fn record_connect(&mut self, acquired: &AcquiredConnection) {
-        self.backend = Some(acquired.lease.address());
+    /// Sets what the cache did for the request.
+    pub(super) fn set_cache_result(&mut self, result: CacheResult) {
         if let Some(log_fields) = &mut self.log_fields {
-            log_fields.attempts += acquired.attempts;
+            log_fields.details.cache = Some(result.label());
         }
-        self.connect += acquired.connect_time;
-        self.wait += acquired
-            .acquired_at
-            .duration_since(self.waiting_since)
-            .saturating_sub(acquired.connect_time);
-    }
-
-    /// Records the last backend tried, the connect attempts, and the time spent waiting and
-    /// connecting before `error`.
-    pub(super) fn record_connect_failure(&mut self, error: &DialError) {
-        if let DialError::Connect { address, .. } | DialError::Timeout { address, .. } = error {
-            self.backend = Some(*address);
-        }
-        if let Some(log_fields) = &mut self.log_fields {
-            log_fields.attempts += error.attempts();
-        }
-        let wait_start = self.waiting_since;
-        self.record_attempt_end();
-        self.connect += error.connect_time();
-        self.wait +=
-            self.waiting_since.duration_since(wait_start).saturating_sub(error.connect_time());
-    }
-
-    /// Marks the end of an attempt or backoff. Wait time for the next attempt is measured from now.
-    pub(super) fn record_attempt_end(&mut self) {
-        self.waiting_since = time::now();
     }
 
     /// Records the final response's `status`, and the time `at` which its head was available.
@@ -161,7 +121,7 @@ impl<'c> RequestRecord<'c> {
         registry.update_report(|live| {
             let Some(live) = live else { return };
             live.activity = live.activity.max(activity);
-            let backend = self.backend.filter(|backend| !live.backends.contains(backend));
+            let backend = self.timings.backend.filter(|backend| !live.backends.contains(backend));
             live.backends.extend(backend);
             (live.up, live.down) = self.session.bytes();
             add_details(live);
@@ -196,13 +156,13 @@ impl<'c> RequestRecord<'c> {
             }
         }
         let shard = self.rule.stats.shard(worker.index);
-        shard.observe_request([self.wait, self.connect, self.first_byte, total]);
+        shard.observe_request([self.timings.wait, self.timings.connect, self.first_byte, total]);
         if reason == Reason::NoLocalPort.into() {
             // This is a failure of the host, so one series and one alert cover TCP and HTTP rules.
             shard.record_request_failure(Reason::NoLocalPort);
         }
         let Some(log_fields) = self.log_fields.take() else { return };
-        let LogFields { mut details, client, attempts, up, down } = *log_fields;
+        let LogFields { mut details, client, up, down } = *log_fields;
         (details.status, details.reason, details.first_byte) =
             (status, reason.label(), self.first_byte);
         details.grpc_status = grpc.map(GrpcStatus::name);
@@ -213,14 +173,14 @@ impl<'c> RequestRecord<'c> {
             rule: self.rule.plan.name.clone(),
             client,
             listener: self.session.listener.address,
-            backend: self.backend,
+            backend: self.timings.backend,
             handshake: Duration::ZERO,
-            wait: self.wait,
-            connect: self.connect,
+            wait: self.timings.wait,
+            connect: self.timings.connect,
             total,
             up: up.into_inner(),
             down: down.into_inner(),
-            attempts,
+            attempts: self.timings.attempts,
             outcome: Outcome::new(Reason::Ok, side),
             tls: self.session.tls.clone(),
             request: Some(details),

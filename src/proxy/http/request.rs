@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use crate::auth::Credentials;
 use crate::base::{ClientAddr, time};
+use crate::http::cache::status::CacheStatus;
 use crate::http::client::{Connection, Origin};
 use crate::http::compression::ContentEncoding;
 use crate::http::header_list::HeaderList;
@@ -76,6 +77,8 @@ pub(super) struct Request {
     pub(super) coding: Option<ContentEncoding>,
     /// Set by the auth filter.
     pub(super) auth: Option<Box<AuthState>>,
+    /// Set if the request has reached the cache.
+    pub(super) cache_status: Option<CacheStatus>,
 }
 
 /// Changes to one request for its backend, in addition to the route's `request_headers`.
@@ -130,6 +133,7 @@ impl Request {
             binding: None,
             coding: None,
             auth: None,
+            cache_status: None,
         })
     }
 
@@ -161,6 +165,11 @@ impl Request {
     /// The host that the request is for.
     pub(super) fn host(&self) -> &str {
         self.default_host.as_deref().unwrap_or_else(|| self.head.host())
+    }
+
+    /// The host in the client's URL, which a trusted proxy may have reported.
+    pub(super) fn public_host(&self) -> &str {
+        self.head.forwarded_host().unwrap_or_else(|| self.host())
     }
 
     pub(super) fn origin(&self) -> Origin<'_> {

@@ -1,12 +1,15 @@
-//! Sends the head of a response. Every response, proxied or local, leaves through [`send_response`].
+//! Sends the head of a response. Every response, proxied or local, leaves through [`send_response`],
+//! except that the cache sends its own with [`encode_cached_head`].
 
 use std::borrow::Cow;
 use std::task::Context;
 use std::time::Instant;
 
 use crate::base::time;
+use crate::cache::Content;
 use crate::http::accept::Accept;
-use crate::http::body::Frame;
+use crate::http::body::{BodyFilter, Frame};
+use crate::http::compression::ContentEncoding;
 use crate::http::edits::ValueWriter;
 use crate::http::forward::{ClientFraming, ResponseHop, write_response};
 use crate::http::head::HeadLimits;
@@ -19,6 +22,7 @@ use super::filter::{RequestContext, Response, ResponseSource};
 use super::record::RequestRecord;
 use super::reply::Reply;
 use super::request::Request;
+use super::route::Route;
 use super::stream::{BodyError, BodyReader, BodyRules, BodyStart, BodyWriter, OutgoingHead};
 
 /// The `Allow` header of a 405. No route rejects these methods.
@@ -163,6 +167,39 @@ pub(super) fn send_response(
         download.record(&cx.record, request);
     }
     Ok(SentHead { framing, download, is_written: written.is_ok() })
+}
+
+/// The encoded head of a response from the cache.
+pub(super) struct EncodedHead {
+    pub(super) head: OutgoingHead,
+    pub(super) framing: ClientFraming,
+    /// How this node compresses the body. Without a `compressor`, that form of it is stored.
+    pub(super) coding: Option<ContentEncoding>,
+    pub(super) compressor: Option<Box<dyn BodyFilter>>,
+}
+
+/// Runs the response filters of `route` on a response from the cache, and encodes its head. The
+/// caller sends the head and the body. `content` is the body, if it is complete.
+pub(super) fn encode_cached_head(
+    cx: &RequestContext<'_>,
+    route: &Route,
+    head: &ResponseHead<'_>,
+    content: Option<&Content>,
+) -> EncodedHead {
+    let (request, edits) = (&*cx.request, &route.response_edits);
+    let mut response = Response::new(ResponseSource::Backend(head), &edits.edits, cx.session);
+    response.cached_content = content;
+    route.filters.iter().for_each(|filter| filter.on_response(request, &mut response));
+    let values = |out: &mut Vec<u8>, index: usize| {
+        edits.write(out, index, &request.template_values(cx.info.identity()));
+    };
+    let keep_alive = cx.may_keep_alive();
+    let mut out = OutgoingHead::for_stream(cx.client);
+    let (framing, _) =
+        HeadEncoder { cx, response: &response, values: &values, keep_alive }.encode(&mut out);
+    let coding = response.encoding.and_then(|change| change.encoding);
+    let coding = coding.filter(|_| head.body != Framing::None);
+    EncodedHead { head: out, framing, coding, compressor: response.body_filter }
 }
 
 /// Encodes the head of a filtered response.

@@ -1,5 +1,6 @@
 //! A route at run time.
 
+mod cache;
 mod edits;
 mod groups;
 mod parts;
@@ -21,6 +22,7 @@ use super::matches::matches_delimiter;
 use super::plan_error::HttpPlanError;
 use super::reply::FixedResponse;
 use super::sticky::StickySessions;
+pub use cache::{CacheSettings, RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;
 pub use parts::RouteParts;
@@ -35,6 +37,7 @@ pub struct Route {
     pub(super) options: HttpOptions,
     pub(super) action: Action,
     pub(super) filters: Box<[Filter]>,
+    pub(super) cache: Option<RouteCache>,
     pub(super) prefix: Option<PrefixRewrite>,
     pub(super) request_edits: RouteEdits,
     /// The edits for a request from a trusted proxy, which may report the client address in a header
@@ -95,7 +98,10 @@ impl Route {
         let reserved = identity_headers.names().iter().map(String::as_str);
         Arc::make_mut(&mut request_edits.edits).also_remove(reserved);
         let sticky = options.sticky.as_ref().zip(pools.first());
+        let cache = settings.cache.zip(rule_filters.cache.as_ref());
+        let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
         Ok(Route {
+            cache: cache.map(|(settings, rule)| RouteCache::new(plan, settings, rule)),
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
@@ -123,6 +129,12 @@ impl Route {
         })
     }
 
+    /// The route's use of its rule's cache, if it has any.
+    #[doc(hidden)]
+    pub fn cache(&self) -> Option<&RouteCache> {
+        self.cache.as_ref()
+    }
+
     pub(super) fn is_forwarding(&self) -> bool {
         matches!(self.action, Action::Forward(_))
     }
@@ -135,6 +147,11 @@ impl Route {
     pub(super) fn group_index(&self, pool: &Pool) -> usize {
         let name = &pool.plan().rule;
         self.parts.pools.iter().position(|candidate| candidate.plan().rule == *name).unwrap_or(0)
+    }
+
+    /// The group that a sticky cookie for `pool` names, or `None` if the route has only one.
+    pub(super) fn sticky_group(&self, pool: &Pool) -> Option<usize> {
+        (self.parts.pools.len() > 1).then(|| self.group_index(pool))
     }
 
     /// Whether the route enforces something that another route of its rule may lack.

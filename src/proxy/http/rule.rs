@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use crate::cache::Store;
+use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};
 use crate::proxy::http_plan::{
@@ -18,7 +20,7 @@ use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::{ShadowedRoute, find_shadowed, match_plans};
 use super::plan_error::HttpPlanError;
-use super::route::{Route, RouteEdits, RouteParts};
+use super::route::{Route, RouteEdits, RouteParts, RuleCache};
 
 /// The name under which requests without a route are counted. No route can have it.
 const NO_ROUTE: &str = "#none";
@@ -56,10 +58,16 @@ impl HttpRule {
         default_parts: Option<RouteParts>,
         parts: Vec<RouteParts>,
     ) -> Result<HttpRule, HttpPlanError> {
-        HttpRule::with_filter_settings(plan, default_parts, parts, &RuleFilterSettings::default())
+        HttpRule::with_filter_settings(
+            plan,
+            default_parts,
+            parts,
+            &RuleFilterSettings::default(),
+            None,
+        )
     }
 
-    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for.
+    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for, and the rule's cache.
     ///
     /// # Errors
     /// The plan has an invalid pattern, template or header edit.
@@ -69,6 +77,7 @@ impl HttpRule {
         default_parts: Option<RouteParts>,
         parts: Vec<RouteParts>,
         settings: &RuleFilterSettings,
+        cache: Option<RuleCache>,
     ) -> Result<HttpRule, HttpPlanError> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
@@ -79,7 +88,7 @@ impl HttpRule {
         let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header =
             matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
-        let filters = RuleFilters::new(plan, settings);
+        let filters = RuleFilters::new(plan, settings, cache);
         let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
             Route::new(plan, parts, settings, &filters, &identity_headers).map(Arc::new)
         };
@@ -112,6 +121,19 @@ impl HttpRule {
     #[doc(hidden)]
     pub fn filter_settings(&self) -> &RuleFilterSettings {
         &self.filter_settings
+    }
+
+    /// The rule's cache, if any route uses it.
+    #[doc(hidden)]
+    pub fn cache_store(&self) -> Option<&Arc<Store>> {
+        self.filters.cache.as_ref().map(|cache| &cache.store)
+    }
+
+    /// The route that serves a request with this `head`, whose path is normalized.
+    #[doc(hidden)]
+    pub fn route_for(&self, head: &RequestHead<'_>) -> Option<&Arc<Route>> {
+        let index = self.router.find(head, head.path);
+        index.map(|index| &self.routes[index]).or(self.fallback.as_ref())
     }
 
     /// Validates `route`.

@@ -27,7 +27,7 @@ pub(super) struct StickySessions {
 }
 
 /// The hash or cookie that binds one request to a backend.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Binding {
     /// Requests with the same hash go to the same backend.
     Hash(u64),
@@ -35,7 +35,7 @@ pub(super) enum Binding {
 }
 
 /// The client's cookie, and its next value.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct CookieBinding {
     current: Option<ParsedCookie>,
     /// The current Unix time, in seconds.

@@ -18,7 +18,7 @@ mod tests;
 mod writer;
 
 pub(super) use outgoing_head::OutgoingHead;
-pub(super) use pump::Pump;
+pub(super) use pump::{FILTER_COST, Pump, YIELD_BUDGET_BYTES};
 pub(super) use reader::{BodyError, BodyReader, BodyRules, BodyStart};
 pub(super) use request_body::RequestBody;
 pub(super) use response::{HandledHead, PolledHead, poll_response};

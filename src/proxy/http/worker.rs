@@ -6,6 +6,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
 use crate::base::time;
+use crate::cache::peer::PeerConnections;
 use crate::http::request_id::RequestId;
 use crate::http::sticky_cookie::CookieNonce;
 use crate::http::websocket;
@@ -15,6 +16,7 @@ use crate::upstream::WorkerConnections;
 #[derive(Debug)]
 pub(in crate::proxy) struct HttpWorker {
     pub(in crate::proxy) connections: WorkerConnections,
+    pub(super) cache_peers: PeerConnections,
     rng: StdRng,
     date: String,
     /// The second that `date` names.
@@ -25,6 +27,7 @@ impl Default for HttpWorker {
     fn default() -> Self {
         HttpWorker {
             connections: WorkerConnections::default(),
+            cache_peers: PeerConnections::default(),
             rng: StdRng::from_rng(&mut rand::rng()),
             date: String::new(),
             date_second: 0,
@@ -63,6 +66,7 @@ impl HttpWorker {
     /// Closes backend connections whose idle timeout has expired. Call this about once a second.
     pub(in crate::proxy) fn prune(&mut self, now: Instant) {
         self.connections.prune(now);
+        self.cache_peers.prune(now);
     }
 }
 

@@ -40,13 +40,16 @@ impl CompressionFilter {
         if let Some(coding) = change.encoding
             && head.body != Framing::None
         {
-            match start_compressor(response.session, coding, size_hint(head)) {
-                Some(compressor) => response.body_filter = Some(Box::new(compressor)),
+            if let Some(stored) = response.cached_content.and_then(|body| body.encoded(coding)) {
+                change.length = Some(stored.length());
+            } else if let Some(compressor) =
+                start_compressor(response.session, coding, size_hint(head))
+            {
+                response.body_filter = Some(Box::new(compressor));
+            } else {
                 // Respond as to a client that accepts no encoding.
-                None => {
-                    let Some(uncompressed) = changes_for(None) else { return };
-                    change = uncompressed;
-                }
+                let Some(uncompressed) = changes_for(None) else { return };
+                change = uncompressed;
             }
         }
         if change.encoding.is_some() {

@@ -9,18 +9,20 @@ use crate::http::error::HeadError;
 use crate::http::message::{Framing, RequestHead};
 use crate::net::MessageStream;
 use crate::net::h2::ServerStream;
+use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::client_info::ClientInfo;
 use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::record::RequestRecord;
 use crate::proxy::http::request::Request;
-use crate::proxy::http::route::Route;
+use crate::proxy::http::route::{Groups, Route};
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::Permit;
+use crate::upstream::{ConnectionOwner, PrivateScope};
 
 /// A request whose head was just parsed and routed.
 pub(in crate::proxy::http) struct HeadersContext<'a> {
@@ -76,6 +78,37 @@ impl RequestContext<'_> {
             && !self.request.is_last
             && !self.http.options.keep_alive.is_zero()
             && !self.session.listener.worker.is_draining()
+    }
+
+    /// The client's bandwidth limits on `route`, if it has any.
+    #[inline]
+    pub(in crate::proxy::http) fn bandwidth(&self, route: &Route) -> Option<Arc<ClientBandwidth>> {
+        let limits = [self.rule.client_pacers.as_ref(), route.parts.client_pacers.as_ref()];
+        // A load balancer's own health check uses no client's bandwidth.
+        let limits = if self.session.is_health_check { [None; 2] } else { limits };
+        ClientBandwidth::for_client(limits, self.request.client.ip())
+    }
+
+    /// Set if an NTLM or Negotiate login requires backend connections reserved for this client.
+    #[inline]
+    pub(in crate::proxy::http) fn private_scope(
+        &self,
+        route: &Route,
+        groups: &Groups,
+    ) -> Option<Box<PrivateScope>> {
+        let has_connection_auth = self.request.sends_connection_auth(route, |out| {
+            self.request.write_backend_head(out, route, self.info.identity(), true);
+        });
+        self.info.private_connections.scope_for(
+            self.connection_owner(),
+            has_connection_auth,
+            || groups.pools(),
+        )
+    }
+
+    #[inline]
+    pub(in crate::proxy::http) fn connection_owner(&self) -> ConnectionOwner {
+        ConnectionOwner { client: self.request.client.ip(), is_auth_service: false }
     }
 
     /// The request's error, if its HTTP/2 stream was reset for a malformed body.

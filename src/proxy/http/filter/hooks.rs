@@ -88,6 +88,7 @@ impl Filter {
             Filter::Auth(filter) => filter.on_response(request, response),
             Filter::Sticky => sticky::on_response(request, response),
             Filter::Headers => headers::on_response(response),
+            Filter::Cache(filter) => filter.on_response(request, response),
             Filter::Compression(filter) => filter.on_response(request, response),
             Filter::Cors(filter) => filter.on_response(request, response),
             Filter::Grpc => grpc::on_response(request, response),

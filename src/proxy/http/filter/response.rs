@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::cache::Content;
 use crate::http::body::BodyFilter;
 use crate::http::compression::HeaderChanges;
 use crate::http::edits::Edits;
@@ -39,6 +40,8 @@ pub(in crate::proxy::http) struct Response<'r> {
     pub(in crate::proxy::http) edits: Cow<'r, Edits>,
     /// How a backend's head changes for its content encoding.
     pub(in crate::proxy::http) encoding: Option<HeaderChanges>,
+    /// The body, if it is complete and in the cache. It may have stored compressed forms.
+    pub(in crate::proxy::http) cached_content: Option<&'r Content>,
     /// Transforms a backend's body.
     pub(in crate::proxy::http) body_filter: Option<Box<dyn BodyFilter>>,
     /// The rate limits that a local response reports.
@@ -63,6 +66,7 @@ impl<'r> Response<'r> {
             is_private: false,
             edits: Cow::Borrowed(edits),
             encoding: None,
+            cached_content: None,
             body_filter: None,
             limits: Vec::new(),
             realm: None,

@@ -36,7 +36,7 @@ impl Groups {
     }
 
     /// Picks by weight among the pools that are not in `tried` and have a usable backend.
-    pub(in crate::proxy::http) fn pick_except(
+    fn pick_except(
         &self,
         tried: &[Arc<Pool>],
         random_below: impl FnMut(u32) -> u32,
@@ -49,9 +49,23 @@ impl Groups {
         pick_by_weight(Vec::from_iter(usable).into_iter(), random_below)
     }
 
+    /// Another pool to use when none of the pools in `tried` has a connection.
+    pub(in crate::proxy::http) fn fallback(
+        &self,
+        tried: &[Arc<Pool>],
+        random_below: impl FnMut(u32) -> u32,
+    ) -> Option<Arc<Pool>> {
+        self.pick_except(tried, random_below).or_else(|| self.last_resort(tried)).cloned()
+    }
+
+    /// The number of backends in all groups.
+    pub(in crate::proxy::http) fn backend_count(&self) -> usize {
+        self.pools().map(|pool| pool.members().len()).sum()
+    }
+
     /// If every group is down, returns a pool that is not in `tried` and whose backends may have
     /// restarted since they were marked down. Returns `None` while any group is usable.
-    pub(in crate::proxy::http) fn last_resort(&self, tried: &[Arc<Pool>]) -> Option<&Arc<Pool>> {
+    fn last_resort(&self, tried: &[Arc<Pool>]) -> Option<&Arc<Pool>> {
         if self.pools().any(|pool| pool.has_available_backend()) {
             return None;
         }

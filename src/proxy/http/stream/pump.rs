@@ -11,9 +11,9 @@ use super::request_body::RequestBody;
 use super::writer::BodyWriter;
 
 /// Bytes to transfer before yielding to the thread's other connections.
-const YIELD_BUDGET_BYTES: usize = 512 * 1024;
+pub(in crate::proxy::http) const YIELD_BUDGET_BYTES: usize = 512 * 1024;
 /// How many times more it costs to filter a byte than to forward it.
-const FILTER_COST: usize = 8;
+pub(in crate::proxy::http) const FILTER_COST: usize = 8;
 
 /// The transfer of one body between two streams.
 pub(in crate::proxy::http) struct Pump<'a> {

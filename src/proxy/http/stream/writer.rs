@@ -119,7 +119,7 @@ impl BodyWriter {
     }
 
     /// Sends the data that the filter has held back.
-    pub(super) fn flush_filter(
+    pub(in crate::proxy::http) fn flush_filter(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut MessageStream,

@@ -1,0 +1,157 @@
+//! Validation of `cache:`.
+
+use crate::config::file::{self, Cache, CacheScope, File};
+use crate::config::validate::Diagnostics;
+use crate::config::validate::context::RuleContext;
+use crate::http::cache::storable::Defaults;
+use crate::proxy::RulePlan;
+use crate::proxy::http::CacheSettings;
+use crate::proxy::http_plan::RoutePlan;
+
+const MIN_SIZE: u64 = 1 << 20;
+
+/// The settings of a rule that affect the caching of all its routes.
+pub(super) struct CacheContext<'a> {
+    pub(super) max_size: u64,
+    rule: &'a RulePlan,
+    /// The node is in a cluster, but other nodes cannot fetch from it.
+    lacks_cache_addr: bool,
+}
+
+/// The properties of a route, or of the rule's own backends, that limit its use of the cache.
+struct Restrictions {
+    has_authorization: bool,
+    is_sticky: bool,
+    sends_proxy_header: bool,
+}
+
+impl<'a> CacheContext<'a> {
+    /// Validates the rule's own section.
+    pub(super) fn new(
+        file: &File,
+        rule: &'a RulePlan,
+        context: RuleContext<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> Self {
+        let config = context.rule.cache.as_ref();
+        let max_size = config.and_then(|cache| cache.max_size.as_ref());
+        let max_size = max_size.map_or(Cache::DEFAULT_MAX_SIZE, |size| size.0.0);
+        if max_size < MIN_SIZE {
+            let hint = "write a size with its unit, such as `256MiB`";
+            diagnostics.error(&context.field("cache.max_size"), "is less than 1MiB", hint);
+        }
+        let lacks_cache_addr =
+            file.cluster.as_ref().is_some_and(|cluster| cluster.cache_addr.is_none())
+                && !diagnostics.positions.is_rejected("cluster.cache_addr");
+        let cache = CacheContext { max_size: max_size.max(MIN_SIZE), rule, lacks_cache_addr };
+        config.into_iter().for_each(|config| cache.check(config, context, diagnostics));
+        cache
+    }
+
+    /// The settings for the rule's own backends.
+    pub(super) fn for_rule(
+        &self,
+        context: RuleContext<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> Option<CacheSettings> {
+        let config = context.rule.cache.as_ref().filter(|_| !self.rule.pool.backends.is_empty())?;
+        let restrictions = Restrictions {
+            has_authorization: false,
+            is_sticky: self.rule.http.as_ref().is_some_and(|http| http.options.sticky.is_some()),
+            sends_proxy_header: self.rule.pool.send_proxy.is_some(),
+        };
+        self.settings(config, &restrictions, &context.field("cache"), diagnostics)
+    }
+
+    /// The settings of a route, which inherits the rule's section unless it has its own.
+    pub(super) fn for_route(
+        &self,
+        route: &file::Route,
+        plan: &RoutePlan,
+        context: RuleContext<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> Option<CacheSettings> {
+        let groups = plan.action.groups();
+        if let Some(config) = route.cache.as_ref().filter(|config| config.enabled) {
+            self.check(config, context, diagnostics);
+            if config.max_size.is_some() {
+                let message = "belongs to the rule, whose routes share one cache";
+                let hint = "move it to the rule's `cache`; add `enabled: false` there if only some \
+                            routes are cached";
+                diagnostics.error(&context.field("cache.max_size"), message, hint);
+            }
+            if route.redirect.is_some() || route.respond.is_some() {
+                let message = "has no effect, because the route has no backends";
+                diagnostics.warn(&context.field("cache"), message, "remove it");
+            }
+        }
+        let config =
+            route.cache.as_ref().or(context.rule.cache.as_ref()).filter(|_| !groups.is_empty())?;
+        let restrictions = Restrictions {
+            has_authorization: plan.authorization.is_some(),
+            is_sticky: plan.options.sticky.is_some(),
+            sends_proxy_header: groups.iter().any(|group| group.pool.send_proxy.is_some()),
+        };
+        let field =
+            if route.cache.is_some() { context.field("cache") } else { context.path.to_owned() };
+        self.settings(config, &restrictions, &field, diagnostics)
+    }
+
+    /// Reports the errors in a section, wherever it applies.
+    fn check(&self, config: &Cache, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
+        if config.max_object.as_ref().is_some_and(|size| size.0.0 > self.max_size / 4) {
+            let message = "is more than a quarter of the rule's `max_size`";
+            diagnostics.error(
+                &context.field("cache.max_object"),
+                message,
+                "lower it, or raise `max_size`",
+            );
+        }
+        if config.scope == CacheScope::Cluster && self.lacks_cache_addr {
+            let message =
+                "`cluster` requires an address on which other nodes can fetch from this one";
+            let hint = "add `cache_addr: \"0.0.0.0:9091\"` to the `cluster` section";
+            diagnostics.error(&context.field("cache.scope"), message, hint);
+        }
+    }
+
+    /// Builds the settings, and warns at `field` about those that cannot apply.
+    fn settings(
+        &self,
+        config: &Cache,
+        restrictions: &Restrictions,
+        field: &str,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> Option<CacheSettings> {
+        if !config.enabled {
+            return None;
+        }
+        if restrictions.has_authorization || self.rule.authorization.is_some() {
+            let message = "responses are not cached, because `authorization` restricts backends, and \
+                           a cache hit reaches none";
+            diagnostics.warn(
+                field,
+                message,
+                "write `cache: false` here, or remove `authorization`",
+            );
+            return None;
+        }
+        let is_bound_to_client = restrictions.is_sticky || restrictions.sends_proxy_header;
+        if config.scope == CacheScope::Cluster && is_bound_to_client {
+            let message = "misses are coalesced per node, because another node cannot apply a \
+                           client's sticky session or PROXY header";
+            diagnostics.warn(field, message, "write `scope: node` in the `cache` section");
+        }
+        let default_max_object = Cache::DEFAULT_MAX_OBJECT.min(self.max_size / 4);
+        Some(CacheSettings {
+            max_object: config.max_object.as_ref().map_or(default_max_object, |size| size.0.0),
+            defaults: Defaults {
+                ttl: config.default_ttl.0,
+                stale_while_revalidate: config.stale_while_revalidate.0,
+                stale_if_error: config.stale_if_error.0,
+            },
+            is_cluster_wide: config.scope == CacheScope::Cluster && !is_bound_to_client,
+            honors_client_directives: config.client_directives,
+        })
+    }
+}

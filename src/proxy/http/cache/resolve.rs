@@ -1,0 +1,182 @@
+//! Finds a response for a request that was not a fresh hit: a stale one, the response to a concurrent
+//! request, or a fill of its own.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::base::time;
+use crate::cache::{Entry, FillOutcome, FillWaiter, Joined, SharedBody, Sharing, Stored};
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::Usability;
+use crate::http::cache::request::Audience;
+use crate::http::cache::status::{CacheResult, ForwardReason};
+
+use super::fill::{self, Leader};
+use super::fill_request::FillRequest;
+use super::response::{Body, CachedResponse};
+use super::sink::FillPlan;
+
+/// After this many rounds, a request fetches for itself. A round is repeated if the store changed, or
+/// if the response that it waited for was purged or is another variant.
+const MAX_ROUNDS: usize = 4;
+
+/// The parts of a request that affect the lookup, but not the fetch.
+#[derive(Debug, Default)]
+pub(super) struct Lookup {
+    /// The client's directives that the route honors.
+    pub(super) directives: Directives,
+    pub(super) is_head: bool,
+    pub(super) has_range: bool,
+}
+
+/// The result of [`resolve`].
+pub(super) enum Resolution {
+    Found(Box<CachedResponse>),
+    /// The request has started a fill.
+    Leading(Leader),
+    /// The cache has nothing to add: the request goes directly to a backend.
+    Forward,
+    /// The request has `only-if-cached`, and nothing is usable.
+    NotStored,
+    /// The fill that the request waited for has timed out.
+    TimedOut,
+}
+
+/// What a waiter does once the response head has arrived.
+enum AfterWait {
+    Use(Box<CachedResponse>),
+    /// Look the request up again. The entry, if any, shows which headers select a variant.
+    Retry(Option<Arc<Entry>>),
+    /// Fetch without waiting again, so that all waiters proceed at the same time.
+    FetchAlone,
+    TimedOut,
+}
+
+pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Resolution {
+    let (store, key, requester) = (&request.store, &request.key, request.requester);
+    let Directives { no_cache, max_age, min_fresh, only_if_cached, .. } = lookup.directives;
+    // Another request's response may be too old for a client that limits the age.
+    let mut may_wait =
+        !(no_cache || max_age.is_some() || min_fresh.is_some() || requester.no_store);
+    let (mut other_variant, mut has_timed_out) = (None::<Arc<Entry>>, false);
+    let mut round = 0;
+    loop {
+        round += 1;
+        let now = time::now();
+        let found = request.find_stored(now).filter(|_| round <= MAX_ROUNDS);
+        let usable = found.as_ref().filter(|stored| requester.accepts(&stored.entry.freshness));
+        if let Some(response) = usable.and_then(|stored| use_stored(request, lookup, stored, now)) {
+            return Resolution::Found(Box::new(response));
+        }
+        match usable {
+            _ if has_timed_out => return Resolution::TimedOut,
+            _ if only_if_cached => return Resolution::NotStored,
+            None if lookup.is_head => return Resolution::Forward,
+            _ => {}
+        }
+        // Such a request probably gets a response for itself, so it keeps its conditions and range.
+        let is_passthrough = usable.is_none()
+            && (lookup.has_range
+                || requester.no_store
+                || requester.audience == Audience::Credentials
+                || store.is_uncacheable(key, now));
+        let is_shared = may_wait
+            && round <= MAX_ROUNDS
+            && !is_passthrough
+            && usable.is_none_or(|stored| stored.entry.freshness.is_reusable());
+        if !is_shared && request.connection.is_none() {
+            return Resolution::Forward;
+        }
+        let (joined, reason) = {
+            let resource = store.peek(&key.url);
+            let stored_vary = resource.as_ref().and_then(|resource| resource.vary(&key.context));
+            let reason = match (&found, stored_vary) {
+                (Some(stored), _) if stored.entry.age(now) < stored.entry.freshness.lifetime => {
+                    ForwardReason::Request
+                }
+                (Some(_), _) => ForwardReason::Stale,
+                (None, Some(_)) => ForwardReason::VaryMiss,
+                (None, None) => ForwardReason::UriMiss,
+            };
+            let vary =
+                other_variant.as_deref().map(Entry::vary).or(stored_vary).unwrap_or_default();
+            let sharing = if is_shared { Sharing::ByHeaders(vary) } else { Sharing::None };
+            (store.join((key, &request.fields()), found.as_ref(), sharing, now), reason)
+        };
+        let waiter = match joined {
+            Joined::Changed => continue,
+            Joined::Waiter(waiter) => waiter,
+            Joined::Leader(fill) => {
+                let plan = FillPlan { stale: usable.cloned(), is_shared, is_passthrough, reason };
+                return Resolution::Leading(fill::start(request, fill, plan));
+            }
+        };
+        drop(found);
+        match wait_for_fill(request, waiter, reason).await {
+            AfterWait::Use(response) => return Resolution::Found(response),
+            AfterWait::Retry(variant) => other_variant = variant.or(other_variant),
+            AfterWait::FetchAlone => may_wait = false,
+            // The next round may find a stale response that covers for the backend.
+            AfterWait::TimedOut => has_timed_out = true,
+        }
+    }
+}
+
+/// Returns `stored` as the response, if the request need not wait for a backend.
+fn use_stored(
+    request: &Arc<FillRequest>,
+    lookup: &Lookup,
+    stored: &Stored,
+    now: Instant,
+) -> Option<CachedResponse> {
+    let result = match stored.entry.usability(now, &lookup.directives) {
+        Usability::Fresh => CacheResult::Hit,
+        Usability::AcceptedStale => CacheResult::Stale,
+        // Another node has a stale copy of its own, and needs a newer one.
+        Usability::WhileRevalidating
+            if request.connection.is_some() || stored.entry.has_failed() =>
+        {
+            if !request.requester.no_store && stored.entry.claim_refresh(now) {
+                fill::start_in_background(request, Some(stored));
+            }
+            CacheResult::Stale
+        }
+        _ => return None,
+    };
+    Some(CachedResponse::from_store(stored, result, now))
+}
+
+/// Waits for another request's fill, and checks that its response suits this request.
+async fn wait_for_fill(
+    request: &FillRequest,
+    mut waiter: FillWaiter,
+    reason: ForwardReason,
+) -> AfterWait {
+    let joined_late = waiter.has_outcome();
+    let (entry, body) = match waiter.outcome().await {
+        FillOutcome::Shared(entry, body) => (entry, body),
+        FillOutcome::Uncacheable | FillOutcome::Failed => return AfterWait::FetchAlone,
+        FillOutcome::TimedOut => return AfterWait::TimedOut,
+    };
+    let now = time::now();
+    let is_usable_now = matches!(
+        entry.usability(now, &Directives::default()),
+        Usability::Fresh | Usability::WhileRevalidating
+    );
+    if request.store.has_purged_tag(&entry) {
+        waiter.retire(&request.store);
+        return AfterWait::Retry(None);
+    }
+    if !entry.is_selected_by(&request.fields()) {
+        return AfterWait::Retry(Some(entry));
+    }
+    let is_usable = is_usable_now || !joined_late && entry.freshness.is_reusable();
+    let body = match body {
+        _ if !is_usable || !request.requester.accepts(&entry.freshness) => None,
+        SharedBody::Complete(content) => Some(Body::Complete(content)),
+        SharedBody::Streaming(stream) => stream.join().map(Body::Streaming),
+    };
+    let Some(body) = body else { return AfterWait::FetchAlone };
+    let response = CachedResponse::shared(entry, body, (CacheResult::Coalesced, Some(reason)), now);
+    AfterWait::Use(Box::new(CachedResponse { interest: Some(waiter), ..response }))
+}

@@ -1,0 +1,246 @@
+//! Handles a client's request on a route with a cache.
+
+use std::cell::OnceCell;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::timeout_at;
+
+use crate::base::time;
+use crate::cache::{CacheKey, resource_url};
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::Usability;
+use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
+use crate::http::cache::status::{CacheResult, CacheStatus, ForwardReason};
+use crate::http::cache::stored_head::StoredHead;
+use crate::http::encode;
+use crate::http::message::{Framing, Version};
+use crate::net::HeaderVersion;
+use crate::proxy::http::disposition::Disposition;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::filter::{RequestContext, ResponseSource};
+use crate::proxy::http::request::Request;
+use crate::proxy::http::respond::{OutgoingResponse, send_response};
+use crate::proxy::http::route::{Groups, Route, RouteCache};
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::Reason;
+
+use super::backend_head::BackendHead;
+use super::deliver::deliver;
+use super::fill::{self, Leader};
+use super::fill_request::{ClientConnection, FillRequest};
+use super::resolve::{Lookup, Resolution, resolve};
+use super::response::CachedResponse;
+use super::sink::LeaderEvent;
+
+/// Serves the request of `cx` through the cache of `route`. Returns `None` if the request must be
+/// forwarded as on a route without a cache.
+///
+/// # Errors
+/// The request failed before a response was sent to the client.
+pub(in crate::proxy::http) async fn serve(
+    cx: &mut RequestContext<'_>,
+    route: &Arc<Route>,
+    groups: &Groups,
+) -> Result<Option<Disposition>, ProxyError> {
+    let Some(cache) = &route.cache else { return Ok(None) };
+    let headers = RequestHeaders::read(cx.request.head.fields());
+    if let Some(reason) = bypass_reason(cx, route, groups, &headers) {
+        report(cx, cache, CacheStatus::new(CacheResult::Bypass, Some(reason)));
+        return Ok(None);
+    }
+    let response = match find_fresh(cx, route, cache, &headers) {
+        Ok(response) => Ok(Some(response)),
+        // Boxed, because a hit needs none of its state.
+        Err((request, lookup)) => Box::pin(obtain(cx, &request, &lookup)).await,
+    };
+    let status = match &response {
+        Ok(Some(response)) => response.status,
+        _ => CacheStatus::new(CacheResult::Miss, Some(ForwardReason::UriMiss)),
+    };
+    report(cx, cache, status);
+    let Some(response) = response? else { return Ok(None) };
+    Ok(Some(deliver(cx, route, cache, response, &headers).await))
+}
+
+/// Why the cache does not handle the request, if it does not.
+fn bypass_reason(
+    cx: &RequestContext<'_>,
+    route: &Route,
+    groups: &Groups,
+    headers: &RequestHeaders,
+) -> Option<ForwardReason> {
+    let request = &*cx.request;
+    if !request.is_head && request.head.method() != "GET" {
+        return Some(ForwardReason::Method);
+    }
+    // A body is not part of the cache key, although a backend might read it.
+    let is_bypassed = request.body.is_some()
+        || request.head.body != Framing::None
+        || request.upgrade.is_some()
+        || request.grpc.is_some()
+        || headers.has_origin_precondition
+        || cx.private_scope(route, groups).is_some();
+    is_bypassed.then_some(ForwardReason::Bypass)
+}
+
+/// Returns a fresh stored response, or else the state for [`obtain`].
+fn find_fresh(
+    cx: &RequestContext<'_>,
+    route: &Arc<Route>,
+    cache: &RouteCache,
+    headers: &RequestHeaders,
+) -> Result<CachedResponse, (Arc<FillRequest>, Box<Lookup>)> {
+    let (request, now) = (&*cx.request, time::now());
+    let key = cache_key(request, route, cache);
+    let audience = match headers.has_authorization {
+        _ if cache.identifies_clients => Audience::Identified,
+        true if !route.request_edits.edits.replaces("Authorization") => Audience::Credentials,
+        _ => Audience::Anonymous,
+    };
+    let requester = Requester { audience, no_store: headers.directives.no_store };
+    let directives = match cache.settings.honors_client_directives {
+        true => headers.directives,
+        false => Directives {
+            only_if_cached: headers.directives.only_if_cached,
+            ..Directives::default()
+        },
+    };
+    let encode_head = || {
+        let mut head = BackendHead::default();
+        request.write_backend_head(&mut head, route, cx.info.identity(), route.keeps_connections);
+        head
+    };
+    let head = OnceCell::new();
+    if let Some(resource) = cache.store.get(&key.url)
+        && let Some(stored) =
+            resource.select(&key.context, || head.get_or_init(encode_head).fields.iter(), now)
+        && requester.accepts(&stored.entry.freshness)
+        && stored.entry.usability(now, &directives) == Usability::Fresh
+    {
+        return Ok(CachedResponse::from_store(stored, CacheResult::Hit, now));
+    }
+    let connection = ClientConnection {
+        binding: request.binding.clone(),
+        proxy_headers: [HeaderVersion::V1, HeaderVersion::V2].map(|v| cx.info.proxy_header(v)),
+        memory: cx.session.memory().clone(),
+    };
+    let fill_request = FillRequest {
+        worker: Arc::clone(&cx.session.listener.worker),
+        rule: Arc::clone(cx.rule),
+        route: Arc::clone(route),
+        store: Arc::clone(&cache.store),
+        settings: cache.settings,
+        key,
+        requester,
+        head: head.into_inner().unwrap_or_else(encode_head),
+        started_at: request.started_at,
+        client: request.client,
+        client_key: request.client_key(&cx.info.private_connections),
+        connection: Some(connection),
+    };
+    let lookup = Lookup { directives, is_head: request.is_head, has_range: headers.has_range };
+    Err((Arc::new(fill_request), Box::new(lookup)))
+}
+
+/// The key has every part of the request from which a backend can derive the URL, exactly as it was
+/// sent. Two spellings that a backend treats differently therefore never share a response.
+fn cache_key(request: &Request, route: &Route, cache: &RouteCache) -> CacheKey {
+    let (head, origin) = (&request.head, request.origin());
+    let url = resource_url(request.public_host(), head.path(), head.query());
+    let mut context = Vec::with_capacity(128);
+    context.extend_from_slice(&cache.digest.to_be_bytes());
+    // The URL already has a path that is in normal form.
+    let is_normal = url.strip_prefix(head.path()).is_some_and(|rest| rest.starts_with([' ', '?']));
+    let path = if is_normal { "" } else { head.path() };
+    for part in [origin.scheme.as_str(), request.host(), origin.host.unwrap_or_default(), path] {
+        context.extend_from_slice(part.as_bytes());
+        context.push(b' ');
+    }
+    if route.options.disclosure.forwarded_port {
+        encode::number(&mut context, origin.port.into());
+    }
+    context.push(b'\n');
+    write_url_headers(&mut context, head.fields(), &origin);
+    CacheKey { url, context }
+}
+
+/// Gets a response that was not fresh in the store. Returns `None` if the request must be forwarded.
+async fn obtain(
+    cx: &mut RequestContext<'_>,
+    request: &Arc<FillRequest>,
+    lookup: &Lookup,
+) -> Result<Option<CachedResponse>, ProxyError> {
+    let mut leader = match wait(cx, resolve(request, lookup)).await? {
+        Resolution::Found(response) => return Ok(Some(*response)),
+        Resolution::Leading(leader) => leader,
+        Resolution::Forward => return Ok(None),
+        Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
+        Resolution::TimedOut => {
+            return Err(ProxyError::upstream(504, RequestReason::FirstByteTimeout));
+        }
+    };
+    await_own_fill(cx, request, &mut leader).await.map(Some)
+}
+
+/// Waits for the response of the fill that this request has started.
+async fn await_own_fill(
+    cx: &mut RequestContext<'_>,
+    request: &Arc<FillRequest>,
+    leader: &mut Leader,
+) -> Result<CachedResponse, ProxyError> {
+    loop {
+        // The fill enforces the timeouts, and reports which backend it was waiting for.
+        let event = cx.client.watch().run_until_disconnect(leader.next(request)).await;
+        match event.ok_or(ProxyError::CLIENT_GONE)? {
+            LeaderEvent::Interim(head) => send_interim(cx, &head).await,
+            LeaderEvent::Done(result) => {
+                cx.record.timings = result.timings;
+                cx.request.binding = result.binding;
+                if result.is_part_of_storable {
+                    fill::start_in_background(request, None);
+                }
+                return result.response;
+            }
+        }
+    }
+}
+
+/// Runs `future` until the client disconnects or the request's deadline passes.
+async fn wait<T>(
+    cx: &RequestContext<'_>,
+    future: impl Future<Output = T>,
+) -> Result<T, ProxyError> {
+    cx.record.report(Activity::Answering, |_| ());
+    let deadline = cx.timeouts().deadline_after(time::now(), Duration::ZERO);
+    let result = cx.client.watch().run_until_disconnect(timeout_at(deadline.into(), future)).await;
+    result
+        .ok_or(ProxyError::CLIENT_GONE)?
+        .map_err(|_| ProxyError::upstream(504, Reason::RequestTimeout))
+}
+
+/// Forwards a 1xx response to a client that understands it.
+async fn send_interim(cx: &mut RequestContext<'_>, interim: &StoredHead) {
+    if cx.request.head.version == Version::Http10 {
+        return;
+    }
+    let fields = Vec::from_iter(interim.fields.iter());
+    let head = interim.with_fields(&fields, Framing::None);
+    poll_fn(|task| {
+        let outgoing = OutgoingResponse::without_body(ResponseSource::Backend(&head), true);
+        // A write error recurs when the final response is sent.
+        let _ = send_response(task, cx, outgoing);
+        let _ = cx.client.poll_flush(task);
+        Poll::Ready(())
+    })
+    .await;
+}
+
+/// Records `status` for the metrics, the access log and the `Cache-Status` header.
+fn report(cx: &mut RequestContext<'_>, cache: &RouteCache, status: CacheStatus) {
+    cache.counters.count_request(cx.session.listener.worker.index, status.result);
+    cx.record.set_cache_result(status.result);
+    cx.request.cache_status = Some(status);
+}

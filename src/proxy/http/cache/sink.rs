@@ -1,0 +1,324 @@
+//! Receives the response of a fill, from a backend or from the owner. It decides whether the response
+//! is stored, and passes it to the leader and the waiters.
+
+mod body;
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use tokio::sync::mpsc;
+
+use crate::base::time;
+use crate::cache::{
+    Entry, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
+};
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::{Freshness, Usability, is_error_status};
+use crate::http::cache::range::complete_length;
+use crate::http::cache::status::{CacheResult, CacheStatus, ForwardReason};
+use crate::http::cache::storable::{Exchange, Uncacheable, evaluate};
+use crate::http::cache::stored_head::StoredHead;
+use crate::http::header_list::HeaderList;
+use crate::http::message::{Framing, ResponseHead};
+use crate::http::sink::FieldSink as _;
+use crate::proxy::http::backend_timings::BackendTimings;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::sticky::Binding;
+
+use super::fill_request::FillRequest;
+use super::response::{Body, CachedResponse, Head, framing_of};
+use body::IncomingBody;
+
+/// How a fill requests its response.
+pub(super) struct FillPlan {
+    /// The stored response that the fill revalidates or replaces.
+    pub(super) stale: Option<Stored>,
+    /// Whether other requests can wait for the fill.
+    pub(super) is_shared: bool,
+    /// Whether the backend gets the client's conditions and range. Otherwise it is asked for the
+    /// whole response, which any client can use.
+    pub(super) is_passthrough: bool,
+    pub(super) reason: ForwardReason,
+}
+
+/// A message from a fill to its leader.
+pub(super) enum LeaderEvent {
+    Interim(StoredHead),
+    Done(Box<FillResult>),
+}
+
+/// What a fill returns to its leader once the response head has arrived.
+pub(super) struct FillResult {
+    pub(super) response: Result<CachedResponse, ProxyError>,
+    pub(super) timings: BackendTimings,
+    /// The leader's sticky session, bound to the backend that responded.
+    pub(super) binding: Option<Binding>,
+    /// The response is a range of a response that could be stored.
+    pub(super) is_part_of_storable: bool,
+}
+
+impl FillResult {
+    pub(super) fn new(request: &FillRequest, response: Result<CachedResponse, ProxyError>) -> Self {
+        FillResult {
+            response,
+            timings: BackendTimings::new(request.started_at),
+            binding: request.connection.as_ref().and_then(|connection| connection.binding.clone()),
+            is_part_of_storable: false,
+        }
+    }
+}
+
+/// The state of one fill.
+pub(super) struct FillSink {
+    pub(super) request: Arc<FillRequest>,
+    pub(super) fill: Fill,
+    pub(super) plan: FillPlan,
+    leader: Option<mpsc::Sender<LeaderEvent>>,
+    /// The leader's result and the waiters' outcome, until [`FillSink::publish`] sends them.
+    pending: Option<(Box<FillResult>, FillOutcome)>,
+    body: Option<IncomingBody>,
+}
+
+impl FillSink {
+    pub(super) fn new(
+        request: Arc<FillRequest>,
+        fill: Fill,
+        plan: FillPlan,
+        leader: Option<mpsc::Sender<LeaderEvent>>,
+    ) -> Self {
+        // The response is replaced before it is published.
+        let result = Box::new(FillResult::new(&request, Err(ProxyError::CLIENT_GONE)));
+        FillSink {
+            request,
+            fill,
+            plan,
+            leader,
+            pending: Some((result, FillOutcome::Failed)),
+            body: None,
+        }
+    }
+
+    /// The leader's result, unless it was already published.
+    pub(super) fn result(&mut self) -> Option<&mut FillResult> {
+        self.pending.as_mut().map(|(result, _)| &mut **result)
+    }
+
+    /// Passes a 1xx response to the leader. It is dropped if the leader is not keeping up.
+    pub(super) fn interim(&self, head: &ResponseHead<'_>) {
+        // The last slot is for the result.
+        if let Some(leader) = self.leader.as_ref().filter(|leader| leader.capacity() > 1) {
+            let _ = leader.try_send(LeaderEvent::Interim(StoredHead::verbatim(head)));
+        }
+    }
+
+    /// Accepts a response head, whose request was sent to a backend at `fetched_at`. Until it is
+    /// published, another head can replace it. Returns the entry if the response may be stored.
+    pub(super) fn start(
+        &mut self,
+        head: &ResponseHead<'_>,
+        fetched_at: Instant,
+        result: CacheResult,
+    ) -> Option<Arc<Entry>> {
+        let length = match head.body {
+            Framing::None => Some(0),
+            Framing::Length(length) => Some(length),
+            Framing::Chunked | Framing::UntilClose => None,
+        };
+        let stored_head = StoredHead::end_to_end(head, current_date);
+        let (mut body, reader) = IncomingBody::new(&self.fill, length);
+        let is_covered = is_error_status(head.status) && self.record_failure();
+        let verdict = match self.evaluate(&stored_head) {
+            _ if is_covered => Err(Uncacheable::Status),
+            Ok(_) if head.body == Framing::UntilClose => Err(Uncacheable::UnknownLength),
+            verdict => {
+                verdict.and_then(|freshness| body.reserve(&self.request).map(|()| freshness))
+            }
+        };
+        let entry = match verdict {
+            Ok(freshness) => {
+                let entry = self.new_entry(stored_head, freshness, fetched_at);
+                let shared = SharedBody::Streaming(Arc::clone(body.stream()));
+                self.share(&entry, (Body::Streaming(reader), shared), (result, head.status));
+                body.store_as(Arc::clone(&entry));
+                Some(entry)
+            }
+            Err(reason) => {
+                body.stop_retaining(&self.request);
+                let private = Head::Private(Box::new(StoredHead::verbatim(head)), head.body);
+                self.keep_private(private, Body::Streaming(reader), reason);
+                self.check_range(stored_head);
+                None
+            }
+        };
+        self.body = Some(body);
+        entry
+    }
+
+    /// Applies a 304 to the stale response. Returns `false` if the 304 is about another response, in
+    /// which case the request must be repeated without validators.
+    pub(super) fn confirm_stale(
+        &mut self,
+        not_modified: &ResponseHead<'_>,
+        fetched_at: Instant,
+    ) -> bool {
+        let Some(Stored { entry: stale, content }) = self.plan.stale.take() else { return false };
+        let update = StoredHead::end_to_end(not_modified, current_date);
+        let Some(mut head) = stale.head.updated_by(&update) else { return false };
+        let body = Body::Complete(Arc::clone(&content));
+        match self.evaluate(&head) {
+            Ok(freshness) => {
+                let entry = self.new_entry(head, freshness, fetched_at);
+                let shared = SharedBody::Complete(Arc::clone(&content));
+                self.share(&entry, (body, shared), (CacheResult::Revalidated, 304));
+                self.fill.commit(Stored { entry, content }, &self.request.fields());
+            }
+            Err(reason) => {
+                head.fields.add_number("Content-Length", content.length());
+                let private = Head::Private(Box::new(head), framing_of(Some(content.length())));
+                self.keep_private(private, body, reason);
+            }
+        }
+        true
+    }
+
+    /// Passes the response head to the leader and the waiters. Only the first call has an effect.
+    pub(super) fn publish(&mut self) {
+        let Some((result, outcome)) = self.pending.take() else { return };
+        self.fill.publish(outcome);
+        if let Some(leader) = self.leader.take() {
+            // This fails if the leader's client has disconnected.
+            let _ = leader.try_send(LeaderEvent::Done(result));
+        }
+    }
+
+    pub(super) fn is_published(&self) -> bool {
+        self.pending.is_none()
+    }
+
+    /// Ready with `true` when more of the body is needed, or with `false` when none is.
+    pub(super) fn poll_demand(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        self.body.as_mut().map_or(Poll::Ready(false), |body| body.poll_demand(cx))
+    }
+
+    /// Whether as many bytes have arrived as the head declared.
+    pub(super) fn is_body_complete(&self) -> bool {
+        self.body.as_ref().is_some_and(IncomingBody::is_complete)
+    }
+
+    /// The most that should be read for one call of [`FillSink::append`].
+    pub(super) fn max_read(&self) -> usize {
+        self.body.as_ref().map_or(usize::MAX, IncomingBody::max_read)
+    }
+
+    pub(super) fn append(&mut self, data: &[u8]) {
+        let Some(body) = &mut self.body else { return };
+        if let Err((reason, status)) = body.append(data, &self.request) {
+            self.reject(reason, status);
+        }
+    }
+
+    /// Ends the body, and stores the response if that is allowed.
+    pub(super) fn finish(&mut self, trailers: Option<HeaderList>) {
+        if let Some(stored) = self.body.take().and_then(|body| body.finish(trailers)) {
+            self.fill.commit(stored, &self.request.fields());
+        }
+    }
+
+    /// Ends the fill with an error, which truncates the response if that was already published.
+    pub(super) fn fail(&mut self, error: ProxyError) {
+        self.record_failure();
+        if let Some(status) = self.body.take().and_then(|body| body.stored_status()) {
+            self.reject(Uncacheable::Truncated, status);
+        }
+        let outcome = if error.status == 504 { FillOutcome::TimedOut } else { FillOutcome::Failed };
+        self.set_pending(Err(error), outcome);
+        self.publish();
+    }
+
+    fn evaluate(&self, head: &StoredHead) -> Result<Freshness, Uncacheable> {
+        let request = &*self.request;
+        let exchange = Exchange {
+            requester: request.requester,
+            request_fields: request.fields(),
+            unix_now: time::unix_ms() / 1000,
+        };
+        evaluate(head, &exchange, &request.settings.defaults)
+    }
+
+    fn new_entry(&self, head: StoredHead, freshness: Freshness, fetched_at: Instant) -> Arc<Entry> {
+        let fetched = FetchedHead { head, freshness, fetched_at };
+        self.fill.new_entry(fetched, &self.request.key, &self.request.fields())
+    }
+
+    /// Prepares a response that the leader and the waiters get. `status` is the backend's.
+    fn share(
+        &mut self,
+        entry: &Arc<Entry>,
+        (leader_body, shared_body): (Body, SharedBody),
+        (result, status): (CacheResult, u16),
+    ) {
+        let source = (result, Some(self.plan.reason));
+        let mut response =
+            CachedResponse::shared(Arc::clone(entry), leader_body, source, time::now());
+        response.status.forward_status = Some(status);
+        self.set_pending(Ok(response), FillOutcome::Shared(Arc::clone(entry), shared_body));
+    }
+
+    /// Prepares a response that only the leader gets.
+    fn keep_private(&mut self, head: Head, body: Body, reason: Uncacheable) {
+        let status = head.stored().status;
+        self.reject(reason, status);
+        let status = CacheStatus {
+            forward_status: Some(status),
+            uncacheable: Some(reason),
+            ..CacheStatus::new(CacheResult::Miss, Some(self.plan.reason))
+        };
+        let response = CachedResponse { head, body, status, interest: None };
+        self.set_pending(Ok(response), FillOutcome::Uncacheable);
+    }
+
+    fn set_pending(&mut self, response: Result<CachedResponse, ProxyError>, outcome: FillOutcome) {
+        if let Some(pending) = &mut self.pending {
+            (pending.0.response, pending.1) = (response, outcome);
+        }
+    }
+
+    fn reject(&self, reason: Uncacheable, status: u16) {
+        let response = UncacheableResponse { reason, status, at: time::now() };
+        self.fill.reject(&self.request.key, &self.request.fields(), response);
+    }
+
+    /// If `head` is a 206, finds out whether the whole response could be stored.
+    fn check_range(&mut self, head: StoredHead) {
+        let length = head.fields.get("content-range").and_then(complete_length);
+        let Some(length) = length.filter(|_| head.status == 206) else { return };
+        let request = &*self.request;
+        match self.evaluate(&StoredHead { status: 200, ..head }) {
+            Ok(_) if length > request.settings.max_object => {
+                self.reject(Uncacheable::TooLarge, 200)
+            }
+            Ok(freshness) => {
+                let is_worthwhile = freshness.is_reusable()
+                    && !request.store.is_uncacheable(&request.key, time::now());
+                self.result()
+                    .into_iter()
+                    .for_each(|result| result.is_part_of_storable = is_worthwhile);
+            }
+            Err(reason) => self.reject(reason, 200),
+        }
+    }
+
+    /// Records that the backend has failed, and returns whether the stale response covers for it.
+    fn record_failure(&self) -> bool {
+        let now = time::now();
+        self.plan.stale.as_ref().is_some_and(|Stored { entry, .. }| {
+            entry.record_failure(now);
+            entry.usability(now, &Directives::default()) != Usability::Expired
+        })
+    }
+}
+
+fn current_date() -> String {
+    time::http_date(time::unix_ms())
+}

@@ -1,0 +1,56 @@
+//! The part of the cache that sees every response: it adds `Cache-Status`, and invalidates the URLs
+//! that a request has changed. [`crate::proxy::http::cache`] serves the requests.
+//!
+//! Every route of a rule with a cache has this filter, because a POST may take a different route than
+//! a GET for the same URL.
+
+use std::sync::Arc;
+
+use crate::base::time;
+use crate::cache::{Store, UrlPattern, resource_url};
+use crate::http::cache::request::is_safe_method;
+use crate::http::message::ResponseHead;
+use crate::http::sink::FieldSink as _;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::RuleCache;
+
+use super::response::Response;
+
+pub(in crate::proxy::http) struct CacheFilter(Arc<Store>);
+
+impl CacheFilter {
+    pub(super) fn new(cache: &RuleCache) -> Self {
+        CacheFilter(Arc::clone(&cache.store))
+    }
+
+    pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
+        if let Some(status) = &request.cache_status
+            && !response.edits.replaces("Cache-Status")
+        {
+            response.added_headers.add_with("Cache-Status", |out| status.write(out));
+        }
+        if !is_safe_method(request.head.method())
+            && request.grpc.is_none()
+            && let Some(head) = response.backend_head()
+            && (200..400).contains(&head.status)
+        {
+            self.invalidate(request, head);
+        }
+    }
+
+    /// Invalidates the request's URL, and the URLs on the same host that the response names
+    /// (RFC 9111, section 4.4).
+    fn invalidate(&self, request: &Request, head: &ResponseHead<'_>) {
+        let (host, now) = (request.public_host(), time::now());
+        self.0.invalidate(&resource_url(host, request.head.path(), request.head.query()), now);
+        let is_location = |name: &str| {
+            ["location", "content-location"].iter().any(|l| name.eq_ignore_ascii_case(l))
+        };
+        for field in head.fields.iter().filter(|field| is_location(field.name)) {
+            let location = std::str::from_utf8(field.value).ok().map(UrlPattern::parse);
+            if let Some(url) = location.and_then(|location| location.ok()?.on_host(host)) {
+                self.0.invalidate(&url, now);
+            }
+        }
+    }
+}

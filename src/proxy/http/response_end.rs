@@ -1,0 +1,56 @@
+//! Ends a request whose response head was sent, and decides what happens to its connection.
+
+use crate::http::forward::ClientFraming;
+use crate::http::grpc::GrpcStatus;
+use crate::http::message::{Framing, Version};
+use crate::proxy::outcome::{Outcome, Reason, Side};
+
+use super::disposition::Disposition;
+use super::error::{ProxyError, RequestReason};
+use super::fetch::FetchOutcome;
+use super::filter::RequestContext;
+
+/// Logs a response that was sent completely, and returns what to do with the client's connection.
+pub(super) fn finish(
+    cx: &mut RequestContext<'_>,
+    framing: ClientFraming,
+    outcome: FetchOutcome,
+) -> Disposition {
+    match outcome.last_failure {
+        None => cx.record.finish_with_sent_status(Reason::Ok.into(), Side::Client),
+        Some(reason) => cx.record.finish_with_sent_status(reason, Side::Upstream),
+    }
+    if outcome.is_request_sent && framing.keep_alive {
+        Disposition::KeepAlive(cx.record.ended_at())
+    } else if outcome.is_request_sent && !cx.request.keep_alive && cx.client.can_close_cleanly() {
+        // The client sends nothing more, so closing immediately cannot discard the response.
+        Disposition::Ended(Outcome::new(Reason::Ok, Side::Proxy))
+    } else {
+        Disposition::Close
+    }
+}
+
+/// Logs a response that failed after its head was sent. The client's connection is closed
+/// normally if the framing reveals the truncation, and is reset otherwise.
+pub(super) fn abort(
+    cx: &mut RequestContext<'_>,
+    framing: ClientFraming,
+    error: ProxyError,
+) -> Disposition {
+    if error == ProxyError::CLIENT_GONE {
+        let reason = cx.stream_error().unwrap_or(error.reason);
+        cx.record.finish_with_sent_status(reason, error.side);
+        return Disposition::Ended(error.outcome());
+    }
+    if let (Some(call), RequestReason::BodyTooLarge) = (&cx.request.grpc, error.reason) {
+        call.set_status(GrpcStatus::ResourceExhausted);
+    }
+    cx.record.finish_with_sent_status(error.reason, error.side);
+    let shows_truncation = error.has_reason(Reason::AnswerTruncated)
+        && framing.framing != Framing::UntilClose
+        && cx.request.head.version != Version::Http2;
+    match shows_truncation {
+        true => Disposition::CloseTruncated(error.outcome()),
+        false => Disposition::Reset(error.outcome()),
+    }
+}
