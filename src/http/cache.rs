@@ -19,7 +19,7 @@ pub mod storable;
 pub mod stored_head;
 pub mod tags;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod vary;
 
 use super::header_list::Fields;

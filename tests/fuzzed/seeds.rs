@@ -38,6 +38,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "grpc" => http::grpc(),
         "hello" => client_hellos(),
         "http2" => http::frames(),
+        "http_cache" => http::cache_exchanges(),
         "http_chunked" => http::bodies(),
         "http_coding" => http::encoding_exchanges(),
         "http_cookie" => http::cookies(),

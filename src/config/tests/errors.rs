@@ -104,10 +104,6 @@ fn suggests_closest_key_or_value() {
 
 #[test]
 fn rejects_reserved_keys_as_unsupported() {
-    let cache = error_lines(&rule("cache: { enabled: true }"));
-    assert_eq!(cache.len(), 1, "{cache:?}");
-    assert!(cache[0].contains("rules[0].cache: "), "{cache:?}");
-    assert!(cache[0].contains("is not supported yet"), "{cache:?}");
     let zone = "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", zone: a }] }]";
     assert!(error_lines(zone)[0].contains("is not supported yet"), "{:?}", error_lines(zone));
     assert!(

@@ -43,6 +43,8 @@ rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout 
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
 rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
+rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
+rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
@@ -50,7 +52,7 @@ rule.auth.allow_preflight rule.auth.tls.enabled rule.auth.tls.server_name rule.a
 rule.auth.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify
-cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.peers cluster.node_name
+cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.label cluster.probe_all_below cluster.traffic_cap cluster.insecure
 cluster.profile cluster.accept_plaintext_until
 ";

@@ -1,6 +1,7 @@
 //! HTTP rules: plans and error messages.
 
 mod auth;
+mod cache;
 mod compression;
 mod cors;
 mod errors;

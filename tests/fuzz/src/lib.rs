@@ -13,6 +13,7 @@ pub mod datagram;
 pub mod grpc;
 pub mod hello;
 pub mod http2;
+pub mod http_cache;
 pub mod http_chunked;
 pub mod http_coding;
 pub mod http_cookie;
@@ -39,6 +40,7 @@ pub const ALL: [Target; 19] = [
     ("grpc", grpc::fuzz),
     ("hello", hello::fuzz),
     ("http2", http2::fuzz),
+    ("http_cache", http_cache::fuzz),
     ("http_chunked", http_chunked::fuzz),
     ("http_coding", http_coding::fuzz),
     ("http_cookie", http_cookie::fuzz),

@@ -76,6 +76,20 @@ pub(crate) fn encoding_exchanges() -> Vec<Vec<u8>> {
     heads(ENCODING_EXCHANGES)
 }
 
+/// Requests with their responses, which use every caching header, and messages between caches.
+pub(crate) fn cache_exchanges() -> Vec<Vec<u8>> {
+    let mut seeds = heads(
+        "GET / HTTP/1.1|Host: a|Range: bytes=1-5|If-Range: \"a\"|If-None-Match: W/\"a\", \"b\"|Accept-Language: de||\
+         HTTP/1.1 200 OK|Cache-Control: public, max-age=60, x=\"a,b\", stale-if-error=5|Age: 3|ETag: \"a\"|Vary: Accept-Language\n\
+         GET / HTTP/1.1|Host: a|Authorization: a|Cache-Control: max-stale, min-fresh=1|If-Modified-Since: Sat Jan  1 00:00:00 2000||\
+         HTTP/1.1 200 OK|CDN-Cache-Control: s-maxage=60, no-cache|Cache-Tag: a,b|Location: https://a:1/b?c\n\
+         GET / HTTP/1.1|Host: a|Cookie: a=b|Pragma: no-cache||\
+         HTTP/1.1 404 X|Expires: Sunday, 02-Jan-00 00:00:00 GMT|Date: Sat, 01 Jan 2000 00:00:00 GMT|Vary: Cookie|Surrogate-Key: a b",
+    );
+    seeds.push(br#"{"end":[["X-Sum","caf\u00e9"]]}"#.to_vec());
+    seeds
+}
+
 /// Values of `Cookie`.
 pub(crate) fn cookies() -> Vec<Vec<u8>> {
     COOKIES.lines().map(|cookies| cookies.as_bytes().to_vec()).collect()

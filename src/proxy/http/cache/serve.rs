@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -173,15 +174,18 @@ async fn obtain(
     request: &Arc<FillRequest>,
     lookup: &Lookup,
 ) -> Result<Option<CachedResponse>, ProxyError> {
-    let mut leader = match wait(cx, resolve(request, lookup)).await? {
-        Resolution::Found(response) => return Ok(Some(*response)),
-        Resolution::Leading(leader) => leader,
-        Resolution::Forward => return Ok(None),
-        Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
-        Resolution::TimedOut => {
-            return Err(ProxyError::upstream(504, RequestReason::FirstByteTimeout));
-        }
-    };
+    let deadline = cx.timeouts().deadline_after(time::now(), Duration::ZERO);
+    let resolved = wait(cx, timeout_at(deadline.into(), resolve(request, lookup))).await?;
+    let mut leader =
+        match resolved.map_err(|_| ProxyError::upstream(504, Reason::RequestTimeout))? {
+            Resolution::Found(response) => return Ok(Some(*response)),
+            Resolution::Leading(leader) => leader,
+            Resolution::Forward => return Ok(None),
+            Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
+            Resolution::TimedOut => {
+                return Err(ProxyError::upstream(504, RequestReason::FirstByteTimeout));
+            }
+        };
     await_own_fill(cx, request, &mut leader).await.map(Some)
 }
 
@@ -193,8 +197,7 @@ async fn await_own_fill(
 ) -> Result<CachedResponse, ProxyError> {
     loop {
         // The fill enforces the timeouts, and reports which backend it was waiting for.
-        let event = cx.client.watch().run_until_disconnect(leader.next(request)).await;
-        match event.ok_or(ProxyError::CLIENT_GONE)? {
+        match wait(cx, leader.next(request)).await? {
             LeaderEvent::Interim(head) => send_interim(cx, &head).await,
             LeaderEvent::Done(result) => {
                 cx.record.timings = result.timings;
@@ -208,17 +211,18 @@ async fn await_own_fill(
     }
 }
 
-/// Runs `future` until the client disconnects or the request's deadline passes.
+/// Runs `future` unless the client disconnects. Connection listings show the request as waiting for a
+/// response meanwhile.
 async fn wait<T>(
     cx: &RequestContext<'_>,
     future: impl Future<Output = T>,
 ) -> Result<T, ProxyError> {
-    cx.record.report(Activity::Answering, |_| ());
-    let deadline = cx.timeouts().deadline_after(time::now(), Duration::ZERO);
-    let result = cx.client.watch().run_until_disconnect(timeout_at(deadline.into(), future)).await;
-    result
-        .ok_or(ProxyError::CLIENT_GONE)?
-        .map_err(|_| ProxyError::upstream(504, Reason::RequestTimeout))
+    let mut future = pin!(future);
+    let reporting = poll_fn(|task| {
+        cx.record.report(Activity::Answering, |_| ());
+        future.as_mut().poll(task)
+    });
+    cx.client.watch().run_until_disconnect(reporting).await.ok_or(ProxyError::CLIENT_GONE)
 }
 
 /// Forwards a 1xx response to a client that understands it.

@@ -1,0 +1,113 @@
+//! Purges, and their races with fetches.
+
+use super::*;
+
+const URLS: [&str; 6] = ["a/p", "a/p?q", "a/p/1", "a/page", "ab/p", "b/p"];
+
+fn url(text: &str) -> Purge {
+    Purge::Url(UrlPattern::parse(text).unwrap())
+}
+
+fn prefix(text: &str) -> Purge {
+    Purge::Prefix(UrlPattern::parse(text).unwrap())
+}
+
+/// One purge of each kind that covers `a/p` with the tag `t`.
+fn each_kind() -> [Purge; 4] {
+    [url("a/p"), prefix("/"), Purge::Tag("T".into()), Purge::All]
+}
+
+#[test]
+fn purge_removes_exactly_the_matching_urls() {
+    for (purge, expected) in [
+        (url("https://A.:8443/x/../%70#top"), &["a/p"][..]),
+        (url("a/p?q"), &["a/p?q"]),
+        (url("/p"), &["a/p", "ab/p", "b/p"]),
+        (prefix("http://a/p/"), &["a/p/1"]),
+        (prefix("a/p"), &["a/p", "a/p?q", "a/p/1", "a/page"]),
+        (prefix("https://b"), &["b/p"]),
+        (Purge::Tag("a/PAGE".into()), &["a/page"]),
+        (Purge::All, &URLS),
+    ] {
+        let (caches, store) = new_store(MIB);
+        URLS.iter().for_each(|url| get(url).store(&store, &format!("Surrogate-Key: x {url}"), 1));
+        assert_eq!(caches.purge(&purge, time::now()), expected.len() as u64, "{purge:?}");
+        let removed = Vec::from_iter(URLS.into_iter().filter(|url| !get(url).is_stored(&store)));
+        assert_eq!(removed, expected, "{purge:?}");
+    }
+}
+
+#[test]
+fn invalid_purge_arguments_are_rejected() {
+    for text in ["", "ftp://a/", "http:///a", "*.a/", "a/b c", "a/%zz", "?q", "user@a/"] {
+        assert!(UrlPattern::parse(text).is_err(), "{text}");
+    }
+    assert!(["", "a b", "a,b", "a\n"].iter().all(|tag| Purge::tag(tag).is_err()));
+}
+
+#[test]
+fn purge_removes_every_variant_and_spelling() {
+    for purge in each_kind() {
+        let (caches, store) = new_store(MIB);
+        Request("a/p", "V: 1").store(&store, "Vary: V|Cache-Tag: t", 1);
+        Request("a/p", "V: 2").store(&store, "Vary: V", 1);
+        get("A:8080//p").store(&store, "", 1);
+        assert_eq!(caches.purge(&purge, time::now()), 3, "{purge:?}");
+    }
+}
+
+#[test]
+fn large_purge_continues_over_many_batches() {
+    for purge in [prefix("a/"), Purge::Tag("a".into())] {
+        let (caches, store) = new_store(16 * MIB);
+        for (index, host) in (0..2000).zip(["a", "b"].iter().cycle()) {
+            get(&format!("{host}/{index}")).store(&store, &format!("Cache-Tag: {host}"), 1);
+        }
+        assert_eq!((caches.purge(&purge, time::now()), store.usage().responses), (1000, 1000));
+    }
+}
+
+#[test]
+fn fetch_that_started_before_a_purge_is_not_stored() {
+    for purge in each_kind() {
+        let (caches, store) = new_store(MIB);
+        let started_at = time::now();
+        let (purged, unrelated) = (get("a/p").lead(&store), get("b/p").lead(&store));
+        caches.purge(&purge, started_at + seconds(1));
+        get("a/p").complete(&purged, started_at, "Cache-Tag: t", 1);
+        get("b/p").complete(&unrelated, started_at, "Cache-Tag: other", 1);
+        assert!(!get("a/p").is_stored(&store), "{purge:?}");
+        let is_selective = matches!(purge, Purge::Url(_) | Purge::Tag(_));
+        assert_eq!(get("b/p").is_stored(&store), is_selective, "{purge:?}");
+
+        get("a/p").complete(&get("a/p").lead(&store), started_at + seconds(2), "Cache-Tag: t", 1);
+        assert!(get("a/p").is_stored(&store), "{purge:?}");
+    }
+}
+
+#[test]
+fn request_after_a_purge_does_not_join_an_older_fetch() {
+    let (caches, store) = new_store(MIB);
+    let old = get("a/p").lead(&store);
+    assert!(matches!(get("a/p").join(&store), Joined::Waiter(_)));
+    caches.purge(&url("a/p"), time::now());
+    let _new = get("a/p").lead(&store);
+    drop(old);
+    assert!(matches!(get("a/p").join(&store), Joined::Waiter(_)));
+}
+
+#[test]
+fn peer_copy_from_before_a_purge_is_recognized() {
+    let (resource, tags, now) = (get("a/p").key().url, fields("Cache-Tag: t"), time::now());
+    for purge in each_kind() {
+        let (caches, store) = new_store(MIB);
+        caches.purge(&purge, now + seconds(1));
+        // Older prefixes are merged into one time for all URLs.
+        (0..200).for_each(|_| _ = caches.purge(&prefix("/other"), now - seconds(1)));
+        assert!(store.is_purged(&resource, tags.iter(), now), "{purge:?}");
+        assert!(!store.is_purged(&resource, tags.iter(), now + seconds(2)), "{purge:?}");
+    }
+    let (_caches, store) = new_store(MIB);
+    store.invalidate(&resource, now);
+    assert!(store.is_purged(&resource, tags.iter(), now));
+}

@@ -1,0 +1,81 @@
+//! `cache` on a rule and on its routes.
+
+use super::errors::errors;
+use super::*;
+use crate::proxy::http::filter::RuleFilterSettings;
+
+const MIB: u64 = 1 << 20;
+
+fn settings(keys: &str) -> RuleFilterSettings {
+    load_rule(&format!("backends: [\"b:1\"]\n{keys}")).plan.filters.into_values().next().unwrap()
+}
+
+fn routes(sections: &[&str]) -> String {
+    let route = |(index, section)| {
+        format!("{{ match: {{ path: /{index} }}, backends: [\"b:1\"], {section} }}")
+    };
+    format!("routes: [{}]", Vec::from_iter(sections.iter().enumerate().map(route)).join(", "))
+}
+
+#[test]
+fn route_inherits_or_replaces_the_section_but_shares_the_size() {
+    let routes = routes(&["", "cache: { max_object: 1MiB }", "cache: false"]);
+    let rule = settings(&format!("cache: {{ max_size: 16MiB, default_ttl: 5s }}\n{routes}"));
+    let summary = |index| rule.route(index).cache.map(|c| (c.max_object, c.defaults.ttl.as_secs()));
+    assert_eq!([0, 1, 2].map(summary), [Some((4 * MIB, 5)), Some((MIB, 0)), None]);
+    assert_eq!(rule.cache_size, Some(16 * MIB));
+}
+
+#[test]
+fn disabled_rule_section_sizes_the_cache_of_its_routes() {
+    let routes = routes(&["cache: true", ""]);
+    for (section, size) in
+        [("", 256 * MIB), ("cache: { enabled: false, max_size: 1GiB }", 1024 * MIB)]
+    {
+        let rule = settings(&format!("{section}\n{routes}"));
+        let is_cached =
+            [rule.route(0), rule.route(1), &rule.rule].map(|route| route.cache.is_some());
+        assert_eq!((rule.cache_size, is_cached), (Some(size), [true, false, false]), "{section}");
+    }
+}
+
+#[test]
+fn disabled_cache_keeps_the_digest() {
+    let digest =
+        |rule: &str, route: &str| load_rule(&format!("{rule}\n{}", routes(&[route]))).plan.digest;
+    assert_eq!(digest("cache: { enabled: false, max_size: 1 }", "cache: false"), digest("", ""));
+    assert_ne!(digest("", "cache: true"), digest("", ""));
+    assert_ne!(digest("cache: true", "cache: false"), digest("cache: true", ""));
+}
+
+#[test]
+fn cache_errors_include_hints() {
+    for (keys, expected) in [
+        ("cache: { max_size: 256 }".into(), "cache.max_size: is less than 1MiB; write a size"),
+        ("cache: { max_object: 65MiB }".into(), "cache.max_object: is more than a quarter"),
+        (routes(&["cache: { max_size: 1GiB }"]), "routes[0].cache.max_size: belongs to the rule"),
+    ] {
+        let reported = errors(&format!("backends: [\"b:1\"]\n{keys}"));
+        assert!(reported.len() == 1 && reported[0].starts_with(expected), "{reported:?}");
+    }
+    assert!(error_lines(&rule("cache: true"))[0].contains("not supported on a TCP rule"));
+}
+
+#[test]
+fn cluster_scope_needs_an_address_and_keys() {
+    let first_error = |cluster: &str| {
+        let rule = "rules: [{ listen: \"0.0.0.0:80\", protocol: http, backends: [\"b:1\"], cache: { scope: cluster } }]";
+        error_lines(&format!("{rule}\ncluster: {{ {cluster} }}")).remove(0)
+    };
+    assert!(first_error("").contains("add `cache_addr:"));
+    assert!(first_error("cache_addr: \"0.0.0.0:9091\"").contains("requires cluster keys"));
+    // A file that is meant for a cluster also works on a single node.
+    assert!(settings("cache: { scope: cluster }").rule.cache.is_some());
+}
+
+#[test]
+fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
+    let loaded = load_rule("backends: [\"b:1\"]\nsticky: cookie\ncache: { scope: cluster }");
+    assert!(loaded.warnings[0].to_string().contains("coalesced per node"), "{:?}", loaded.warnings);
+    assert!(!loaded.plan.filters.values().next().unwrap().rule.cache.unwrap().is_cluster_wide);
+}

@@ -1,0 +1,84 @@
+//! The caching headers. No request or response makes a parser panic, nothing private is storable, and
+//! a selected range lies within the content.
+
+use std::time::Duration;
+
+use tidegate::cache::UrlPattern;
+use tidegate::cache::peer::message::Message;
+use tidegate::http::cache::range::{self, Selected};
+use tidegate::http::cache::request::{Audience, RequestHeaders, Requester};
+use tidegate::http::cache::storable::{Defaults, Exchange, evaluate};
+use tidegate::http::cache::stored_head::StoredHead;
+use tidegate::http::cache::{conditional, date, tags, vary};
+use tidegate::http::head::{FieldStorage, HeadLimits};
+use tidegate::http::header_list::HeaderList;
+use tidegate::http::request::parse_request;
+use tidegate::http::response::parse_response;
+
+/// Parses `bytes` as a request head followed by its response head, and applies every caching rule.
+/// Other input is parsed as a message between caches, a date, and the URL of a purge.
+pub fn fuzz(bytes: &[u8]) {
+    let limits = HeadLimits::default();
+    let (mut request_storage, mut response_storage) = (FieldStorage::new(), FieldStorage::new());
+    let Ok(Some(request)) = parse_request(bytes, &mut request_storage, &limits) else {
+        return check_values(bytes);
+    };
+    let response = parse_response(&bytes[request.length..], &mut response_storage, &limits, "GET");
+    let Ok(Some(response)) = response else { return };
+    let request: HeaderList = request.fields.iter().copied().collect();
+    let head = StoredHead::end_to_end(&response, || "Sat, 01 Jan 2000 00:00:00 GMT".into());
+    request.iter().chain(head.fields.iter()).for_each(|field| check_values(field.value));
+
+    check_storability(&request, &head);
+    if conditional::is_not_modified(request.iter(), &head) {
+        assert!(head.status == 200 && RequestHeaders::read(request.iter()).is_conditional);
+    }
+    conditional::satisfies_if_range(request.iter(), &head);
+    if let Selected::Part(part) = range::select(request.iter(), 1000) {
+        assert!(part.start < part.end && part.end <= 1000, "{part:?}");
+    }
+    assert!(tags::tags(head.fields.iter()).all(|tag| !tag.is_empty() && !tag.contains(&b',')));
+    if let Some(updated) = head.updated_by(&StoredHead { fields: request, ..head.clone() }) {
+        assert_eq!(updated.fields.get("content-encoding"), head.fields.get("content-encoding"));
+    }
+}
+
+fn check_storability(request: &HeaderList, head: &StoredHead) {
+    let headers = RequestHeaders::read(request.iter());
+    let audience =
+        if headers.has_authorization { Audience::Credentials } else { Audience::Anonymous };
+    let requester = Requester { audience, no_store: headers.directives.no_store };
+    let exchange = Exchange { requester, request_fields: request.iter(), unix_now: 946_684_800 };
+    let defaults = Defaults { ttl: Duration::from_secs(60), ..Defaults::default() };
+    let Ok(freshness) = evaluate(head, &exchange, &defaults) else { return };
+
+    assert!(requester.accepts(&freshness) && head.fields.get("set-cookie").is_none());
+    if head.fields.get("cdn-cache-control").is_none() {
+        let lines =
+            head.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("cache-control"));
+        let unquoted = lines.map(|field| field.value).filter(|line| !line.contains(&b'"'));
+        let mut directives = unquoted.flat_map(|line| line.split(|byte| *byte == b','));
+        assert!(
+            !directives.any(|directive| directive.trim_ascii().eq_ignore_ascii_case(b"private"))
+        );
+    }
+    freshness.usability(freshness.reported_age, &headers.directives);
+    let names = vary::header_names(head.fields.iter()).expect("a stored response has a valid Vary");
+    let is_named = |name: &str| names.split(',').any(|known| name.eq_ignore_ascii_case(known));
+    if request.iter().any(|field| is_named(field.name)) {
+        let without_headers = vary::selection(&names, &HeaderList::EMPTY.iter());
+        assert_ne!(vary::selection(&names, &request.iter()), without_headers);
+    }
+}
+
+fn check_values(bytes: &[u8]) {
+    if let Some(seconds) = date::parse(bytes) {
+        assert!(seconds <= 253_402_300_800, "{seconds}");
+    }
+    if let Some(Ok(pattern)) = std::str::from_utf8(bytes).ok().map(UrlPattern::parse) {
+        assert!(pattern.target().starts_with('/'), "{pattern}");
+    }
+    if let Some(Message::End(fields)) = Message::decode(1, bytes.to_vec()) {
+        assert!(fields.iter().all(|field| !field.value.contains(&b'\n')));
+    }
+}

@@ -1,0 +1,103 @@
+//! Revalidation, and stale responses. `Age` makes a response stale as soon as it is stored.
+
+use super::*;
+
+fn stale(directives: &str) -> String {
+    format!("Cache-Control: max-age=10, {directives}|Age: 20|ETag: \"v1\"|Content-Encoding: x")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn not_modified_refreshes_the_stored_response() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&stale(""), "body")).await;
+    let pending = site.send("GET /a", "If-None-Match: \"client\"");
+    let request = site.origin.next().await;
+    assert!(request.head.contains("if-none-match: \"v1\"") && !request.head.contains("client"));
+    request.respond(304, &format!("{FRESH}|X-New: 1|Content-Encoding: y"), "").await;
+    let revalidated = pending.complete().await;
+    assert!(revalidated.cache_status().contains("fwd=stale; fwd-status=304"), "{revalidated:?}");
+    for response in [revalidated, site.hit("GET /a", "").await] {
+        assert_eq!((response.status, response.text()), (200, "body"));
+        assert_eq!((&*response.header("x-new"), &*response.header("content-encoding")), ("1", "x"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn not_modified_for_another_version_leads_to_a_full_fetch() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&stale(""), "old")).await;
+    let pending = site.send("GET /a", "");
+    site.origin.next().await.respond(304, "ETag: \"v2\"", "").await;
+    let repeated = site.origin.next().await;
+    assert!(!repeated.head.contains("if-none-match"), "{}", repeated.head);
+    repeated.respond(200, FRESH, "new").await;
+    assert_eq!(pending.complete().await.text(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_response_is_served_during_one_background_revalidation() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&stale("stale-while-revalidate=600"), "old")).await;
+    assert_eq!(site.send("GET /a", "").complete().await.text(), "old");
+    let background = site.origin.next().await;
+    for _ in 0..5 {
+        assert!(site.hit("GET /a", "").await.cache_status().contains("ttl=-"));
+    }
+    background.respond(200, FRESH, "new").await;
+    wait_until("it is replaced", || async { site.hit("GET /a", "").await.text() == "new" }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_that_became_private_ends_the_use_of_the_stale_one() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&stale("stale-while-revalidate=600"), "old")).await;
+    site.send("GET /a", "").complete().await;
+    site.origin.next().await.respond(403, "", "").await;
+    wait_until("it is removed", || async { metric(&site.node, &["cache_responses"]).await == 0 })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_response_covers_for_a_failing_backend_without_waiting_for_it() {
+    let site = Site::start("cache: { stale_if_error: 10m }").await;
+    for (request, status) in [("GET /error", Some(503)), ("GET /closed", None)] {
+        site.miss(request, "", (&stale(""), "old")).await;
+        let clients = site.send_waiting(3, request, "").await;
+        let failing = site.origin.next().await;
+        match status {
+            Some(status) => failing.respond(status, FRESH, "down").await,
+            None => drop(failing),
+        }
+        // The origin does not respond again, so none of these requests can depend on it.
+        for client in clients.into_iter().chain((0..5).map(|_| site.send(request, ""))) {
+            let response = client.complete().await;
+            assert_eq!((response.status, response.text()), (200, "old"), "{request}");
+        }
+        // The backend is retried in the background, and its recovery is noticed.
+        let recovery = async { site.origin.next().await.respond(200, FRESH, "new").await };
+        let is_new = || async { site.send(request, "").complete().await.text() == "new" };
+        tokio::join!(recovery, wait_until("it is replaced", is_new));
+        assert!(site.origin.is_idle().await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn must_revalidate_passes_the_error_on() {
+    let site = Site::start("cache: { stale_if_error: 10m }").await;
+    site.miss("GET /a", "", (&stale("must-revalidate"), "old")).await;
+    let pending = site.send("GET /a", "");
+    site.origin.next().await.respond(503, "", "down").await;
+    assert_eq!(pending.complete().await.status, 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_do_not_repeat_a_timeout() {
+    let site = Site::start("cache: true, http: { first_byte_timeout: 1s }").await;
+    let clients = Vec::from_iter((0..5).map(|_| site.send("GET /a", "")));
+    let _silent = site.origin.next().await;
+    for client in clients {
+        assert_eq!(client.complete().await.status, 504);
+    }
+    // On a very slow host, some clients arrive after the timeout and start another fetch.
+    assert!(metric(&site.node, &["tidegate_backend_connections_total"]).await < 5);
+}
