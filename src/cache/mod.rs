@@ -36,7 +36,7 @@ pub use fill::{Fill, FillWaiter, Joined, Sharing};
 pub use history::PurgeHistory;
 pub use key::{CacheKey, resource_url};
 pub use outcome::{FillOutcome, SharedBody};
-pub use purge::{Purge, PurgeError, UrlPattern};
+pub use purge::{Purge, PurgeError, PurgeKind, UrlPattern};
 pub use registry::Caches;
 pub use resource::{MAX_VARIANTS, Resource};
 pub use stats::{CacheCounts, RouteCounters, StoreUsage};

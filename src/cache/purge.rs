@@ -21,6 +21,19 @@ pub enum Purge {
     All,
 }
 
+/// The variant of a [`Purge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PurgeKind {
+    /// [`Purge::Url`].
+    Url,
+    /// [`Purge::Prefix`].
+    Prefix,
+    /// [`Purge::Tag`].
+    Tag,
+    /// [`Purge::All`].
+    All,
+}
+
 /// A URL without its scheme and port, or a path on any host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UrlPattern {
@@ -56,6 +69,43 @@ impl Purge {
         let is_invalid = tag.bytes().any(is_separator) || tag.contains(char::is_control);
         if tag.is_empty() || is_invalid { Err(PurgeError::Tag) } else { Ok(Purge::Tag(tag.into())) }
     }
+
+    /// The kind of this purge.
+    pub fn kind(&self) -> PurgeKind {
+        match self {
+            Purge::Url(_) => PurgeKind::Url,
+            Purge::Prefix(_) => PurgeKind::Prefix,
+            Purge::Tag(_) => PurgeKind::Tag,
+            Purge::All => PurgeKind::All,
+        }
+    }
+}
+
+/// Writes the URL, prefix or tag, or `*` for everything.
+impl fmt::Display for Purge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Purge::Url(url) | Purge::Prefix(url) => url.fmt(f),
+            Purge::Tag(tag) => f.write_str(tag),
+            Purge::All => f.write_str("*"),
+        }
+    }
+}
+
+impl PurgeKind {
+    /// All kinds, in declaration order.
+    pub const ALL: [PurgeKind; 4] =
+        [PurgeKind::Url, PurgeKind::Prefix, PurgeKind::Tag, PurgeKind::All];
+
+    /// The label in metrics and logs.
+    pub fn label(self) -> &'static str {
+        match self {
+            PurgeKind::Url => "url",
+            PurgeKind::Prefix => "prefix",
+            PurgeKind::Tag => "tag",
+            PurgeKind::All => "all",
+        }
+    }
 }
 
 impl UrlPattern {
@@ -90,6 +140,12 @@ impl UrlPattern {
         let mut target = String::new();
         write_target(&mut target, &path, query);
         Ok(UrlPattern { host, target })
+    }
+
+    /// Builds a pattern from the [`host`](Self::host) and [`target`](Self::target) of another. The
+    /// target of a prefix may be cut anywhere, even inside a percent-encoded byte.
+    pub fn from_normalized(host: Option<&str>, target: &str) -> UrlPattern {
+        UrlPattern { host: host.map(str::to_owned), target: target.to_owned() }
     }
 
     /// The lowercase host, or `None` for any host.

@@ -30,6 +30,16 @@ impl Caches {
         store
     }
 
+    /// When things were last purged.
+    pub fn history(&self) -> &PurgeHistory {
+        &self.history
+    }
+
+    /// Whether any rule has a cache.
+    pub fn has_stores(&self) -> bool {
+        self.stores.lock().iter().any(|store| store.strong_count() > 0)
+    }
+
     /// Applies `purge` to every store, and returns the number of responses that it removed. From now
     /// on, no matching response that was fetched before `issued_at` is accepted from a peer.
     ///

@@ -22,6 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use self::event_loop::AgentLoop;
 use super::ClusterPlan;
 use super::advertise::find_advertise_address;
+use super::cache_addresses::advertised_address;
 use super::calls::PeerResponse;
 use super::deps::ClusterDeps;
 use super::interfaces::local_address_for_remote;
@@ -181,6 +182,10 @@ impl Agent {
             profile: self.plan.profile,
             traffic_cap: self.plan.traffic_cap,
             sync_address: Some(self.sync_address),
+            cache_address: self
+                .deps
+                .cache_addr
+                .map(|bound| advertised_address(bound, self.bound_address)),
             address_guessed,
             allow_public: self.plan.insecure,
             keys: self.status.keyring.lock().clone(),
@@ -200,6 +205,8 @@ impl Agent {
             loads: Arc::clone(&self.deps.loads),
             circuits: Arc::clone(&self.deps.circuits),
             tickets: Arc::clone(&self.deps.tickets),
+            caches: Arc::clone(&self.deps.caches),
+            purges: Arc::clone(&self.deps.purges),
             events: self.deps.events.clone(),
             random: tickets::system_random(),
             route_lookup: Arc::new(local_address_for_remote),

@@ -1,12 +1,15 @@
 //! Parts of the node that the cluster reads and updates.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::calls::PeerRequestSender;
 use super::overrides::Overrides;
+use super::purges::Purges;
 use crate::balance::LoadTable;
 use crate::base::View;
 use crate::base::events::EventSink;
+use crate::cache::Caches;
 use crate::health::{CircuitTable, LocalVerdicts};
 use crate::net::Resolver;
 use crate::net::socket_registry::SocketRegistry;
@@ -34,6 +37,12 @@ pub struct ClusterDeps {
     /// Receives the secrets that encrypt session tickets. They are cluster-wide if gossip is
     /// encrypted, and local otherwise.
     pub tickets: Arc<TicketKeys>,
+    /// The HTTP caches, whose list of owners the cluster maintains.
+    pub caches: Arc<Caches>,
+    /// The log of cache purges.
+    pub purges: Arc<Purges>,
+    /// The bound address of the cache listener, which is advertised to peers.
+    pub cache_addr: Option<SocketAddr>,
     /// Receives queries from peers.
     pub queries: PeerRequestSender,
     /// Receives membership events.
@@ -59,6 +68,9 @@ impl ClusterDeps {
             loads: Arc::default(),
             circuits: Arc::default(),
             tickets: Arc::default(),
+            caches: Arc::default(),
+            purges: Purges::empty(),
+            cache_addr: None,
             queries: PeerRequestSender::closed(),
             events: EventSink::default(),
             config_digest,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::base::{Actor, NodeId, NodeName};
+use crate::cache::Caches;
 use crate::cluster::calls::PeerResponse;
 use crate::cluster::calls::pending::CallId;
 use crate::cluster::limits::requests::RequestId;
@@ -14,6 +15,7 @@ use crate::cluster::limits::sync::REPORT_INTERVAL;
 use crate::cluster::overrides::Overrides;
 use crate::cluster::plan::SyncAddress;
 use crate::cluster::profile::Profile;
+use crate::cluster::purges::Purges;
 use crate::cluster::state::State;
 use crate::cluster::tickets::RandomSource;
 use crate::cluster::transport::keyring::Keyring;
@@ -39,6 +41,8 @@ pub struct Setup {
     pub address_guessed: bool,
     /// Address of the push/pull listener.
     pub sync_address: Option<SyncAddress>,
+    /// Address of the cache listener. An unspecified IP address stands for that of `address`.
+    pub cache_address: Option<SocketAddr>,
     /// Version of the binary.
     pub version: String,
     /// Digest of the node's configuration.
@@ -77,6 +81,7 @@ impl Setup {
             address,
             address_guessed: false,
             sync_address: None,
+            cache_address: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             config_digest: String::new(),
             has_seeds: false,
@@ -118,6 +123,10 @@ pub struct MachineDeps {
     pub circuits: Arc<CircuitTable>,
     /// Receives the secrets that encrypt session tickets.
     pub tickets: Arc<TicketKeys>,
+    /// The HTTP caches, whose list of owners the cluster maintains.
+    pub caches: Arc<Caches>,
+    /// The log of cache purges.
+    pub purges: Arc<Purges>,
     /// Receives membership events.
     pub events: EventSink,
     /// Source of new secrets.
@@ -139,6 +148,8 @@ impl MachineDeps {
             loads: Arc::default(),
             circuits: Arc::default(),
             tickets: Arc::default(),
+            caches: Arc::default(),
+            purges: Purges::empty(),
             events: EventSink::default(),
             random: Arc::new(|_| false),
             route_lookup: Arc::new(|_| None),

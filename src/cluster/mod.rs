@@ -12,10 +12,12 @@
 //! The [`machine`] does no I/O and reads no clock. [`Cluster`] runs it on a dedicated thread. Each
 //! protocol has its own module and implements the `Protocol` trait.
 
+mod acknowledgements;
 mod advertise;
 mod agent;
 mod anti_entropy;
 mod bandwidth;
+mod cache_addresses;
 pub mod calls;
 mod circuits;
 mod collect;
@@ -34,6 +36,7 @@ pub mod permits;
 pub mod plan;
 pub mod profile;
 mod protocol;
+pub mod purges;
 mod seeds;
 pub mod state;
 mod status;

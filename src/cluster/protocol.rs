@@ -5,6 +5,7 @@
 //! are registered in `machine/protocols.rs`.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -113,6 +114,10 @@ pub(super) struct Context<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalNode {
     pub(super) actor: Actor,
+    /// The advertised gossip address.
+    pub(super) address: SocketAddr,
+    /// The node has announced that it is leaving, or has left.
+    pub(super) is_leaving: bool,
     /// The node has left the cluster, so peers ignore what it sends.
     pub(super) has_left: bool,
     /// The node sends and accepts plaintext gossip.

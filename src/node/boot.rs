@@ -33,6 +33,7 @@ use crate::base::{
 };
 use crate::cache::Caches;
 use crate::cluster::overrides::Overrides;
+use crate::cluster::purges::{LogLimits, Purges};
 use crate::cluster::{Cluster, ClusterDeps, ClusterError, PeerRequestSender};
 use crate::config::{AdminPlan, Plan};
 use crate::health::{CircuitTable, LocalVerdicts, NoVotes, VoteSource};
@@ -125,6 +126,7 @@ impl Node {
             None => "local".into(),
         };
         let overrides = Overrides::new(new_writer_id(), &name);
+        let purges = Purges::new(rand::random(), LogLimits::default());
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
         let (query_sender, queries) = PeerRequestSender::channel();
@@ -141,6 +143,9 @@ impl Node {
                     loads: loads.clone(),
                     circuits: circuits.clone(),
                     tickets: tickets.clone(),
+                    caches: caches.clone(),
+                    purges: purges.clone(),
+                    cache_addr: None,
                     queries: query_sender,
                     events: event_sink.clone(),
                     config_digest: digest_view,
@@ -221,6 +226,7 @@ impl Node {
             memory,
             cluster,
             overrides,
+            purges,
             bans,
             closing_bans: Mutex::default(),
             closing_drains: Mutex::default(),
@@ -251,6 +257,8 @@ impl Node {
             node.admin_tasks.lock().push(spawn_supervised("health endpoint", serving));
         }
         node.serve_admin(admin_listener, drain);
+        let purging = Arc::clone(&node.purges).apply_continuously(node.rule_deps.caches.clone());
+        node.tasks.lock().push(spawn_supervised("purges", purging));
         let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
         node.tasks.lock().push(spawn_supervised("peer calls", peer_queries));
         let closing = close_connections_on_notify(

@@ -391,6 +391,7 @@ mod tests {
             close_notify: Arc::default(),
             tickets: Arc::default(),
             cookie_keys: Arc::default(),
+            caches: Arc::default(),
             passwords: Arc::default(),
             salt: 0,
             secret: 0,

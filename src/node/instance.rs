@@ -25,6 +25,7 @@ use crate::base::events::EventKind;
 use crate::base::{NodeName, Publisher, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
+use crate::cluster::purges::Purges;
 use crate::config::{FileFingerprints, Plan};
 use crate::net::socket_registry::SocketRegistry;
 use crate::proxy::{Snapshot, Workers};
@@ -57,6 +58,7 @@ pub struct Node {
     pub(super) memory: MemoryMonitor,
     pub(super) cluster: Option<Cluster>,
     pub(super) overrides: Arc<Overrides>,
+    pub(super) purges: Arc<Purges>,
     pub(super) bans: Publisher<Bans>,
     pub(super) closing_bans: Mutex<ClosingBans>,
     /// The currently applied drains that close open connections, with their versions.

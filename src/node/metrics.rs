@@ -17,6 +17,7 @@ impl Node {
         collect_override_metrics(self, out);
         collect_tls_metrics(self, out);
 
+        self.purges.collect(out);
         self.memory.collect(out);
         self.workers.collect(out);
         self.snapshot.current().collect(out);

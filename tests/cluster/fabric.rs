@@ -17,12 +17,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tidegate::balance::LoadTable;
 use tidegate::base::{Actor, BootId, NodeId, time};
+use tidegate::cache::Caches;
 use tidegate::cluster::limits::requests::RequestId;
 use tidegate::cluster::limits::sync::REPORT_INTERVAL;
 use tidegate::cluster::machine::{
     CallId, GossipMachine, Input, MachineDeps, Output, Setup, StreamEvent,
 };
 use tidegate::cluster::overrides::{OverrideRow, Overrides};
+use tidegate::cluster::purges::{LogLimits, Purges};
 use tidegate::cluster::state::State;
 use tidegate::cluster::transport::keyring::Keyring;
 use tidegate::cluster::transport::push_pull::StreamId;
@@ -116,6 +118,11 @@ pub(crate) struct Host {
     pub(crate) loads: Arc<LoadTable>,
     /// The circuit breakers of the node's backends.
     pub(crate) circuits: Arc<CircuitTable>,
+    /// The process's HTTP caches. Purges reach them only when a test applies `purges`.
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) purges: Arc<Purges>,
+    /// The cache address that the host's next process advertises.
+    pub(crate) cache_address: Option<SocketAddr>,
     /// The process's session ticket encryption keys.
     pub(crate) tickets: Arc<TicketKeys>,
     /// The number of ticket keys that its processes have generated.
@@ -245,6 +252,8 @@ pub(crate) struct Fabric {
     pub(crate) interval: Duration,
     /// How long a ticket key is used for encryption, in processes started from now on.
     pub(crate) ticket_lifetime: Duration,
+    /// The size of the purge log, for processes started from now on.
+    pub(crate) purge_limits: LogLimits,
     /// The profile for processes started from now on.
     pub(crate) profile: Profile,
     /// Healthy nodes that were declared failed, as (time, observer, subject).
@@ -296,6 +305,7 @@ impl Fabric {
             limit: None,
             interval: REPORT_INTERVAL,
             ticket_lifetime: TICKET_LIFETIME,
+            purge_limits: LogLimits::default(),
             profile: Profile::Lan,
             false_failures: Vec::new(),
             owner_replies: Vec::new(),
@@ -374,6 +384,9 @@ impl Fabric {
             pacers: Arc::default(),
             loads: Arc::default(),
             circuits: Arc::default(),
+            caches: Arc::default(),
+            purges: Purges::empty(),
+            cache_address: None,
             tickets: TicketKeys::new(),
             ticket_keys_generated: Arc::default(),
             call_handler: <[u8]>::to_vec,
@@ -418,6 +431,7 @@ impl Fabric {
             config_digest: "digest".to_owned(),
             has_seeds: true,
             sync_address: Some(SyncAddress::SameAsGossip),
+            cache_address: host.cache_address,
             traffic_cap: self.traffic_cap,
             profile: self.profile,
             keys: self.keys.clone(),
@@ -462,6 +476,10 @@ impl Fabric {
         deps.pacers = host.pacers.clone();
         deps.loads = host.loads.clone();
         deps.circuits = host.circuits.clone();
+        host.caches = Arc::default();
+        deps.caches = host.caches.clone();
+        host.purges = Purges::new(setup.rng_seed, self.purge_limits);
+        deps.purges = host.purges.clone();
         host.tickets = TicketKeys::new();
         deps.tickets = host.tickets.clone();
         let (ticket_keys_generated, rng) = (

@@ -26,6 +26,7 @@ mod permits;
 mod persistent_state;
 #[path = "../support/ports.rs"]
 mod ports;
+mod purges;
 mod push_pull;
 mod quotas;
 mod released;

@@ -86,6 +86,8 @@ impl Cluster {
         deps.permits.on_urgent(Box::new(move || wake.notify_one()));
         let wake = Arc::clone(&urgent);
         deps.overrides.on_change(move || wake.notify_one());
+        let wake = Arc::clone(&urgent);
+        deps.purges.on_issue(move || wake.notify_one());
         let agent = Agent {
             plan,
             deps,

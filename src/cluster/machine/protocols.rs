@@ -11,7 +11,9 @@ use crate::cluster::protocol::{
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::records::Record;
 use crate::cluster::wire::{Kind, Reason};
-use crate::cluster::{bandwidth, circuits, loads, overrides, permits, tickets, verdicts};
+use crate::cluster::{
+    bandwidth, cache_addresses, circuits, loads, overrides, permits, purges, tickets, verdicts,
+};
 use crate::traffic::CapKey;
 
 macro_rules! protocols {
@@ -43,6 +45,8 @@ protocols! {
     circuits: circuits::CircuitProtocol,
     overrides: overrides::OverrideProtocol,
     tickets: tickets::TicketProtocol,
+    purges: purges::PurgeProtocol,
+    cache_addresses: cache_addresses::CacheAddressProtocol,
     loads: loads::LoadProtocol,
 }
 
@@ -141,6 +145,8 @@ impl GossipMachine {
     pub(super) fn local_node(&self) -> LocalNode {
         LocalNode {
             actor: self.setup.actor,
+            address: self.driver.identity().address,
+            is_leaving: self.leaving,
             has_left: self.has_left,
             plaintext: self.plaintext,
             degraded: self.driver.health.is_degraded(),

@@ -77,6 +77,13 @@ impl SendBudget {
         allowed
     }
 
+    /// Returns how many bytes a bulk transfer may send now. It leaves the bucket half full, so that
+    /// the transfer does not delay rate limit messages. This does not consume budget.
+    pub fn spare_bytes(&mut self, now: Instant) -> usize {
+        self.refill(now);
+        (self.available - self.capacity / 2.0).max(0.0) as usize
+    }
+
     fn refill(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.last_refill).as_secs_f64();
         self.last_refill = self.last_refill.max(now);

@@ -60,7 +60,7 @@ pub enum Kind {
     View = 6,
     /// Challenges that establish a session between two boots.
     Hello = 7,
-    /// Overrides issued by operators.
+    /// Overrides and cache purges issued by operators.
     Overrides = 8,
     /// Connections in flight.
     Load = 9,

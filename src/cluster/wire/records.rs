@@ -7,6 +7,7 @@
 //! A reader skips unknown types and any bytes that a later version appended to a body. A cluster
 //! may run several versions, so see `docs/internals/wire.md` before extending the table.
 
+mod cache;
 mod calls;
 mod circuits;
 mod clock;
@@ -26,6 +27,11 @@ use super::permits::{
 };
 use super::usage::UsageMessage;
 
+pub use cache::{
+    CacheAddress, MAX_PURGE_HOST, MAX_PURGE_RANGES, MAX_PURGE_TEXT, OriginRow, PURGE_BUCKETS,
+    PullPurgeSummary, PullPurges, PurgeBatch, PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow,
+    PurgeSummary, RetiredOrigins,
+};
 pub use calls::{MAX_QUERY_SIZE, MAX_RESPONSE_PART_SIZE, Query, ResponsePart};
 pub use circuits::{CircuitRow, CircuitRows};
 pub use clock::ClockSkew;
@@ -86,6 +92,8 @@ table! {
         5 = PullMeta;
         /// Request for all verdicts of the recipient.
         9 = PullHealth;
+        /// Acknowledgement of the recipient's cache address.
+        101 = CacheAddressAck;
     }
     bodies {
         /// Request to become a member.
@@ -170,6 +178,18 @@ table! {
         90 = Query(Query, checked);
         /// One part of the response to a call.
         91 = ResponsePart(ResponsePart);
+        /// Cache purges.
+        92 = Purges(PurgeBatch, checked);
+        /// Digest of the purges that the sender knows.
+        93 = PurgeDigest(PurgeDigest);
+        /// Request for the recipient's highest purge numbers.
+        94 = PullPurgeSummary(PullPurgeSummary);
+        /// The sender's highest purge numbers.
+        95 = PurgeSummary(PurgeSummary, checked);
+        /// Request for purges that the sender lacks.
+        96 = PullPurges(PullPurges, checked);
+        /// The address at which the sender accepts cache fetches.
+        100 = CacheAddress(CacheAddress, checked);
     }
 }
 
@@ -186,6 +206,10 @@ impl Record {
                 | Record::OverridesDigest(_)
                 | Record::PullOverrides(_)
                 | Record::TicketsDigest(_)
+                | Record::PurgeDigest(_)
+                | Record::PullPurgeSummary(_)
+                | Record::PullPurges(_)
+                | Record::CacheAddress(_)
         )
     }
 

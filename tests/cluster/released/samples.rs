@@ -17,10 +17,11 @@ use tidegate::cluster::wire::permits::{
     PermitReport, PermitReportRow, PullPermitRecords,
 };
 use tidegate::cluster::wire::records::{
-    Challenge, CircuitRow, CircuitRows, ClockSkew, DuplicateId, HealthDigest, HealthPart,
-    HealthRow, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, LoadRows, Meta, Query,
-    Record, ResponsePart, SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest,
-    ViewPart,
+    CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew, DuplicateId, HealthDigest,
+    HealthPart, HealthRow, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, LoadRows,
+    Meta, OriginRow, PullPurgeSummary, PullPurges, PurgeBatch, PurgeDigest, PurgeOrigin,
+    PurgeRange, PurgeRow, PurgeSummary, Query, Record, ResponsePart, RetiredOrigins,
+    SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
 };
 use tidegate::cluster::wire::usage::{
     Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
@@ -253,6 +254,24 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             "other-time",
             Record::ClockSkew(ClockSkew { to: LOCAL, unix_ms: 7, sender_name: "n2".to_owned() }),
         ),
+        ("purges", Record::Purges(PurgeBatch { origin: ORIGIN, first: 300, rows: purge_rows() })),
+        ("purge-digest", Record::PurgeDigest(PurgeDigest { sum: 7, is_reply: false })),
+        (
+            "pull-purge-summary",
+            Record::PullPurgeSummary(PullPurgeSummary { sums: Box::new([7; 32]) }),
+        ),
+        ("purge-summary", Record::PurgeSummary(purge_summary())),
+        (
+            "pull-purges",
+            Record::PullPurges(PullPurges {
+                ranges: vec![PurgeRange { origin: ORIGIN, first: 2, last: 300 }],
+            }),
+        ),
+        (
+            "cache-address",
+            Record::CacheAddress(CacheAddress { address: ([0, 0, 0, 0], 9091).into() }),
+        ),
+        ("cache-address-ack", Record::CacheAddressAck),
         ("gone-beat", Record::InactiveDigest(InactiveDigest { sum: 7, forgotten: None })),
         (
             "gone",
@@ -310,6 +329,35 @@ const CLAIM: ClaimRow = ClaimRow {
 };
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
+
+const ORIGIN: PurgeOrigin = PurgeOrigin { generation: 3, process: 0x0102_0304_0506_0708 };
+
+/// A purge of each kind: URL, prefix, tag and all.
+fn purge_rows() -> Vec<PurgeRow> {
+    let rows = [(1, "example.com", "/a?b"), (2, "", "/img/"), (3, "", "news"), (0, "", "")];
+    rows.map(|(kind, host, text)| PurgeRow {
+        kind,
+        age_ms: 1500,
+        host: host.into(),
+        text: text.into(),
+    })
+    .into()
+}
+
+fn purge_summary() -> PurgeSummary {
+    let through = PurgeOrigin { generation: 1, process: 9 };
+    let row = OriginRow {
+        origin: ORIGIN,
+        highest: 303,
+        highest_age_ms: 1500,
+        dropped: 5,
+        dropped_age_ms: 60_000,
+    };
+    PurgeSummary {
+        retired: RetiredOrigins { through, count: 4, sum: 7, age_ms: 90_000 },
+        rows: vec![row],
+    }
+}
 
 /// Wraps `body` in a sample usage message that is relayed from `LOCAL` to `PEER`.
 fn usage(body: Body) -> Record {
