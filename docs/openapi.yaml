@@ -430,6 +430,30 @@ paths:
         '408': {$ref: '#/components/responses/Timeout'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/cache/purge:
+    post:
+      operationId: purgeCache
+      tags: [Cache]
+      summary: Remove responses from the HTTP cache on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/PurgeRequest'}
+            example: {urls: ['https://example.com/news']}
+      responses:
+        '200':
+          description: The purge was issued. `missing` lists the nodes that have not confirmed it.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/PurgedByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/bans/lift:
     post:
       operationId: unban
@@ -826,7 +850,7 @@ components:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
     TooLarge:
-      description: The body exceeds 4 KiB.
+      description: The body exceeds 4 KiB, or 1 MiB for a purge.
       content:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
@@ -1558,6 +1582,36 @@ components:
         client: {type: string, description: Address or network.}
         backend: {type: string}
         rule: {type: string}
+
+    PurgeRequest:
+      type: object
+      description: Set exactly one field.
+      additionalProperties: false
+      minProperties: 1
+      properties:
+        urls: {type: array, maxItems: 10000, items: {type: string}, description: 'Exact URLs, or paths that match every host.'}
+        prefix: {type: string, description: The start of a URL or path.}
+        tags: {type: array, maxItems: 10000, items: {type: string, maxLength: 800}, description: Values of `Cache-Tag` or `Surrogate-Key`.}
+        all: {type: boolean, description: Purge everything.}
+
+    PurgedByNode:
+      type: object
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer:
+                type: object
+                required: [removed, has_cache]
+                properties:
+                  removed: {type: integer, description: Stored responses that the node removed.}
+                  has_cache: {type: boolean, description: Whether any rule of the node has a cache.}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 
     StatusByNode:
       type: object

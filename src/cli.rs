@@ -25,6 +25,7 @@ mod limits;
 mod names;
 mod overrides;
 mod packaging;
+mod purge;
 mod show_config;
 mod test_tools;
 mod top;
@@ -128,6 +129,9 @@ enum Command {
     /// that backend's configuration
     #[command(subcommand)]
     Backend(BackendCommand),
+    /// Remove responses from the HTTP cache on every node. Waits for the nodes to confirm, and exits
+    /// 1 if any node does not
+    Purge(purge::PurgeArgs),
     /// Check whether a node is ready. Exits 0 if it is, and otherwise prints the reason and
     /// exits 1. Intended for container health checks
     Health(AdminArgs),
@@ -221,6 +225,7 @@ pub fn main() -> ExitCode {
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),
+        Command::Purge(args) => purge::run(args),
         Command::Health(args) => admin_api::health(&args),
         Command::Reload(args) => admin_api::reload(&args),
         Command::Leave(args) => admin_api::leave(&args),
@@ -404,6 +409,10 @@ mod tests {
             "tidegate ban",
             "tidegate ban 10.0.0.1 10.0.0.2",
             "tidegate drain",
+            "tidegate purge",
+            "tidegate purge /a --all",
+            "tidegate purge --prefix /a --tag b",
+            "tidegate purge --prefix /a --prefix /b",
             "tidegate backend",
             "tidegate backend add",
             "tidegate backend weight 10.0.0.1:80",

@@ -4,6 +4,8 @@
 mod bench;
 #[path = "support/ports.rs"]
 mod ports;
+#[path = "cli/purge.rs"]
+mod purge;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};

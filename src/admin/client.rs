@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status};
 use super::commands::CommandKind;
 use super::connections::{self, ConnectionFilter, KillResult};
+use super::purge::{self, PurgeRequest, PurgeResult};
 use crate::net::tls::Trust;
 
 pub use self::error::ClientError;
@@ -192,6 +193,31 @@ impl Client {
         let killed = serde_json::from_str(&response).map_err(not_tidegate)?;
         let local = NodeResponse { node: String::new(), answer: killed };
         Ok(NodeResponses { nodes: vec![local], missing: Vec::new() })
+    }
+
+    /// Purges the caches of all nodes. Returns the raw JSON of the confirmations and its parsed form.
+    ///
+    /// # Errors
+    /// The request failed or was rejected.
+    pub async fn purge(
+        &self,
+        request: &PurgeRequest,
+    ) -> Result<(String, NodeResponses<PurgeResult>), ClientError> {
+        let not_tidegate = |error: serde_json::Error| {
+            ClientError::NotTidegate(self.target.clone(), error.to_string())
+        };
+        let body = serde_json::to_value(request).map_err(not_tidegate)?;
+        let (status, response) = self.send(Method::POST, purge::PATH, Some(&body)).await?;
+        match self.expect_status(StatusCode::OK, status, &response) {
+            Err(ClientError::Rejected(target, _)) if status == StatusCode::NOT_FOUND => {
+                let reason =
+                    "it runs an older version without a cache; select another node with --admin";
+                return Err(ClientError::Rejected(target, reason.to_owned()));
+            }
+            result => result?,
+        }
+        let parsed = serde_json::from_str(&response).map_err(not_tidegate)?;
+        Ok((response, parsed))
     }
 
     /// Converts a response with an unexpected status to an error, using the node's JSON error body.

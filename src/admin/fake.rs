@@ -19,9 +19,11 @@ use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
 use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, SeriesByName};
+use super::purge::PurgeResult;
 use super::running_config::{ConfigQuery, RunningConfig};
 use super::views::View;
 use crate::base::metrics::Sink;
+use crate::cache::Purge;
 use crate::net::tls::Certificate;
 
 /// A [`NodeApi`] that returns the values of its fields.
@@ -336,6 +338,15 @@ impl NodeApi for FakeNode {
             }
         };
         Box::pin(async { result })
+    }
+
+    fn purge(
+        &self,
+        purges: Vec<Purge>,
+    ) -> ApiFuture<'_, Result<NodeResponses<PurgeResult>, CommandError>> {
+        let answer = PurgeResult { removed: purges.len() as u64, has_cache: true };
+        let nodes = vec![NodeResponse { node: "n1".to_owned(), answer }];
+        Box::pin(async { Ok(NodeResponses { nodes, missing: Vec::new() }) })
     }
 
     fn collect_metrics(&self, out: &mut dyn Sink) {

@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod node_api;
 pub mod overview;
 pub mod process;
+pub mod purge;
 mod query;
 pub mod routes;
 pub mod running_config;

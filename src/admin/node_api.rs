@@ -12,9 +12,11 @@ use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, SeriesByName};
+use super::purge::PurgeResult;
 use super::running_config::{ConfigQuery, RunningConfig};
 use super::views::View;
 use crate::base::metrics::Sink;
+use crate::cache::Purge;
 use crate::net::tls::Certificate;
 
 /// The error message for a node that has stopped. Clients compare it, so it must not change.
@@ -88,6 +90,14 @@ pub trait NodeApi: Send + Sync {
     /// # Errors
     /// The command was rejected.
     fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>>;
+    /// Purges the caches of all nodes, and returns their confirmations.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    fn purge(
+        &self,
+        purges: Vec<Purge>,
+    ) -> ApiFuture<'_, Result<api_types::NodeResponses<PurgeResult>, CommandError>>;
     /// Reports all metrics of the node.
     fn collect_metrics(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.

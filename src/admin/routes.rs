@@ -33,7 +33,7 @@ use super::overview::{self, Overview};
 use super::query::Query;
 use super::running_config::ConfigQuery;
 use super::session::NewSession;
-use super::{assets, metrics};
+use super::{assets, commands, metrics, purge};
 use crate::base::time;
 
 pub use self::response::{Body, HttpResponse, body_timeout, body_too_large};
@@ -57,9 +57,13 @@ impl AuthorizedRequest {
         streamed && method == Method::GET
     }
 
-    /// Whether its body must be read.
-    pub fn has_body(&self) -> bool {
-        matches!(self.route, Route::Command(_) | Route::KillConnections)
+    /// The maximum size of its body, or `None` if the body is not read.
+    pub fn max_body_bytes(&self) -> Option<usize> {
+        match self.route {
+            Route::Command(_) | Route::KillConnections => Some(commands::MAX_BODY_BYTES),
+            Route::Purge => Some(purge::MAX_BODY_BYTES),
+            _ => None,
+        }
     }
 }
 
@@ -182,6 +186,10 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             let request = ConnectionFilter::from_body(body).map(ConnectionOperation::Kill);
             connections_response(request, &query, api).await
         }
+        Route::Purge => match async { api.purge(purge::parse_purges(body)?).await }.await {
+            Ok(responses) => json(StatusCode::OK, &responses),
+            Err(rejection) => command_error_response(&rejection),
+        },
         // Only HEAD reaches this point; `stream` handles GET.
         Route::EventStream | Route::OverviewStream => respond(StatusCode::OK, EVENT_STREAM, ""),
         Route::LimitedClients => match ClientFilter::parse(&query) {

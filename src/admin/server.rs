@@ -21,7 +21,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::commands::MAX_BODY_BYTES;
 use super::node_api::NodeApi;
 use super::routes;
 use crate::base::{DrainWatch, Draining, time};
@@ -256,17 +255,17 @@ async fn handle(
             false => response,
         };
     }
-    if !authorized.has_body() {
+    let Some(max_bytes) = authorized.max_body_bytes() else {
         return routes::handle(authorized, &[], &*state.api).await;
-    }
-    let read_body = Limited::new(body, MAX_BODY_BYTES).collect();
+    };
+    let read_body = Limited::new(body, max_bytes).collect();
     match tokio::time::timeout(state.plan.header_timeout, read_body).await {
         // The token may have expired while the body was arriving.
         Ok(Ok(body)) => match credentials.authorize(&head, conn) {
             Ok(authorized) => routes::handle(authorized, &body.to_bytes(), &*state.api).await,
             Err(rejection) => *rejection,
         },
-        Ok(Err(_)) => routes::body_too_large(),
+        Ok(Err(_)) => routes::body_too_large(max_bytes),
         Err(_) => routes::body_timeout(),
     }
 }

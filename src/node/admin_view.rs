@@ -20,9 +20,11 @@ use crate::admin::event_query::EventQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
 use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
+use crate::admin::purge::PurgeResult;
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::admin::{View, api_types};
 use crate::base::metrics::Sink;
+use crate::cache::Purge;
 use crate::net::tls::Certificate;
 
 /// A weak reference, so that the admin listener does not keep its node alive.
@@ -142,6 +144,18 @@ impl NodeApi for AdminView {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.run_command(command).await,
+                None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
+            }
+        })
+    }
+
+    fn purge(
+        &self,
+        purges: Vec<Purge>,
+    ) -> ApiFuture<'_, Result<api_types::NodeResponses<PurgeResult>, CommandError>> {
+        Box::pin(async move {
+            match self.0.upgrade() {
+                Some(node) => Ok(node.purge(purges).await),
                 None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
             }
         })

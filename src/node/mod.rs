@@ -35,6 +35,7 @@ mod overview;
 mod peer_calls;
 mod pool_group;
 mod problems;
+mod purges;
 mod reload;
 mod reload_status;
 mod resolved_names;

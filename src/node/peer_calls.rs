@@ -18,6 +18,7 @@ use crate::admin::connections::ConnectionOperation;
 use crate::admin::{NodeApi, View};
 use crate::base::time;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
+use crate::cluster::purges::PurgeRange;
 use crate::cluster::{CallError, PeerRequest, PeerResponse};
 
 /// Bytes reserved for the envelope around a response.
@@ -47,6 +48,8 @@ pub(super) enum PeerQuery {
     LimitedClients { rule: Option<String> },
     /// A request to list or close open connections.
     Connections(ConnectionOperation),
+    /// Confirmation that the node has applied these cache purges.
+    Purged(PurgeRange),
 }
 
 /// The response envelope. The variant names are a wire format.
@@ -97,6 +100,7 @@ impl Node {
             PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
+            PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),
             PeerQuery::Connections(operation) => {
                 let response = self
                     .run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES)

@@ -22,6 +22,7 @@ mod limited_clients;
 mod memory;
 mod metrics;
 mod overrides;
+mod purges;
 mod queuing;
 mod reload;
 mod retries;

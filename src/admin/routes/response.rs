@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::admin::assets;
-use crate::admin::commands::{self, CommandError};
+use crate::admin::commands::CommandError;
 use crate::admin::guard::Rejection;
 
 /// A response.
@@ -48,9 +48,9 @@ pub(super) fn event_stream_response() -> HttpResponse {
     response
 }
 
-/// The response to a body that is larger than any command.
-pub fn body_too_large() -> HttpResponse {
-    let message = format!("the body is larger than {} bytes", commands::MAX_BODY_BYTES);
+/// The response to a body that is larger than its route allows.
+pub fn body_too_large(max_bytes: usize) -> HttpResponse {
+    let message = format!("the body is larger than {max_bytes} bytes");
     error(StatusCode::PAYLOAD_TOO_LARGE, &message)
 }
 

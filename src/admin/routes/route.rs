@@ -4,7 +4,7 @@ use hyper::Method;
 
 use crate::admin::commands::CommandKind;
 use crate::admin::views::View;
-use crate::admin::{assets, connections, manual};
+use crate::admin::{assets, connections, manual, purge};
 
 /// An endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +28,7 @@ pub(super) enum Route {
     Config,
     Connections,
     KillConnections,
+    Purge,
     Reload,
     Leave,
     Command(CommandKind),
@@ -69,6 +70,7 @@ impl Route {
             "/api/v1/config" => Route::Config,
             connections::PATH => Route::Connections,
             connections::KILL_PATH => Route::KillConnections,
+            purge::PATH => Route::Purge,
             "/api/v1/reload" => Route::Reload,
             "/api/v1/leave" => Route::Leave,
             _ => return None,
@@ -82,7 +84,14 @@ impl Route {
     }
 
     pub(super) fn is_mutating(self) -> bool {
-        matches!(self, Route::Reload | Route::Leave | Route::Command(_) | Route::KillConnections)
+        matches!(
+            self,
+            Route::Reload
+                | Route::Leave
+                | Route::Command(_)
+                | Route::KillConnections
+                | Route::Purge
+        )
     }
 
     /// Whether it is served under any host name, as scrapers and probes require.

@@ -175,6 +175,19 @@ async fn get_lists_connections_and_post_closes_a_selection() {
 }
 
 #[tokio::test]
+async fn purge_is_a_mutating_route_with_a_validated_body() {
+    let (fake, path, body) =
+        (FakeNode::sample(), "/api/v1/cache/purge", br#"{"urls":["/a","/b"]}"#);
+    let (open, protected) = (Guard::new(None), Guard::new(Some("t0ken")));
+    assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
+    assert_eq!(send(&fake, &protected, "POST", path, "", body).status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(send(&fake, &open, "POST", path, "", b"{}").status(), StatusCode::BAD_REQUEST);
+    let response = read_body(send(&fake, &open, "POST", path, "", body)).await;
+    let response: serde_json::Value = serde_json::from_slice(&response).unwrap();
+    assert_eq!(response["nodes"][0]["answer"], json!({ "removed": 2, "has_cache": true }));
+}
+
+#[tokio::test]
 async fn readiness_reports_its_reasons() {
     let mut fake = FakeNode::sample();
     assert_eq!(get(&fake, "/readyz").status(), StatusCode::OK);

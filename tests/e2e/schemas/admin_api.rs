@@ -282,6 +282,7 @@ fn call_write_operations(api: &mut Client, a: &str, b: &str) {
     api.post("backends/remove", &json!({ "backend": b, "rule": "tcp", "keep_last": true }), 200);
     api.post("connections/kill", &json!({ "rule": "tcp" }), 200);
     api.post("connections/kill?nodes=all", &json!({ "client": "192.0.2.0/24" }), 200);
+    api.post("cache/purge", &json!({ "urls": ["https://example.com/a"] }), 200);
     api.post("session", &Value::Null, 200);
     api.call("DELETE /api/v1/session", AUTH_HEADER, &Value::Null, 200);
 }

@@ -1,0 +1,79 @@
+//! Issues cache purges for the admin API, and collects every node's confirmation.
+//!
+//! Gossip carries the purges. The peer call only waits for their numbers, so its size does not
+//! depend on the number or length of the URLs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::instance::Node;
+use super::peer_calls::PeerQuery;
+use crate::admin::api_types::{MissingNode, NodeResponses};
+use crate::admin::purge::PurgeResult;
+use crate::base::time;
+use crate::cache::Purge;
+use crate::cluster::purges::PurgeRange;
+use crate::cluster::{CallError, MemberState, MemberView};
+
+/// How long a node waits for a purge before it reports that it cannot confirm it. This is shorter
+/// than the timeout of a peer call.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1800);
+
+impl Node {
+    /// Issues `purges`, and waits until every reachable node has applied them.
+    pub(super) async fn purge(self: &Arc<Self>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
+        let range = self.purges.issue(time::now(), purges);
+        let mut responses = self.query_all(&PeerQuery::Purged(range)).await;
+        if let Some(cluster) = &self.cluster {
+            explain_missing_nodes(&mut responses, &cluster.members());
+        }
+        responses
+    }
+
+    /// Waits until this node has applied the purges in `range`.
+    ///
+    /// # Errors
+    /// A phrase to display after this node's name.
+    pub(super) async fn confirm_purge(&self, range: PurgeRange) -> Result<PurgeResult, String> {
+        let applied = tokio::time::timeout(CONFIRM_TIMEOUT, self.purges.wait_until_applied(range));
+        match applied.await {
+            Ok(removed) => {
+                Ok(PurgeResult { removed, has_cache: self.rule_deps.caches.has_stores() })
+            }
+            Err(_) => Err("has not finished receiving and applying the purge".to_owned()),
+        }
+    }
+}
+
+/// Adds the failed members, which are not queried but may be partitioned and still serving. Also
+/// explains that an older version has nothing to purge.
+fn explain_missing_nodes(responses: &mut NodeResponses<PurgeResult>, members: &[MemberView]) {
+    let unsupported = CallError::Unsupported.to_string();
+    for missing in responses.missing.iter_mut().filter(|missing| missing.why == unsupported) {
+        missing.why =
+            "runs an older version without a cache, so it has nothing to purge".to_owned();
+    }
+    for member in members.iter().filter(|member| member.state == MemberState::Failed) {
+        let node = member.name.to_string();
+        if responses.missing.iter().all(|missing| missing.node != node) {
+            let why = "has failed; it applies the purge if it rejoins (if it is gone for good, run \
+                       `tidegate forget`)";
+            responses.missing.push(MissingNode { node, why: why.to_owned() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_version_is_explained_and_other_reasons_are_kept() {
+        let missing = [CallError::Unsupported, CallError::TimedOut]
+            .map(|error| MissingNode { node: "n2".to_owned(), why: error.to_string() });
+        let mut responses = NodeResponses { nodes: Vec::new(), missing: missing.to_vec() };
+        explain_missing_nodes(&mut responses, &[]);
+        assert!(responses.missing[0].why.contains("without a cache"));
+        assert_eq!(responses.missing[1], missing[1]);
+    }
+}
