@@ -1,29 +1,28 @@
 //! A complete body, and its compressed forms.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::blocks::{Blocks, allocation_size};
 use crate::base::memory::MemoryCharge;
 use crate::http::compression::ContentEncoding;
 
 /// The memory that a [`Content`] takes in addition to its blocks.
-pub(super) const CONTENT_OVERHEAD: usize = size_of::<Content>() + 16;
+const CONTENT_OVERHEAD: usize = size_of::<Content>() + 16;
+/// After this time, another client may record the same compressed form, because the first is slow.
+const RECORDING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A complete body. The entries that a revalidation creates share it.
 #[derive(Debug)]
 pub struct Content {
     blocks: Blocks,
-    encodings: [EncodingSlot; ContentEncoding::ALL.len()],
+    encodings: [OnceLock<Arc<Content>>; ContentEncoding::ALL.len()],
+    /// The last recording of a compressed form that was started, until it ends.
+    recording: Mutex<Option<(ContentEncoding, Instant)>>,
     charge: MemoryCharge,
-}
-
-#[derive(Debug, Default)]
-struct EncodingSlot {
-    content: OnceLock<Arc<Content>>,
-    is_being_recorded: AtomicBool,
 }
 
 impl Content {
@@ -31,7 +30,12 @@ impl Content {
     pub(super) fn new(mut blocks: Blocks, mut charge: MemoryCharge) -> Arc<Content> {
         blocks.close_block();
         charge.set(blocks.size() + allocation_size(CONTENT_OVERHEAD));
-        Arc::new(Content { blocks, encodings: Default::default(), charge })
+        Arc::new(Content {
+            blocks,
+            encodings: Default::default(),
+            recording: Mutex::default(),
+            charge,
+        })
     }
 
     /// The length in bytes.
@@ -47,19 +51,29 @@ impl Content {
 
     /// The body as this node compressed it with `coding`, if that is stored.
     pub fn encoded(&self, coding: ContentEncoding) -> Option<&Arc<Content>> {
-        self.encodings[coding as usize].content.get()
+        self.encodings[coding as usize].get()
     }
 
     /// The memory of the body and its compressed forms.
     pub fn size(&self) -> usize {
-        let encoded = self.encodings.iter().filter_map(|slot| slot.content.get());
+        let encoded = self.encodings.iter().filter_map(OnceLock::get);
         self.charge.bytes() + encoded.map(|content| content.size()).sum::<usize>()
     }
 
     /// Starts recording the output of a compressor. Returns `None` if another client is doing that.
-    pub fn record_encoding(self: &Arc<Self>, coding: ContentEncoding) -> Option<EncodingRecorder> {
-        let is_taken = self.encodings[coding as usize].is_being_recorded.swap(true, Relaxed);
-        (!is_taken).then(|| EncodingRecorder {
+    pub fn record_encoding(
+        self: &Arc<Self>,
+        coding: ContentEncoding,
+        now: Instant,
+    ) -> Option<EncodingRecorder> {
+        let mut recording = self.recording.lock();
+        if recording
+            .is_some_and(|(other, since)| other == coding && now < since + RECORDING_TIMEOUT)
+        {
+            return None;
+        }
+        *recording = Some((coding, now));
+        Some(EncodingRecorder {
             original: Arc::clone(self),
             coding,
             blocks: Blocks::default(),
@@ -82,10 +96,11 @@ pub struct EncodingRecorder {
 }
 
 impl EncodingRecorder {
-    /// Appends compressed data.
-    pub fn append(&mut self, data: &[u8]) {
+    /// Appends compressed data, and returns the length so far.
+    pub fn append(&mut self, data: &[u8]) -> u64 {
         self.blocks.append(data, None);
         self.charge.set(self.blocks.size());
+        self.blocks.end()
     }
 
     /// Attaches the complete compressed form to the original body.
@@ -93,12 +108,12 @@ impl EncodingRecorder {
         let charge = self.charge.account().charge(0);
         let content = Content::new(std::mem::take(&mut self.blocks), charge);
         // If the slot is already set, it has the same content.
-        let _ = self.original.encodings[self.coding as usize].content.set(content);
+        let _ = self.original.encodings[self.coding as usize].set(content);
     }
 }
 
 impl Drop for EncodingRecorder {
     fn drop(&mut self) {
-        self.original.encodings[self.coding as usize].is_being_recorded.store(false, Relaxed);
+        self.original.recording.lock().take_if(|(coding, _)| *coding == self.coding);
     }
 }

@@ -39,8 +39,24 @@ pub struct FetchedHead {
     pub head: StoredHead,
     /// How long it may be reused.
     pub freshness: Freshness,
-    /// When the request for it was sent to a backend, possibly by another node.
-    pub fetched_at: Instant,
+    /// When it was fetched.
+    pub times: FetchTimes,
+}
+
+/// When the requests for a response were sent to a backend, possibly by another node.
+#[derive(Clone, Copy, Debug)]
+pub struct FetchTimes {
+    /// The last request, from which the age counts.
+    pub head: Instant,
+    /// The request that returned the body. It is earlier if a 304 has confirmed the body since.
+    pub body: Instant,
+}
+
+impl From<Instant> for FetchTimes {
+    /// The times of a response that one request returned.
+    fn from(sent_at: Instant) -> Self {
+        FetchTimes { head: sent_at, body: sent_at }
+    }
 }
 
 /// The head of a stored response.
@@ -50,15 +66,17 @@ pub struct Entry {
     pub head: StoredHead,
     /// How long it may be reused.
     pub freshness: Freshness,
-    /// See [`FetchedHead::fetched_at`].
+    /// See [`FetchTimes::head`].
     pub fetched_at: Instant,
+    /// See [`FetchTimes::body`].
+    pub body_fetched_at: Instant,
     pub(super) context: Box<[u8]>,
     /// The result of [`vary::header_names`].
     pub(super) vary: Box<str>,
     /// The result of [`vary::selection`] for the request that fetched it.
     pub(super) selection: Box<[u8]>,
     pub(super) tags: Box<[u64]>,
-    /// When it was last used, in seconds after `fetched_at`.
+    /// When it was last used, in seconds after `fetched_at`, rounded up. 0 if it never was.
     last_used: AtomicU64,
     /// When it may next be revalidated in the background, in milliseconds after `fetched_at`.
     next_refresh: AtomicU64,
@@ -70,7 +88,7 @@ pub struct Entry {
 impl Entry {
     /// Creates the entry for a response to a request with `key` and these backend `request` headers.
     pub(super) fn new(
-        FetchedHead { head, freshness, fetched_at }: FetchedHead,
+        FetchedHead { head, freshness, times }: FetchedHead,
         key: &CacheKey,
         request: &Fields<'_>,
         account: &MemoryAccount,
@@ -93,7 +111,8 @@ impl Entry {
         Entry {
             head,
             freshness,
-            fetched_at,
+            fetched_at: times.head,
+            body_fetched_at: times.body,
             context: key.context.as_slice().into(),
             vary: vary.as_str().into(),
             selection: selection.as_slice().into(),
@@ -158,14 +177,17 @@ impl Entry {
 
     /// Records a use. It writes at most once a second, so that workers can share the cache line.
     pub(super) fn touch(&self, now: Instant) {
-        let seconds = self.elapsed(now).as_secs();
+        let seconds = self.elapsed(now).as_secs() + 1;
         if self.last_used.load(Relaxed) < seconds {
             self.last_used.store(seconds, Relaxed);
         }
     }
 
-    pub(super) fn last_used(&self) -> Instant {
-        self.fetched_at + Duration::from_secs(self.last_used.load(Relaxed))
+    /// Orders the variants of a URL for eviction: those that were never used come first, so that a
+    /// client that invents variants cannot displace the popular ones.
+    pub(super) fn eviction_rank(&self) -> (bool, Instant) {
+        let seconds = self.last_used.load(Relaxed);
+        (seconds > 0, self.fetched_at + Duration::from_secs(seconds))
     }
 
     #[inline]

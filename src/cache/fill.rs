@@ -17,11 +17,17 @@ use crate::http::header_list::Fields;
 
 /// Which requests share a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sharing<'a> {
+pub enum Coalescing<'a> {
     /// No other request.
     None,
-    /// Requests with the same key, and the same values for these `Vary` names.
-    ByHeaders(&'a str),
+    /// Requests with the same key, and the same values for the headers that `vary` names.
+    Shared {
+        /// The `Vary` names, as far as they are known.
+        vary: &'a str,
+        /// Whether the fetch goes through another node. A request from a node never waits for such a
+        /// fetch, so two nodes that disagree about the owner cannot wait for each other.
+        is_remote: bool,
+    },
 }
 
 /// The result of [`Store::join`].
@@ -42,15 +48,16 @@ impl Store {
         self: &Arc<Self>,
         (key, request): (&CacheKey, &Fields<'_>),
         found: Option<&Stored>,
-        sharing: Sharing<'_>,
+        coalescing: Coalescing<'_>,
         now: Instant,
     ) -> Joined {
         let url = Arc::<str>::from(&*key.url);
-        let shared_id = match sharing {
-            Sharing::None => None,
-            Sharing::ByHeaders(names) => {
+        let shared_id = match coalescing {
+            Coalescing::None => None,
+            Coalescing::Shared { vary: names, is_remote } => {
                 let selection = vary::selection(names, request);
-                let parts = [&key.context[..], names.as_bytes(), &selection];
+                let parts =
+                    [&[u8::from(is_remote)], &key.context[..], names.as_bytes(), &selection];
                 Some(FillId::Shared(parts.join(&0).into()))
             }
         };
@@ -104,10 +111,9 @@ impl Fill {
         FillWaiter { receiver: self.handle.outcome.subscribe(), handle: self.handle.clone() }
     }
 
-    /// Resolves when every [`FillWaiter`] has been dropped.
-    pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
-        let outcome = Arc::clone(&self.handle.outcome);
-        async move { outcome.closed().await }
+    /// A handle for noticing that no request is waiting any more.
+    pub fn abandonment(&self) -> Abandonment {
+        Abandonment { store: Arc::clone(&self.store), handle: self.handle.clone() }
     }
 
     /// Creates the entry for a response to a request with `key` and these backend headers.
@@ -146,7 +152,7 @@ impl Fill {
         self.store.uncacheable.record(key, response);
         let mut index = self.store.index.lock();
         if self.handle.unregister(&mut index)
-            && response.is_representative()
+            && response.supersedes_stored()
             && let Some(resource) = self.store.peek(url)
         {
             let others = Resource::new(resource.without(&key.context, request));
@@ -161,9 +167,34 @@ impl Drop for Fill {
         self.handle.unregister(&mut self.store.index.lock());
         self.handle.outcome.send_if_modified(|outcome| {
             let is_pending = outcome.is_none();
-            outcome.get_or_insert(FillOutcome::Failed);
+            outcome.get_or_insert(FillOutcome::NotShared);
             is_pending
         });
+    }
+}
+
+/// Watches whether any request is interested in a fill.
+#[derive(Debug)]
+pub struct Abandonment {
+    store: Arc<Store>,
+    handle: Handle,
+}
+
+impl Abandonment {
+    /// Resolves when every [`FillWaiter`] has been dropped.
+    pub async fn wait(&self) {
+        self.handle.outcome.closed().await;
+    }
+
+    /// Keeps further requests from joining the fill, so that it can be cancelled. Returns `false`, and
+    /// does nothing, if a request has joined it again.
+    pub fn confirm(&self) -> bool {
+        let mut index = self.store.index.lock();
+        let is_abandoned = self.handle.outcome.is_closed();
+        if is_abandoned {
+            self.handle.unregister(&mut index);
+        }
+        is_abandoned
     }
 }
 
@@ -183,7 +214,7 @@ impl FillWaiter {
     /// Waits for the response head.
     pub async fn outcome(&mut self) -> FillOutcome {
         let outcome = self.receiver.wait_for(Option::is_some).await;
-        outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(FillOutcome::Failed)
+        outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(FillOutcome::NotShared)
     }
 
     /// Keeps later requests from joining the fill, and its response from being stored.

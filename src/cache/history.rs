@@ -1,9 +1,9 @@
 //! Remembers when things were last purged, so that a response fetched earlier is not stored later.
 //!
-//! The memory is fixed. When URLs or tags share a slot, or old prefixes are forgotten, the history
-//! reports too many purges and never too few.
+//! The memory is bounded. A purge that is forgotten counts as a purge of everything at its time, so
+//! the history may report too many purges, but never too few.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Instant;
 
@@ -12,7 +12,8 @@ use parking_lot::RwLock;
 use super::key::HOST_SEPARATOR;
 use super::purge::{Purge, UrlRange, hash_tag};
 
-const SLOTS: usize = 8192;
+/// At least this many URLs are remembered, and as many tags.
+const MIN_REMEMBERED: usize = 28_000;
 const MAX_PREFIXES: usize = 64;
 
 /// The times of this node's purges and invalidations.
@@ -24,10 +25,9 @@ pub struct PurgeHistory {
 
 #[derive(Debug, Default)]
 struct Times {
-    /// Indexed by a hash of the request target. Empty until it is needed.
-    targets: Vec<Option<Instant>>,
-    /// Indexed by a hash of the tag. Empty until it is needed.
-    tags: Vec<Option<Instant>>,
+    /// By request target, whatever the host.
+    targets: RecentTimes,
+    tags: RecentTimes,
     prefixes: VecDeque<(UrlRange, Instant)>,
     /// Applies to every URL.
     all: Option<Instant>,
@@ -38,8 +38,8 @@ impl PurgeHistory {
     pub(super) fn record(&self, purge: &Purge, at: Instant) {
         let times = &mut *self.times.write();
         match purge {
-            Purge::Url(url) => raise(&mut times.targets, self.hasher.hash_one(url.target()), at),
-            Purge::Tag(tag) => raise(&mut times.tags, hash_tag(tag.as_bytes()), at),
+            Purge::Url(url) => times.targets.raise(self.hasher.hash_one(url.target()), at),
+            Purge::Tag(tag) => times.tags.raise(hash_tag(tag.as_bytes()), at),
             Purge::Prefix(prefix) => {
                 times.prefixes.push_back((prefix.prefix(), at));
                 if times.prefixes.len() > MAX_PREFIXES {
@@ -52,21 +52,21 @@ impl PurgeHistory {
 
     /// Records that a request changed the resource at `url`.
     pub(super) fn record_invalidation(&self, url: &str, now: Instant) {
-        raise(&mut self.times.write().targets, self.hash_target(url), now);
+        self.times.write().targets.raise(self.hash_target(url), now);
     }
 
     /// Whether `url` may have been purged or invalidated since `start`, other than by a tag.
     pub fn is_url_purged_since(&self, url: &str, start: Instant) -> bool {
         let times = self.times.read();
         times.all >= Some(start)
-            || slot(&times.targets, self.hash_target(url)) >= Some(start)
+            || times.targets.get(self.hash_target(url)) >= Some(start)
             || times.prefixes.iter().any(|(range, at)| *at >= start && range.contains(url))
     }
 
     /// Whether one of the hashed `tags` may have been purged since `start`.
     pub(super) fn is_tag_purged_since(&self, tags: &[u64], start: Instant) -> bool {
         let times = self.times.read();
-        tags.iter().any(|tag| slot(&times.tags, *tag) >= Some(start))
+        tags.iter().any(|tag| times.tags.get(*tag) >= Some(start))
     }
 
     fn hash_target(&self, url: &str) -> u64 {
@@ -74,12 +74,26 @@ impl PurgeHistory {
     }
 }
 
-fn slot(slots: &[Option<Instant>], hash: u64) -> Option<Instant> {
-    *slots.get(hash as usize % SLOTS)?
+/// The latest time for each hash, in two generations.
+#[derive(Debug, Default)]
+struct RecentTimes {
+    current: HashMap<u64, Instant>,
+    previous: HashMap<u64, Instant>,
+    /// The latest time that was forgotten.
+    forgotten: Option<Instant>,
 }
 
-fn raise(slots: &mut Vec<Option<Instant>>, hash: u64, at: Instant) {
-    slots.resize(SLOTS, None);
-    let slot = &mut slots[hash as usize % SLOTS];
-    *slot = (*slot).max(Some(at));
+impl RecentTimes {
+    fn get(&self, hash: u64) -> Option<Instant> {
+        self.current.get(&hash).max(self.previous.get(&hash)).copied().max(self.forgotten)
+    }
+
+    fn raise(&mut self, hash: u64, at: Instant) {
+        if self.current.len() >= MIN_REMEMBERED {
+            let dropped = std::mem::replace(&mut self.previous, std::mem::take(&mut self.current));
+            self.forgotten = self.forgotten.max(dropped.into_values().max());
+        }
+        let time = self.current.entry(hash).or_insert(at);
+        *time = at.max(*time);
+    }
 }

@@ -31,8 +31,8 @@ mod tests;
 mod uncacheable;
 
 pub use content::{Content, EncodingRecorder};
-pub use entry::{Entry, FetchedHead, Stored};
-pub use fill::{Fill, FillWaiter, Joined, Sharing};
+pub use entry::{Entry, FetchTimes, FetchedHead, Stored};
+pub use fill::{Abandonment, Coalescing, Fill, FillWaiter, Joined};
 pub use history::PurgeHistory;
 pub use key::{CacheKey, resource_url};
 pub use outcome::{FillOutcome, SharedBody};

@@ -16,12 +16,9 @@ pub(super) type OutcomeSender = watch::Sender<Option<FillOutcome>>;
 pub enum FillOutcome {
     /// The response may be shared.
     Shared(Arc<Entry>, SharedBody),
-    /// The response is only for the request that fetched it.
-    Uncacheable,
-    /// The backend failed or returned an error, or the fetch was cancelled.
-    Failed,
-    /// The backend did not respond in time.
-    TimedOut,
+    /// The response is only for the request that fetched it, or the fetch failed or was cancelled.
+    /// Even a timeout may be specific to one client's request.
+    NotShared,
 }
 
 /// The body of a shared response.

@@ -7,7 +7,8 @@ use super::entry::Stored;
 use crate::http::cache::vary;
 use crate::http::header_list::Fields;
 
-/// Maximum number of responses for one URL. Beyond it, the least recently used one is evicted.
+/// Maximum number of responses for one URL. Beyond it, an unused or the least recently used one is
+/// evicted.
 pub const MAX_VARIANTS: usize = 32;
 
 /// The responses for one URL. It is replaced as a whole, so it can be read without a lock.
@@ -68,7 +69,8 @@ impl Resource {
         let count = others.len();
         while others.len() >= MAX_VARIANTS || size > max_size {
             let indexes = 0..others.len();
-            let Some(index) = indexes.max_by_key(|index| Reverse(others[*index].entry.last_used()))
+            let Some(index) =
+                indexes.max_by_key(|index| Reverse(others[*index].entry.eviction_rank()))
             else {
                 break;
             };

@@ -26,8 +26,14 @@ use crate::http::cache::tags::tags;
 use crate::http::header_list::Fields;
 pub(super) use index::{FillId, Index};
 
-/// Maximum number of fetches that no client is waiting for.
+/// Maximum number of fetches that are started without a client that waits for them.
 const MAX_BACKGROUND_FETCHES: usize = 256;
+/// Maximum number of fetches that continue after their clients have disconnected.
+const MAX_ABANDONED_FETCHES: usize = 64;
+/// The most memory, in eighths of the limit, that stored responses give up for other bodies.
+const MAX_UNSTORED_EIGHTHS: usize = 5;
+/// The largest body that may use the last of these eighths.
+const SMALL_BODY: u64 = 64 * 1024;
 /// The share of the memory for responses that were requested more than once. quick_cache derives it
 /// again whenever the capacity changes, which is exact for this fraction of a multiple of 8.
 const HOT_SHARE: f64 = 7.0 / 8.0;
@@ -45,6 +51,7 @@ pub struct Store {
     pub(super) history: Arc<PurgeHistory>,
     pub(super) uncacheable: UncacheableUrls,
     background_fetches: Arc<Semaphore>,
+    abandoned_fetches: Arc<Semaphore>,
     counters: Mutex<HashMap<String, Weak<RouteCounters>>>,
 }
 
@@ -72,6 +79,7 @@ impl Store {
             history,
             uncacheable: UncacheableUrls::new(),
             background_fetches: Arc::new(Semaphore::new(MAX_BACKGROUND_FETCHES)),
+            abandoned_fetches: Arc::new(Semaphore::new(MAX_ABANDONED_FETCHES)),
             counters: Mutex::default(),
         };
         store.set_max_size(max_size);
@@ -124,11 +132,14 @@ impl Store {
             || self.history.is_url_purged_since(url, fetched_at)
     }
 
-    /// Evicts responses to make up for the memory that was just charged. Returns `false` if the memory
-    /// outside the stored responses exceeds half of the limit. The caller must then stop retaining.
-    pub fn make_room(&self) -> bool {
+    /// Evicts responses to make up for the memory that was just charged for a body of `length` bytes.
+    /// Returns `false` if too much memory is in use outside the stored responses: half of the limit,
+    /// or a little more for a small body, so that large downloads cannot stop all caching. The caller
+    /// must then stop retaining the body.
+    pub fn make_room(&self, length: u64) -> bool {
         let mut index = self.index.lock();
-        let fits = self.unstored_bytes() <= index.max_size / 2;
+        let eighths = if length <= SMALL_BODY { MAX_UNSTORED_EIGHTHS } else { 4 };
+        let fits = self.unstored_bytes() <= index.max_size / 8 * eighths;
         if fits {
             self.evict(&mut index, 0);
         }
@@ -143,9 +154,14 @@ impl Store {
         }
     }
 
-    /// Permission for a fetch that no client is waiting for.
+    /// Permission to start a fetch that no client is waiting for.
     pub fn allow_background_fetch(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.background_fetches).try_acquire_owned().ok()
+    }
+
+    /// Permission for a fetch to continue after its clients have disconnected.
+    pub fn allow_abandoned_fetch(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.abandoned_fetches).try_acquire_owned().ok()
     }
 
     /// The counters of the route called `name`. They persist as long as such a route exists.
@@ -182,6 +198,12 @@ impl Store {
         request: &Fields<'_>,
     ) {
         let previous = self.resources.peek(&**url).unwrap_or_default();
+        let replaced =
+            previous.select(&stored.entry.context, || request.clone(), stored.entry.fetched_at);
+        // A slow fetch must not undo one that started later.
+        if replaced.is_some_and(|replaced| replaced.entry.fetched_at > stored.entry.fetched_at) {
+            return;
+        }
         let (resource, evicted) = previous.with(stored, request, index.max_size / 3);
         drop(previous);
         index.evictions += evicted as u64;
@@ -212,7 +234,10 @@ impl Store {
     fn evict(&self, index: &mut Index, incoming: usize) {
         // Evicting a response that is still being sent frees nothing, so another round may follow.
         for _ in 0..4 {
-            let unstored = self.unstored_bytes().saturating_sub(incoming).min(index.max_size / 2);
+            let unstored = self
+                .unstored_bytes()
+                .saturating_sub(incoming)
+                .min(index.max_size / 8 * MAX_UNSTORED_EIGHTHS);
             let capacity = ((index.max_size - unstored) as u64 / 8).max(1) * 8;
             if capacity != self.resources.capacity() {
                 self.resources.set_capacity(capacity);

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ struct State {
     next_reader: u64,
     writer: Option<Waker>,
     trailers: Option<HeaderList>,
+    /// When the writer last reported progress.
+    active_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -57,7 +60,7 @@ struct Cursor {
 pub enum ReadError {
     /// The fetch failed.
     Aborted,
-    /// The reader delayed the other readers for too long.
+    /// The reader stopped while other readers were waiting for it.
     TooSlow,
 }
 
@@ -71,6 +74,12 @@ impl BodyStream {
     pub fn content(&self) -> Option<Arc<Content>> {
         let Phase::Retained(content) = &self.state.lock().phase else { return None };
         Some(Arc::clone(content))
+    }
+
+    /// When data last arrived, unless the body is complete.
+    pub fn silent_since(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        state.active_at.filter(|_| matches!(state.phase, Phase::Retaining))
     }
 
     /// Adds a reader. Returns `None` if the body has failed or is no longer retained.
@@ -112,6 +121,7 @@ impl StreamWriter {
             next_reader: 0,
             writer: None,
             trailers: None,
+            active_at: None,
         });
         let stream = Arc::new(BodyStream { length, state });
         let reader = stream.state.lock().add_reader(Arc::clone(&stream));
@@ -126,6 +136,11 @@ impl StreamWriter {
     /// The number of bytes that were written.
     pub fn written(&self) -> u64 {
         self.0.state.lock().blocks.end()
+    }
+
+    /// See [`BodyStream::silent_since`].
+    pub fn record_activity(&self, now: Instant) {
+        self.0.state.lock().active_at = Some(now);
     }
 
     /// Charges the memory for the whole declared length in advance.
@@ -173,17 +188,16 @@ impl StreamWriter {
         if slowest >= state.blocks.end() { Poll::Ready(true) } else { Poll::Pending }
     }
 
-    /// Whether a reader has read everything, and is waiting for more.
-    pub fn has_waiting_reader(&self) -> bool {
+    /// The offset of the slowest reader, if another one has read everything and is waiting for more.
+    pub fn blocking_offset(&self) -> Option<u64> {
         let state = self.0.state.lock();
-        state.readers.values().any(|cursor| cursor.waker.is_some())
+        state.readers.values().find(|cursor| cursor.waker.is_some())?;
+        state.readers.values().map(|cursor| cursor.offset).min()
     }
 
-    /// Fails the readers that have not read everything.
-    pub fn drop_slow_readers(&self) {
-        let state = &mut *self.0.state.lock();
-        let end = state.blocks.end();
-        state.readers.retain(|_, cursor| cursor.offset >= end);
+    /// Fails the readers that have not read past `offset`.
+    pub fn drop_readers_at(&self, offset: u64) {
+        self.0.state.lock().readers.retain(|_, cursor| cursor.offset > offset);
     }
 
     /// Completes the body, and returns it if it was retained.

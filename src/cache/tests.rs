@@ -36,9 +36,9 @@ impl Request<'_> {
     }
 
     fn join(self, store: &Arc<Store>) -> Joined {
-        let (now, sharing) = (time::now(), Sharing::ByHeaders(""));
+        let (now, coalescing) = (time::now(), Coalescing::Shared { vary: "", is_remote: false });
         let found = self.find(store, now);
-        store.join((&self.key(), &fields(self.1).iter()), found.as_ref(), sharing, now)
+        store.join((&self.key(), &fields(self.1).iter()), found.as_ref(), coalescing, now)
     }
 
     fn lead(self, store: &Arc<Store>) -> Fill {
@@ -49,7 +49,7 @@ impl Request<'_> {
     /// Completes `fill`, which started at `fetched_at`, with these response `headers`.
     fn complete(self, fill: &Fill, fetched_at: Instant, headers: &str, length: usize) {
         let freshness = Freshness { lifetime: seconds(60), ..Freshness::default() };
-        let fetched = FetchedHead { head: head(200, headers), freshness, fetched_at };
+        let fetched = FetchedHead { head: head(200, headers), freshness, times: fetched_at.into() };
         let request = fields(self.1);
         let entry = fill.new_entry(fetched, &self.key(), &request.iter());
         let (writer, _) = fill.new_body(Some(length as u64));

@@ -24,16 +24,23 @@ pub struct UncacheableResponse {
     pub status: u16,
     /// When it arrived.
     pub at: Instant,
+    /// Its request had credentials or `no-store`, unlike the other requests for the URL.
+    pub is_special_request: bool,
 }
 
 impl UncacheableResponse {
     /// Whether other requests are likely to get an uncacheable response too. That does not follow
-    /// from a failure, or from a response to one client's credentials, conditions or range.
+    /// from a failure, or from a response to one client's credentials, conditions, range or rate.
     pub fn is_representative(&self) -> bool {
-        use Uncacheable::*;
-        !matches!(self.reason, Authorization | RequestNoStore | Truncated)
-            && !matches!(self.status, 206 | 304 | 412 | 416)
+        !self.is_special_request
+            && !matches!(self.reason, Uncacheable::NoRoom | Uncacheable::Truncated)
+            && !matches!(self.status, 206 | 304 | 400 | 408 | 412 | 416 | 429 | 431)
             && !is_error_status(self.status)
+    }
+
+    /// Whether the stored response that it was to replace is obsolete.
+    pub(super) fn supersedes_stored(&self) -> bool {
+        self.is_representative() && self.reason != Uncacheable::Cookie
     }
 }
 

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 
 use super::Loaded;
 use super::plan::WrittenRates;
-use super::scalars::{ConfigScalar as _, Size};
 use crate::net::HeaderVersion;
 use crate::net::tls::{TlsMode, TlsPlan, Trust};
 use crate::proxy::RulePlan;
@@ -28,7 +27,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let _ =
             write!(out, "rule {name}: {} → {}", listen.join(", "), pluralize(backends, "backend"));
         let cache_size = plan.filters.get(name).and_then(|filters| filters.cache_size);
-        let cache = cache_size.map(|size| format!("cache ({})", Size(size).canonical()));
+        let cache = cache_size.map(|size| format!("cache ({} MiB)", size >> 20));
         for feature in features(rule, &plan.rates).into_iter().chain(cache) {
             let _ = write!(out, "; {feature}");
         }

@@ -151,7 +151,7 @@ impl Node {
                     tickets: tickets.clone(),
                     caches: caches.clone(),
                     purges: purges.clone(),
-                    cache_addr: None,
+                    cache_addr: cache_listener.as_ref().map(|listener| listener.address),
                     queries: query_sender,
                     events: event_sink.clone(),
                     config_digest: digest_view,

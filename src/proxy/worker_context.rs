@@ -21,6 +21,8 @@ pub(super) struct WorkerContext {
     pub(super) snapshot: View<Snapshot>,
     /// Notified when a new snapshot is published, for connections delayed by a limit.
     pub(super) reloaded: Notify,
+    /// Notified when the connections to a backend must close, for fetches without a client connection.
+    pub(super) cuts_changed: Notify,
     pub(super) registry: Arc<ConnectionRegistry>,
     pub(super) connections: ConnectionCount,
     pub(super) pauses: Pauses,
@@ -45,6 +47,7 @@ impl WorkerContext {
             index,
             snapshot,
             reloaded: Notify::new(),
+            cuts_changed: Notify::new(),
             registry: Arc::default(),
             connections: ConnectionCount::default(),
             pauses: Pauses::default(),

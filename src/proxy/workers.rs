@@ -160,7 +160,10 @@ impl Workers {
 
     /// Makes every open connection check whether its backend's sessions were cut.
     pub fn check_cuts(&self) {
-        self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
+        for handle in &self.0 {
+            handle.worker.registry.wake_all();
+            handle.worker.cuts_changed.notify_waiters();
+        }
     }
 
     /// Lists or kills the open connections that match `filter`. Workers are surveyed in parallel,

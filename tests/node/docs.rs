@@ -22,14 +22,16 @@ async fn docs_list_every_metric_status_field_and_reason() {
     let path_of = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(path_of("a.crt"), cert).unwrap();
     std::fs::write(path_of("a.key"), key).unwrap();
+    tidegate::cli::keys::generate(&dir.path().join("keys")).unwrap();
     let rule = format!(
         "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [\"{to}\"], {limit} }}\n  \
          - {{ name: tls, listen: \"{host}:8002\", backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
-         - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, \
+         - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
          routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, backends: [\"{to}\"] }}] }}] }}\n\
-         cluster: {{ enabled: true, bind_addr: \"{host}:9090\" }}\n",
+         cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\" }}\n",
         path_of("a.crt"),
         path_of("a.key"),
+        path_of("keys"),
         to = backend.address
     );
     let node = TestNode::start(host, &rule).await;

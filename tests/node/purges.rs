@@ -8,7 +8,7 @@ use crate::overrides::start_three_nodes;
 use crate::support::backend::Backend;
 use crate::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 
-async fn purge(node: &TestNode, request: &PurgeRequest) -> NodeResponses<PurgeResult> {
+pub(crate) async fn purge(node: &TestNode, request: &PurgeRequest) -> NodeResponses<PurgeResult> {
     let target: Target = format!("http://{}:9900", node.host).parse().unwrap();
     Client::new(target, None).purge(request).await.unwrap().1
 }

@@ -25,6 +25,7 @@ pub(super) static ALL: &[Document] = documents![
     "client-ip",
     "cluster",
     "compression",
+    "cache",
     "concepts",
     "concurrency-limits",
     "configuration",

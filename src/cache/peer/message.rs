@@ -85,6 +85,8 @@ pub struct PeerResponse {
     /// How many microseconds before the request arrived the owner had sent its own request to a
     /// backend. It is a duration, so that the nodes' clocks need not agree.
     pub fetched_ago_us: u64,
+    /// The same for the request that returned the body, which a 304 may have confirmed since.
+    pub body_fetched_ago_us: u64,
     /// The response is stale, and stands in for a backend that has failed.
     pub replaces_error: bool,
 }

@@ -35,12 +35,16 @@ fn fetches_displace_stored_responses_up_to_half_of_the_limit() {
     let reserve = || {
         let (writer, _) = fill.new_body(Some(MIB * 9 / 10));
         writer.reserve();
-        (store.make_room(), writer)
+        (store.make_room(MIB), writer)
     };
     let (first, second) = (reserve(), reserve());
     assert!(first.0 && second.0);
     assert!(store.usage().bytes <= 4 * MIB, "{:?}", store.usage());
     assert!(!reserve().0);
+    let (third, _) = fill.new_body(Some(MIB / 2));
+    third.reserve();
+    assert!(!store.make_room(MIB / 2) && store.make_room(1000));
+    drop(third);
     drop(first);
     assert!(reserve().0);
 }
@@ -57,11 +61,11 @@ fn removed_response_counts_until_its_last_client_is_done() {
 }
 
 #[test]
-fn least_recently_used_variant_makes_way() {
+fn invented_variants_do_not_displace_one_that_is_used() {
     let (_caches, store) = new_store(MIB);
     let common = Request("a/", "Lang: common");
     common.store(&store, "Vary: Lang", 1);
-    common.find(&store, time::now() + seconds(3600)).unwrap();
+    assert!(common.is_stored(&store));
     for index in 0..10 * MAX_VARIANTS {
         Request("a/", &format!("Lang: {index}")).store(&store, "Vary: Lang", 1);
     }
@@ -75,13 +79,15 @@ fn one_client_at_a_time_records_a_compressed_form() {
     get("a/").store(&store, "", 10_000);
     let content = get("a/").find(&store, time::now()).unwrap().content;
     let (before, gzip) = (store.usage().bytes, ContentEncoding::Gzip);
-    let mut abandoned = content.record_encoding(gzip).unwrap();
+    let now = time::now();
+    let mut abandoned = content.record_encoding(gzip, now).unwrap();
     abandoned.append(b"partial");
-    assert!(content.record_encoding(gzip).is_none());
+    assert!(content.record_encoding(gzip, now).is_none());
+    assert!(content.record_encoding(gzip, now + seconds(60)).is_some());
     drop(abandoned);
     assert!(content.encoded(gzip).is_none());
 
-    let mut recorder = content.record_encoding(gzip).unwrap();
+    let mut recorder = content.record_encoding(gzip, now).unwrap();
     recorder.append(&[1; 5000]);
     recorder.finish();
     assert_eq!(content.encoded(gzip).unwrap().slice(0), [1; 5000]);
@@ -92,7 +98,7 @@ proptest! {
     /// Each step stores a response, or purges a tag if its length is a multiple of 10.
     #[test]
     fn indexes_and_accounting_stay_consistent(
-        steps in prop::collection::vec((0..12, 0..3, 0..4, 0..200_000_usize), 1..80),
+        steps in prop::collection::vec((0..12_u8, 0..3_u8, 0..4_u8, 0..200_000_usize), 1..80),
     ) {
         let (caches, store) = new_store(MIB);
         for (url, variant, tag, length) in steps {

@@ -111,3 +111,26 @@ fn peer_copy_from_before_a_purge_is_recognized() {
     store.invalidate(&resource, now);
     assert!(store.is_purged(&resource, tags.iter(), now));
 }
+
+#[test]
+fn many_invalidations_make_only_older_copies_suspect() {
+    let ((_caches, store), now) = (new_store(MIB), time::now());
+    let is_purged = |url: &str, fetched_at| store.is_purged(url, fields("").iter(), fetched_at);
+    (0..20_000).for_each(|index| store.invalidate(&format!("/{index} a"), now));
+    assert!(is_purged("/0 a", now) && !is_purged("/other a", now));
+    (20_000..60_000).for_each(|index| store.invalidate(&format!("/{index} a"), now));
+    assert!(is_purged("/0 a", now) && !is_purged("/0 a", now + seconds(1)));
+}
+
+#[test]
+fn slow_fetch_does_not_replace_a_later_one() {
+    let ((_caches, store), now) = (new_store(MIB), time::now());
+    let (key, request) = (get("a/").key(), fields(""));
+    let Joined::Leader(slow) = store.join((&key, &request.iter()), None, Coalescing::None, now)
+    else {
+        panic!()
+    };
+    get("a/").complete(&get("a/").lead(&store), now + seconds(1), "", 2);
+    get("a/").complete(&slow, now, "", 1);
+    assert_eq!(get("a/").find(&store, now).unwrap().content.length(), 2);
+}

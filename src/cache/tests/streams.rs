@@ -34,9 +34,9 @@ fn relayed_body_follows_its_slowest_reader() {
     writer.stop_retaining();
     assert!(writer.stream().join().is_none());
     assert!(poll_read(&fast, 0, 1000).is_ready() && poll_read(&fast, 1000, 1).is_pending());
-    assert_eq!((demand(&writer), writer.has_waiting_reader()), (Poll::Pending, true));
+    assert_eq!((demand(&writer), writer.blocking_offset()), (Poll::Pending, Some(0)));
 
-    writer.drop_slow_readers();
+    writer.drop_readers_at(0);
     assert_eq!(poll_read(&slow, 0, 1), Poll::Ready(Err(ReadError::TooSlow)));
     assert_eq!((demand(&writer), store.usage().bytes), (Poll::Ready(true), 0));
     drop(fast);

@@ -6,9 +6,9 @@ section! {
     struct Cache {
         enabled: bool = true => optional(Bool);
         /// Only a rule has this key. `None` is [`Cache::DEFAULT_MAX_SIZE`].
-        max_size: Option<Scalar<Size>> => optional(BYTES);
+        max_size: Option<Scalar<Size>> => optional(Text(any::<Size>));
         /// `None` is [`Cache::DEFAULT_MAX_OBJECT`], or less in a small cache.
-        max_object: Option<Scalar<Size>> => optional(BYTES);
+        max_object: Option<Scalar<Size>> => optional(Text(any::<Size>));
         default_ttl: Scalar<Duration> = seconds(0) => optional(DURATION);
         stale_while_revalidate: Scalar<Duration> = seconds(0) => optional(DURATION);
         stale_if_error: Scalar<Duration> = seconds(0) => optional(DURATION);

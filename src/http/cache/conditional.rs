@@ -1,6 +1,6 @@
 //! Evaluates a client's conditions against a stored response (RFC 9111, section 4.3.2).
 
-use super::stored_head::StoredHead;
+use super::stored_head::{StoredHead, weak_match};
 use super::{date, values};
 use crate::http::header_list::Fields;
 
@@ -39,11 +39,6 @@ pub fn is_omitted_from_not_modified(name: &str) -> bool {
     ["content-type", "content-encoding", "content-language", "content-range", "content-digest"]
         .iter()
         .any(|known| name.eq_ignore_ascii_case(known))
-}
-
-/// Compares two entity tags, ignoring whether they are weak.
-pub(super) fn weak_match(one: &[u8], other: &[u8]) -> bool {
-    one.strip_prefix(b"W/").unwrap_or(one) == other.strip_prefix(b"W/").unwrap_or(other)
 }
 
 /// The members of a list of entity tags. A tag may contain commas, and has no escapes.

@@ -22,9 +22,9 @@ pub struct Directives {
     pub min_fresh: Option<Duration>,
     pub max_stale: Option<Duration>,
     pub no_store: bool,
-    /// Also set by the form that lists headers, which then applies to the whole response.
     pub no_cache: bool,
-    /// Also set by the form that lists headers, which then applies to the whole response.
+    /// Also set by a `private` or `no-cache` that lists headers. Those headers must not reach other
+    /// clients, which a revalidation does not ensure.
     pub private: bool,
     pub public: bool,
     pub must_revalidate: bool,
@@ -72,6 +72,7 @@ impl Directives {
                 [b'=', b'"', digits @ .., b'"'] | [b'=', digits @ ..] => parse_digits(digits),
                 _ => None,
             };
+            self.private |= name.eq_ignore_ascii_case(b"no-cache") && rest.starts_with(b"=");
             self.add(name, seconds);
         }
     }

@@ -68,7 +68,8 @@ impl Freshness {
 
     /// The remaining lifetime at this `age`, in whole seconds. It is negative for a stale response.
     pub fn ttl_seconds(&self, age: Duration) -> i64 {
-        self.lifetime.as_secs() as i64 - age.as_secs() as i64
+        let seconds = self.lifetime.as_secs() as i64 - age.as_secs() as i64;
+        if age < self.lifetime { seconds } else { seconds.min(-1) }
     }
 }
 

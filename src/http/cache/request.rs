@@ -4,15 +4,28 @@ use serde::{Deserialize, Serialize};
 
 use super::directives::Directives;
 use super::freshness::Freshness;
+use super::values;
 use crate::http::client::Origin;
 use crate::http::field_name::{Role, fold, is_alias};
+use crate::http::head::elements;
 use crate::http::header_list::Fields;
 use crate::http::message::Field;
 use crate::http::overrides::is_override;
 
-/// Headers from which some frameworks take the host or the scheme, whoever sent them.
-const URL_HEADERS: [&str; 5] =
-    ["x-host", "x-original-host", "x-http-host-override", "x-url-scheme", "front-end-https"];
+/// Headers from which some frameworks take the scheme, the host or the path, whoever sent them.
+const URL_HEADERS: [&str; 11] = [
+    "cf-visitor",
+    "cloudfront-forwarded-proto",
+    "front-end-https",
+    "x-envoy-original-path",
+    "x-host",
+    "x-http-host-override",
+    "x-original-host",
+    "x-original-uri",
+    "x-scheme",
+    "x-script-name",
+    "x-url-scheme",
+];
 
 /// What the backend learns about the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,13 +120,14 @@ pub fn is_condition_or_range(name: &str) -> bool {
 /// Appends the request headers that can change which URL a backend believes to be serving. They are
 /// part of the cache key, so that a client cannot poison the entry of other clients with them.
 pub fn write_url_headers(out: &mut Vec<u8>, fields: Fields<'_>, origin: &Origin<'_>) {
+    let start = out.len();
     let mut write = |name: &str, value: &[u8]| {
         out.extend(name.bytes().map(fold));
         out.push(b':');
         out.extend_from_slice(value);
         out.push(b'\n');
     };
-    for Field { name, value } in fields {
+    for Field { name, value } in fields.clone() {
         // The forwarded headers of other peers never reach a backend.
         match if origin.trusted { Role::of(name) } else { Role::EndToEnd } {
             Role::ForwardedHost
@@ -132,6 +146,16 @@ pub fn write_url_headers(out: &mut Vec<u8>, fields: Fields<'_>, origin: &Origin<
             }
             _ => {}
         }
+    }
+    if out.len() > start {
+        // `Connection` can keep one of these headers from reaching the backend.
+        let options = values(fields, "connection").flat_map(elements);
+        let is_usual = |option: &&[u8]| {
+            [&b"keep-alive"[..], b"close"].iter().any(|usual| option.eq_ignore_ascii_case(usual))
+        };
+        out.extend(
+            options.filter(|option| !is_usual(option)).flat_map(|option| option.iter().chain(b",")),
+        );
     }
 }
 

@@ -60,7 +60,9 @@ uncacheable! {
     NoLifetime = "no_lifetime":
         "the response has no `max-age`, `s-maxage` or `Expires`, and `default_ttl` does not apply",
     Cookie = "cookie":
-        "the response states no lifetime, and `default_ttl` does not apply to a request with cookies",
+        "the request has cookies, and the response has neither a lifetime of its own nor `public`",
+    EventStream = "event_stream": "the response is an event stream",
+    Trailers = "trailers": "the response has trailers",
     Expired = "expired": "the response is already stale, and has no `ETag` to revalidate it with",
     UnknownLength = "unknown_length":
         "the response ends when its connection closes, so a truncation could not be detected",
@@ -95,14 +97,26 @@ pub fn evaluate(
     let allows_credentials = check_shareable(head, &directives, exchange.requester)?;
 
     let expires = || expires_lifetime(head, exchange.unix_now).filter(|_| targeted.is_none());
-    let lifetime = match directives.s_maxage.or(directives.max_age).or_else(expires) {
-        None if !is_heuristically_cacheable(head.status) && !directives.public => {
+    let stated_lifetime = directives.s_maxage.or(directives.max_age).or_else(expires);
+    let lifetime = match stated_lifetime {
+        None if !is_heuristically_cacheable(head.status) => {
             return Err(Uncacheable::NoLifetime);
         }
         _ if directives.no_cache => Duration::ZERO,
         Some(lifetime) => lifetime,
-        None => default_lifetime(head, &directives, exchange, defaults)?,
+        None => default_lifetime(head, defaults)?,
     };
+    // Applications often send personal pages without a lifetime of their own. A validation does not
+    // make these safe to share, because a validator need not differ between users.
+    let has_own_lifetime = stated_lifetime.is_some() && !lifetime.is_zero();
+    if !has_own_lifetime && !directives.public && directives.s_maxage.is_none() {
+        if exchange.requester.audience == Audience::Credentials {
+            return Err(Uncacheable::Authorization);
+        }
+        if exchange.request_fields.clone().value_of("cookie").is_some() {
+            return Err(Uncacheable::Cookie);
+        }
+    }
     let forbids_stale =
         directives.no_cache || directives.must_revalidate || directives.proxy_revalidate;
     // `s-maxage` implies `proxy-revalidate`, but frameworks send it together with the `stale-*`
@@ -153,6 +167,7 @@ fn check_shareable(
         _ if directives.private => Uncacheable::Private,
         _ if has("set-cookie") || has("set-cookie2") => Uncacheable::SetCookie,
         _ if vary::header_names(head.fields.iter()).is_none() => Uncacheable::VaryAll,
+        _ if is_event_stream(head) => Uncacheable::EventStream,
         Audience::Credentials if !allows_credentials => Uncacheable::Authorization,
         Audience::Identified if !directives.public => Uncacheable::NotPublic,
         _ if requester.no_store => Uncacheable::RequestNoStore,
@@ -170,19 +185,29 @@ fn expires_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
 }
 
 /// The route's lifetime for a response that states none.
-fn default_lifetime(
-    head: &StoredHead,
-    directives: &Directives,
-    exchange: &Exchange<'_>,
-    defaults: &Defaults,
-) -> Result<Duration, Uncacheable> {
+fn default_lifetime(head: &StoredHead, defaults: &Defaults) -> Result<Duration, Uncacheable> {
+    // `CDN-Cache-Control` overrides these directives only if it states a lifetime itself.
+    let general = Directives::from_cache_control(head.fields.iter());
     let mut pragmas = values(head.fields.iter(), "pragma").flat_map(elements);
-    if defaults.ttl.is_zero() || pragmas.any(|pragma| pragma.eq_ignore_ascii_case(b"no-cache")) {
-        return Err(Uncacheable::NoLifetime);
+    let is_discouraged = general.private
+        || general.no_store
+        || general.no_cache
+        || pragmas.any(|pragma| pragma.eq_ignore_ascii_case(b"no-cache"));
+    if defaults.ttl.is_zero() || is_discouraged {
+        Err(Uncacheable::NoLifetime)
+    } else {
+        Ok(defaults.ttl)
     }
-    // Many applications send personal pages without any caching headers.
-    let has_cookie = exchange.request_fields.clone().value_of("cookie").is_some();
-    if has_cookie && !directives.public { Err(Uncacheable::Cookie) } else { Ok(defaults.ttl) }
+}
+
+/// Whether the response is a stream of events, each of which is only for the clients of its time.
+fn is_event_stream(head: &StoredHead) -> bool {
+    let media_type =
+        head.fields.get("content-type").and_then(|value| value.split(|byte| *byte == b';').next());
+    let media_type = media_type.unwrap_or_default().trim_ascii();
+    [&b"text/event-stream"[..], b"multipart/x-mixed-replace"]
+        .iter()
+        .any(|known| media_type.eq_ignore_ascii_case(known))
 }
 
 /// The first member of `Age`. An invalid one is ignored (RFC 9111, section 5.1).

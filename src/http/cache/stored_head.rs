@@ -1,6 +1,5 @@
 //! A response head that outlives its connection, and how a 304 updates it.
 
-use super::conditional::weak_match;
 use crate::http::field_name::Role;
 use crate::http::forward::listed_in_connection;
 use crate::http::header_list::HeaderList;
@@ -10,6 +9,9 @@ use crate::http::sink::FieldSink as _;
 /// Headers that describe the stored bytes, so that a 304 cannot change them.
 const CONTENT_HEADERS: [&str; 5] =
     ["content-encoding", "content-range", "content-md5", "content-digest", "etag"];
+
+/// Headers that restrict reuse. They are stored even if `Connection` lists them.
+const REUSE_HEADERS: [&str; 5] = ["vary", "cdn-cache-control", "expires", "pragma", "age"];
 
 /// An owned response head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,10 +36,8 @@ impl StoredHead {
     pub fn end_to_end(head: &ResponseHead<'_>, date: impl FnOnce() -> String) -> StoredHead {
         let hop_by_hop = listed_in_connection(head.fields);
         let is_stored = |(index, field): &(usize, &Field<'_>)| {
-            // `Connection` must not hide a header that restricts reuse.
-            let restricts_reuse = ["vary", "cdn-cache-control"]
-                .iter()
-                .any(|name| field.name.eq_ignore_ascii_case(name));
+            let restricts_reuse =
+                REUSE_HEADERS.iter().any(|name| field.name.eq_ignore_ascii_case(name));
             !Role::of(field.name).is_connection_specific()
                 && (!hop_by_hop.contains(*index) || restricts_reuse)
         };
@@ -100,4 +100,9 @@ impl StoredHead {
         let names = names.into_iter().filter(|_| (200..300).contains(&self.status));
         names.filter_map(|(stored, name)| Some(Field { name, value: self.fields.get(stored)? }))
     }
+}
+
+/// Compares two entity tags, ignoring whether they are weak.
+pub(super) fn weak_match(one: &[u8], other: &[u8]) -> bool {
+    one.strip_prefix(b"W/").unwrap_or(one) == other.strip_prefix(b"W/").unwrap_or(other)
 }

@@ -15,8 +15,13 @@ const OPAQUE_HEADERS: [&str; 4] = ["cookie", "authorization", "user-agent", "ref
 
 /// The names in all `Vary` lines of a response: lowercase, sorted and joined by commas. Returns
 /// `None` if no other request can match, because of `*` or an invalid name.
+///
+/// An encoded response always varies by `Accept-Encoding`, which many backends fail to state.
 pub fn header_names(response: Fields<'_>) -> Option<String> {
     let mut names = Vec::new();
+    if response.clone().value_of("content-encoding").is_some() {
+        names.push("accept-encoding".to_owned());
+    }
     for name in values(response, "vary").flat_map(elements).filter(|name| !name.is_empty()) {
         let name = std::str::from_utf8(name).ok().filter(|name| is_token(name) && *name != "*")?;
         names.push(name.to_ascii_lowercase());

@@ -163,7 +163,7 @@ request_reasons! {
     WebSocketNotAccepted = "websocket_not_accepted",
     /// The request has `only-if-cached`, and no stored response is usable.
     NotCached = "not_cached",
-    /// The client delayed the other clients of a coalesced response for too long.
+    /// The client stopped reading a coalesced response, which held up its other clients.
     SlowReader = "slow_reader",
 }
 

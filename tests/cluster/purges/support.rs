@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate::cache::{
-    CacheKey, Caches, FetchedHead, Joined, Purge, Sharing, Store, Stored, UrlPattern, resource_url,
+    CacheKey, Caches, Coalescing, FetchedHead, Joined, Purge, Store, Stored, UrlPattern,
+    resource_url,
 };
 use tidegate::cluster::machine::Input;
 use tidegate::cluster::purges::PurgeCounts;
@@ -29,14 +30,14 @@ pub(super) fn store_with(caches: &Caches, now: Instant, paths: &[&str]) -> Arc<S
     let (store, headers) = (caches.new_store(1 << 20), HeaderList::default());
     for path in paths {
         let key = CacheKey { url: resource_url("example.com", path, None), context: Vec::new() };
-        let Joined::Leader(fill) = store.join((&key, &headers.iter()), None, Sharing::None, now)
+        let Joined::Leader(fill) = store.join((&key, &headers.iter()), None, Coalescing::None, now)
         else {
             panic!("no other fetch is in flight");
         };
         let head = FetchedHead {
             head: Default::default(),
             freshness: Default::default(),
-            fetched_at: now,
+            times: now.into(),
         };
         let entry = fill.new_entry(head, &key, &headers.iter());
         let (writer, _reader) = fill.new_body(Some(0));

@@ -32,7 +32,7 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 19] = [
+pub const ALL: [Target; 20] = [
     ("codec", codec::fuzz),
     ("config", config::fuzz),
     ("credentials", credentials::fuzz),

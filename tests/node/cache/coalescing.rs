@@ -147,3 +147,31 @@ async fn event_stream_is_relayed_immediately_and_ends_with_its_client() {
     drop(response);
     request.wait_for_close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disconnecting_does_not_free_the_permit_of_a_running_fetch() {
+    let limit = "routes: [{ match: { path_prefix: / }, connection_limit: { per_client: 1 }, backends: [ORIGIN] }]";
+    let site = Site::start(&format!("cache: true, {limit}")).await;
+    let impatient = site.send_waiting(1, "GET /a", "").await;
+    let request = site.origin.next().await;
+    drop(impatient);
+    wait_for_waiting_requests(&site.node, 0).await;
+    assert_eq!(site.send("GET /b", "").complete().await.status, 429);
+    request.respond(200, FRESH, "a").await;
+    wait_until("the permit is free", || async {
+        site.send("GET /a", "").complete().await.status == 200
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_body_does_not_block_its_url() {
+    let site = Site::start("cache: true").await;
+    let first = site.send("GET /a", "");
+    let mut stalled = site.origin.next().await;
+    stalled.send_head(200, &format!("{FRESH}|Content-Length: 9")).await;
+    let _waiting = first.head().await;
+    let recovery = async { site.origin.next().await.respond(200, FRESH, "ok").await };
+    let is_new = || async { site.send("GET /a", "").head().await.header("content-length") == "2" };
+    tokio::join!(recovery, wait_until("another fetch has started", is_new));
+}

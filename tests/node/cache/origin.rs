@@ -39,7 +39,7 @@ impl Origin {
     /// The keys of an HTTP rule with this origin as its backend, followed by `keys`.
     pub(super) fn rule_keys(&self, keys: &str) -> String {
         let keys = format!(
-            "protocol: http, health_check: {{ type: none }}, outlier: {{ enabled: false }}, \
+            "protocol: http, health_check: {{ type: none }},  \
              backends: [ORIGIN], {keys}"
         );
         keys.replace("ORIGIN", &format!("\"{}\"", self.backend.address))

@@ -129,3 +129,23 @@ async fn response_that_may_be_truncated_is_not_stored() {
     }
     assert_eq!(metric(&site.node, &["cache_responses"]).await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_with_trailers_is_not_stored() {
+    let site = Site::start("cache: true").await;
+    for (path, announcement) in [("GET /a", ""), ("GET /b", "|Trailer: X-Sum")] {
+        let pending = site.send(path, "");
+        let mut request = site.origin.next().await;
+        request.send_head(200, &format!("{FRESH}|Transfer-Encoding: chunked{announcement}")).await;
+        request.send("1\r\na\r\n0\r\nX-Sum: 1\r\n\r\n").await;
+        assert_eq!(pending.complete().await.text(), "a");
+        site.miss(path, "", (FRESH, "b")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hit_does_not_repeat_another_requests_id() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&format!("{FRESH}|X-Request-Id: first"), "a")).await;
+    assert!(!["", "first"].contains(&&*site.hit("GET /a", "").await.header("x-request-id")));
+}

@@ -126,7 +126,7 @@ async fn successful_unsafe_request_invalidates_whichever_route_it_takes() {
     failing.complete().await;
     site.hit("GET /a", "").await;
 
-    let locations = "Location: https://site.test/b|Content-Location: http://other.test/c";
+    let locations = "Location: b|Content-Location: http://other.test/c";
     site.miss("POST /a", "", (locations, "")).await;
     site.miss("GET /a", "", (FRESH, "new")).await;
     site.miss("GET /b", "", (FRESH, "new")).await;

@@ -91,13 +91,27 @@ async fn must_revalidate_passes_the_error_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_do_not_repeat_a_timeout() {
-    let site = Site::start("cache: true, http: { first_byte_timeout: 1s }").await;
-    let clients = Vec::from_iter((0..5).map(|_| site.send("GET /a", "")));
-    let _silent = site.origin.next().await;
-    for client in clients {
-        assert_eq!(client.complete().await.status, 504);
+async fn rejection_of_one_client_keeps_the_stale_response() {
+    let site = Site::start("cache: { stale_if_error: 10m }").await;
+    site.miss("GET /a", "", (&stale(""), "old")).await;
+    for (status, expected) in [(429, 429), (503, 200)] {
+        let pending = site.send("GET /a", "");
+        site.origin.next().await.respond(status, "", "").await;
+        assert_eq!(pending.complete().await.status, expected);
     }
-    // On a very slow host, some clients arrive after the timeout and start another fetch.
-    assert!(metric(&site.node, &["tidegate_backend_connections_total"]).await < 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_applies_to_a_revalidated_response_and_to_one_that_is_too_large() {
+    let site = Site::start("cache: { max_object: 5 }").await;
+    site.miss("GET /a", "", (&stale(""), "old")).await;
+    let too_large = &format!("{FRESH}|Accept-Ranges: bytes");
+    for (status, headers, body, expected) in
+        [(304, "Age: 20", "", "ld"), (200, too_large, "0123456789", "12")]
+    {
+        let pending = site.send("GET /a", "Range: bytes=1-2");
+        site.origin.next().await.respond(status, headers, body).await;
+        let response = pending.complete().await;
+        assert_eq!((response.status, response.text()), (206, expected));
+    }
 }

@@ -75,7 +75,10 @@ fn cluster_scope_needs_an_address_and_keys() {
 
 #[test]
 fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
+    let edits = "response_headers: { set: { Cache-Control: private } }";
+    let loaded = load_rule(&format!("backends: [\"b:1\"]\ncache: true\n{edits}"));
+    assert!(loaded.warnings[0].message.contains("does not see the `Cache-Control`"));
     let loaded = load_rule("backends: [\"b:1\"]\nsticky: cookie\ncache: { scope: cluster }");
-    assert!(loaded.warnings[0].to_string().contains("coalesced per node"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].message.contains("coalesced per node"), "{:?}", loaded.warnings);
     assert!(!loaded.plan.filters.values().next().unwrap().rule.cache.unwrap().is_cluster_wide);
 }

@@ -1,12 +1,14 @@
 //! Validation of `cache:`.
 
+use crate::config::error::quote;
 use crate::config::file::{self, Cache, CacheScope, File};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
+use crate::http::cache::directives::Directives;
 use crate::http::cache::storable::Defaults;
 use crate::proxy::RulePlan;
 use crate::proxy::http::CacheSettings;
-use crate::proxy::http_plan::RoutePlan;
+use crate::proxy::http_plan::{HeaderEdits, RoutePlan};
 
 const MIN_SIZE: u64 = 1 << 20;
 
@@ -19,7 +21,8 @@ pub(super) struct CacheContext<'a> {
 }
 
 /// The properties of a route, or of the rule's own backends, that limit its use of the cache.
-struct Restrictions {
+struct Restrictions<'a> {
+    response_headers: &'a HeaderEdits,
     has_authorization: bool,
     is_sticky: bool,
     sends_proxy_header: bool,
@@ -55,9 +58,11 @@ impl<'a> CacheContext<'a> {
         diagnostics: &mut Diagnostics<'_>,
     ) -> Option<CacheSettings> {
         let config = context.rule.cache.as_ref().filter(|_| !self.rule.pool.backends.is_empty())?;
+        let http = self.rule.http.as_ref()?;
         let restrictions = Restrictions {
+            response_headers: &http.response_headers,
             has_authorization: false,
-            is_sticky: self.rule.http.as_ref().is_some_and(|http| http.options.sticky.is_some()),
+            is_sticky: http.options.sticky.is_some(),
             sends_proxy_header: self.rule.pool.send_proxy.is_some(),
         };
         self.settings(config, &restrictions, &context.field("cache"), diagnostics)
@@ -88,6 +93,7 @@ impl<'a> CacheContext<'a> {
         let config =
             route.cache.as_ref().or(context.rule.cache.as_ref()).filter(|_| !groups.is_empty())?;
         let restrictions = Restrictions {
+            response_headers: &plan.response_headers,
             has_authorization: plan.authorization.is_some(),
             is_sticky: plan.options.sticky.is_some(),
             sends_proxy_header: groups.iter().any(|group| group.pool.send_proxy.is_some()),
@@ -119,7 +125,7 @@ impl<'a> CacheContext<'a> {
     fn settings(
         &self,
         config: &Cache,
-        restrictions: &Restrictions,
+        restrictions: &Restrictions<'_>,
         field: &str,
         diagnostics: &mut Diagnostics<'_>,
     ) -> Option<CacheSettings> {
@@ -142,6 +148,20 @@ impl<'a> CacheContext<'a> {
                            client's sticky session or PROXY header";
             diagnostics.warn(field, message, "write `scope: node` in the `cache` section");
         }
+        let edits = restrictions.response_headers;
+        if let Some((name, _)) =
+            edits.set.iter().chain(&edits.add).find(|edit| restricts_caching(edit))
+        {
+            let message = format!(
+                "the cache does not see the {} that `response_headers` writes, and shares the responses anyway",
+                quote(name)
+            );
+            diagnostics.warn(
+                field,
+                message,
+                "send the header from the backend, or write `cache: false` here",
+            );
+        }
         let default_max_object = Cache::DEFAULT_MAX_OBJECT.min(self.max_size / 4);
         Some(CacheSettings {
             max_object: config.max_object.as_ref().map_or(default_max_object, |size| size.0.0),
@@ -154,4 +174,12 @@ impl<'a> CacheContext<'a> {
             honors_client_directives: config.client_directives,
         })
     }
+}
+
+/// Whether a response header tells shared caches not to give one response to every client.
+fn restricts_caching((name, value): &(String, String)) -> bool {
+    let mut directives = Directives::default();
+    directives.add_line(value.as_bytes());
+    name.eq_ignore_ascii_case("vary")
+        || name.eq_ignore_ascii_case("cache-control") && (directives.private || directives.no_store)
 }

@@ -32,6 +32,7 @@ fn any_difference_that_a_backend_can_see_selects_another_variant() {
         ("Vary: A|Vary: B", "A: 1|B: 1", "A: 1|B: 2"),
         ("Vary: A, B", "A: 1", "B: 1"),
         ("Vary: A", "A:", ""),
+        ("Content-Encoding: gzip", "Accept-Encoding: gzip", ""),
         ("Vary: A", "A: \"1, 2\"", "A: \"1,2\""),
         ("Vary: Cookie", "Cookie: a=1, 2", "Cookie: a=1,2"),
         ("Vary: Accept-Language", "Accept-Language: de,en", "Accept-Language: en,de"),
@@ -58,6 +59,8 @@ fn key_has_the_headers_that_change_the_url_but_not_the_client_address() {
     for headers in ["X-Original-URL: /a", "X_HTTP_Method_Override: HEAD", "X-Host: a"] {
         assert!(!key(false, headers).is_empty(), "{headers}");
     }
+    assert_ne!(key(false, "X-Host: a|Connection: x-host"), key(false, "X-Host: a"));
+    assert_eq!(key(false, "X-Host: a|Connection: close"), key(false, "X-Host: a"));
     assert_eq!(key(true, "X-Forwarded-For: a|X-Real-IP: a|Forwarded: for=a;by=b|Accept: a"), b"");
 }
 

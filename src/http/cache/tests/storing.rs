@@ -57,6 +57,8 @@ fn private_and_useless_responses_are_not_stored() {
         ("Cache-Control: max-age=5|Vary: a b", VaryAll),
         ("ETag: \"a\"|Last-Modified: Fri, 31 Dec 1999 23:00:00 GMT", NoLifetime),
         ("Cache-Control: max-age=5|Age: 5", Expired),
+        ("Cache-Control: max-age=5, no-cache=\"X-Token\"|ETag: \"a\"", Private),
+        ("Cache-Control: max-age=5|Content-Type: Text/Event-Stream ; charset=utf-8", EventStream),
         ("Cache-Control: no-cache|Last-Modified: Fri, 31 Dec 1999 23:00:00 GMT", Expired),
     ] {
         assert_eq!(Case::default().lifetime(headers), Err(expected), "{headers}");
@@ -84,12 +86,31 @@ fn default_ttl_applies_only_where_it_is_safe() {
     assert_eq!(case.lifetime(""), Ok(30));
     assert_eq!(case.lifetime("Cache-Control: max-age=5"), Ok(5));
     assert_eq!(case.lifetime("Pragma: no-cache"), Err(Uncacheable::NoLifetime));
+    let private = "Cache-Control: private|CDN-Cache-Control: stale-if-error=5";
+    assert_eq!(case.lifetime(private), Err(Uncacheable::NoLifetime));
     for status in [302, 400, 403, 500, 503] {
-        assert_eq!(case.evaluate(status, ""), Err(Uncacheable::NoLifetime), "{status}");
+        assert_eq!(
+            case.evaluate(status, "Cache-Control: public"),
+            Err(Uncacheable::NoLifetime),
+            "{status}"
+        );
     }
     let with_cookie = Case { request: "Cookie: session=1", ..case };
     assert_eq!(with_cookie.lifetime(""), Err(Uncacheable::Cookie));
     assert_eq!(with_cookie.lifetime("Cache-Control: public"), Ok(30));
+}
+
+#[test]
+fn validator_alone_does_not_make_a_personal_response_storable() {
+    let headers = "Cache-Control: no-cache, must-revalidate|ETag: \"v1\"";
+    let requester = Requester { audience: Audience::Credentials, no_store: false };
+    assert_eq!(
+        Case { requester, ..Case::default() }.lifetime(headers),
+        Err(Uncacheable::Authorization)
+    );
+    let with_cookie = Case { request: "Cookie: session=1", ..Case::default() };
+    assert_eq!(with_cookie.lifetime(headers), Err(Uncacheable::Cookie));
+    assert_eq!(with_cookie.lifetime("Cache-Control: public, max-age=0|ETag: \"v1\""), Ok(0));
 }
 
 #[test]

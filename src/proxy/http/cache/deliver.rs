@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use crate::base::time;
-use crate::cache::{Entry, resource_url};
+use crate::cache::resource_url;
 use crate::http::cache::conditional::{
     is_not_modified, is_omitted_from_not_modified, satisfies_if_range,
 };
@@ -21,6 +21,7 @@ use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::fetch::FetchOutcome;
 use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::request::Request;
 use crate::proxy::http::respond::{EncodedHead, encode_cached_head};
 use crate::proxy::http::response_end::{abort, finish};
 use crate::proxy::http::route::{Route, RouteCache};
@@ -73,17 +74,8 @@ fn start(
 ) -> (BodySender, ClientFraming, Result<(), ProxyError>) {
     let now = time::now();
     body.settle();
-    let (encoded, final_status, mut range) = match &head {
-        Head::Shared(entry) => {
-            encode_shared(cx, route, (entry, &body), headers, (status.result, now))
-        }
-        Head::Private(head, framing) => {
-            let framing = if cx.request.is_head { Framing::None } else { *framing };
-            let fields = Vec::from_iter(head.fields.iter());
-            let encoded = encode_cached_head(cx, route, &head.with_fields(&fields, framing), None);
-            (encoded, head.status, 0..body.length().unwrap_or(u64::MAX))
-        }
-    };
+    let (encoded, final_status, mut range) =
+        encode_head(cx, route, (&head, &body), headers, (status.result, now));
     let EncodedHead { head, framing, coding, mut compressor } = encoded;
     if let (Some(coding), Body::Complete(content)) = (coding, &body) {
         if let Some(encoder) = compressor.take() {
@@ -92,7 +84,7 @@ fn start(
                 resource_url(request.public_host(), request.head.path(), request.head.query());
             compressor = Some(RecordingCompressor::wrap(
                 encoder,
-                content.record_encoding(coding),
+                content.record_encoding(coding, now),
                 (&cache.store, url),
             ));
         } else if let Some(stored) = content.encoded(coding) {
@@ -106,74 +98,109 @@ fn start(
     (sender, framing, result)
 }
 
-/// Encodes the head of a shared response for this client. Returns it with its status, and the part of
-/// the body to send.
-fn encode_shared(
+/// Encodes the head for this client. Returns it with its status, and the part of the body to send.
+fn encode_head(
     cx: &RequestContext<'_>,
     route: &Route,
-    (entry, body): (&Entry, &Body),
+    (head, body): (&Head, &Body),
     headers: &RequestHeaders,
     (result, now): (CacheResult, Instant),
 ) -> (EncodedHead, u16, Range<u64>) {
-    let (stored, request, length) = (&entry.head, || cx.request.head.fields(), body.length());
-    let is_not_modified = headers.is_conditional && is_not_modified(request(), stored);
-    let selected = match length {
-        Some(length)
-            if headers.has_range
-                && stored.status == 200
-                && !cx.request.is_head
-                && satisfies_if_range(request(), stored) =>
-        {
-            range::select(request(), length)
+    let (stored, length) = (head.stored(), body.length());
+    let Portion { status, reason, range, content_range } =
+        choose_portion(cx.request, head, length, headers);
+    let is_unchanged = status == stored.status;
+    // `Age` tells the client that the backend did not generate the response for this request.
+    let age = match head {
+        Head::Shared(entry) if result != CacheResult::Miss => {
+            Some(entry.age(now).as_secs().min(1 << 31))
         }
-        _ => Selected::Whole,
-    };
-    let total = length.unwrap_or(u64::MAX);
-    let (status, reason, range, content_range) = match selected {
-        _ if is_not_modified => (304, "Not Modified", 0..0, None),
-        Selected::Whole => (stored.status, &*stored.reason, 0..total, None),
-        Selected::Part(part) => {
-            let text = format!("bytes {}-{}/{total}", part.start, part.end - 1);
-            (206, "Partial Content", part, Some(text))
-        }
-        Selected::Unsatisfiable => {
-            (416, "Range Not Satisfiable", 0..0, Some(format!("bytes */{total}")))
-        }
-    };
-    let is_sent = |field: &Field<'_>| match status {
-        _ if field.name.eq_ignore_ascii_case("age") => false,
-        304 => !is_omitted_from_not_modified(field.name),
-        206 => !["content-range", "content-md5", "content-digest"]
-            .iter()
-            .any(|name| field.name.eq_ignore_ascii_case(name)),
-        // The other headers describe the content, and would let a downstream cache store the error.
-        416 => false,
-        _ => true,
+        _ => None,
     };
     let mut fields = Vec::with_capacity(24);
-    fields.extend(stored.fields.iter().filter(is_sent));
+    for mut field in stored.fields.iter() {
+        let is = |name: &str| field.name.eq_ignore_ascii_case(name);
+        let is_omitted = match status {
+            _ if is("age") => age.is_some(),
+            _ if is_unchanged => false,
+            304 => is_omitted_from_not_modified(field.name) || is("content-length"),
+            206 => is("content-range") || is("content-md5") || is("content-digest"),
+            // The other headers describe the content, and would let a downstream cache store the error.
+            _ => !is("set-cookie"),
+        };
+        if age.is_some() && is("x-request-id") {
+            // The backend has echoed the ID of the request that fetched the response.
+            field.value = cx.request.head.request_id().as_bytes();
+        }
+        fields.extend((!is_omitted).then_some(field));
+    }
     let (mut age_digits, mut length_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
-    // `Age` tells the client that the backend did not generate the response for this request.
-    if result != CacheResult::Miss || !entry.freshness.reported_age.is_zero() {
-        let age = entry.age(now).as_secs().min(1 << 31);
-        fields.push(Field { name: "Age", value: age_digits.format(age).as_bytes() });
-    }
+    let sent_length = length.map(|_| range.end - range.start).filter(|_| status != 304);
+    let added = [
+        ("Age", age.map(|age| age_digits.format(age))),
+        ("Content-Range", content_range.as_deref()),
+        ("Content-Length", sent_length.map(|length| length_digits.format(length))),
+    ];
     fields.extend(
-        content_range.iter().map(|text| Field { name: "Content-Range", value: text.as_bytes() }),
+        added
+            .into_iter()
+            .filter_map(|(name, value)| Some(Field { name, value: value?.as_bytes() })),
     );
-    let sent_length = length.map(|_| range.end - range.start);
-    if let Some(sent_length) = sent_length.filter(|_| status != 304) {
-        fields.push(Field {
-            name: "Content-Length",
-            value: length_digits.format(sent_length).as_bytes(),
-        });
-    }
-    let has_body = !cx.request.is_head && status != 304;
-    let framing = if has_body { framing_of(sent_length) } else { Framing::None };
-    let head = ResponseHead { status, reason, ..stored.with_fields(&fields, framing) };
-    let content = match body {
-        Body::Complete(content) => Some(&**content),
-        Body::Streaming(_) => None,
+    let framing = match head {
+        _ if cx.request.is_head || status == 304 => Framing::None,
+        Head::Private(_, framing) if is_unchanged => *framing,
+        _ => framing_of(sent_length),
     };
+    let content = match (head, body) {
+        (Head::Shared(_), Body::Complete(content)) => Some(&**content),
+        _ => None,
+    };
+    let head = ResponseHead { status, reason, ..stored.with_fields(&fields, framing) };
     (encode_cached_head(cx, route, &head, content), status, range)
+}
+
+/// The part of a response that one client gets.
+struct Portion<'a> {
+    status: u16,
+    reason: &'a str,
+    /// It ends at `u64::MAX` if the length is unknown.
+    range: Range<u64>,
+    content_range: Option<String>,
+}
+
+/// Applies the conditions and the range of `request` to a response of this `length`.
+fn choose_portion<'a>(
+    request: &Request,
+    head: &'a Head,
+    length: Option<u64>,
+    headers: &RequestHeaders,
+) -> Portion<'a> {
+    let (stored, fields) = (head.stored(), || request.head.fields());
+    // The fill may have withheld these headers from the backend. A private response can differ with
+    // every request, so they apply only if the backend shows that it would have applied them.
+    let supports = |name: &str| {
+        matches!(head, Head::Shared(_))
+            || stored.fields.get(name).is_some_and(|value| value != b"none")
+    };
+    let portion =
+        |status, reason, range, content_range| Portion { status, reason, range, content_range };
+    if headers.is_conditional && supports("etag") && is_not_modified(fields(), stored) {
+        return portion(304, "Not Modified", 0..0, None);
+    }
+    let is_ranged = headers.has_range
+        && stored.status == 200
+        && !request.is_head
+        && supports("accept-ranges")
+        && satisfies_if_range(fields(), stored);
+    let total = length.unwrap_or(u64::MAX);
+    match length.filter(|_| is_ranged).map(|length| range::select(fields(), length)) {
+        None | Some(Selected::Whole) => portion(stored.status, &stored.reason, 0..total, None),
+        Some(Selected::Part(part)) => {
+            let text = format!("bytes {}-{}/{total}", part.start, part.end - 1);
+            portion(206, "Partial Content", part, Some(text))
+        }
+        Some(Selected::Unsatisfiable) => {
+            portion(416, "Range Not Satisfiable", 0..0, Some(format!("bytes */{total}")))
+        }
+    }
 }

@@ -1,17 +1,20 @@
 //! The task that fetches one response for the cache.
 
-use std::future::pending;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::sleep;
 
 use crate::base::time;
-use crate::cache::{Fill, FillWaiter, Joined, Sharing, Stored};
+use crate::cache::{Abandonment, Coalescing, Fill, FillWaiter, Joined, Store, Stored};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Usability, is_error_status};
 use crate::http::cache::status::{CacheResult, ForwardReason};
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::Reason;
+use crate::proxy::worker_context::WorkerContext;
 
 use super::fill_request::FillRequest;
 use super::response::CachedResponse;
@@ -20,12 +23,14 @@ use super::{origin, owner};
 
 /// Room for a few interim responses, and for the result.
 const LEADER_QUEUE_LEN: usize = 8;
+/// How long a fill continues without a client that waits for it.
+const MAX_UNATTENDED: Duration = Duration::from_secs(120);
 
 /// The handle of the request that started a fill. Dropping it leaves the fill to its other waiters.
 pub(super) struct Leader {
     events: mpsc::Receiver<LeaderEvent>,
     interest: Option<FillWaiter>,
-    reason: ForwardReason,
+    pub(super) reason: ForwardReason,
 }
 
 impl Leader {
@@ -71,40 +76,68 @@ pub(super) fn start_in_background(request: &Arc<FillRequest>, stale: Option<&Sto
     let Some(permit) = store.allow_background_fetch() else { return };
     let resource = store.peek(&key.url);
     let vary = resource.as_ref().and_then(|resource| resource.vary(&key.context));
-    let sharing = Sharing::ByHeaders(vary.unwrap_or_default());
-    if let Joined::Leader(fill) = store.join((key, &request.fields()), stale, sharing, time::now())
+    let owner = request.remote_owner();
+    let coalescing =
+        Coalescing::Shared { vary: vary.unwrap_or_default(), is_remote: owner.is_some() };
+    if let Joined::Leader(fill) =
+        store.join((key, &request.fields()), stale, coalescing, time::now())
     {
-        let reason = ForwardReason::Stale;
-        let plan =
-            FillPlan { stale: stale.cloned(), is_shared: true, is_passthrough: false, reason };
+        let plan = FillPlan {
+            stale: stale.cloned(),
+            is_shared: true,
+            owner,
+            _permit: None,
+            is_passthrough: false,
+            reason: ForwardReason::Stale,
+        };
         tokio::spawn(run(FillSink::new(Arc::clone(request), fill, plan, None), Some(permit)));
     }
 }
 
-/// Fetches the response. When no request is waiting any more, a shared fill continues in the
-/// background, so that a backend that is slower than its clients' timeouts still fills the cache.
+/// Fetches the response. `permit` is set for a fill that has no leader.
 async fn run(mut sink: FillSink, permit: Option<OwnedSemaphorePermit>) {
-    let (abandoned, is_shared) = (sink.fill.abandoned(), sink.plan.is_shared);
-    let store = Arc::clone(&sink.request.store);
-    let cancelled = async {
-        abandoned.await;
-        let permit = permit.or_else(|| store.allow_background_fetch().filter(|_| is_shared));
-        if permit.is_some() {
-            pending::<()>().await;
-        }
-    };
+    let (request, abandonment) = (Arc::clone(&sink.request), sink.fill.abandonment());
+    let store = sink.plan.is_shared.then_some(&*request.store);
     let fetched = async {
         // Boxed, because most fills do not use it.
-        let uses_owner =
-            is_shared && sink.request.settings.is_cluster_wide && sink.request.connection.is_some();
-        if !(uses_owner && Box::pin(owner::fetch(&mut sink)).await) {
+        let is_done = match sink.plan.owner {
+            Some(owner) => Box::pin(owner::fetch(&mut sink, owner)).await,
+            None => false,
+        };
+        if !is_done {
             origin::fetch_from_backend(&mut sink).await;
         }
     };
     tokio::select! {
         biased;
         () = fetched => {}
-        () = cancelled => {}
+        () = wait_until_unwanted(&abandonment, store, permit) => {}
+        never = wake_on_cuts(&request.worker) => match never {},
+    }
+}
+
+/// Resolves when the fill is to be cancelled. If it is shared, with `store`, it continues for a while
+/// without requests, so that a backend that is slower than its clients' timeouts still fills the cache.
+async fn wait_until_unwanted(
+    abandonment: &Abandonment,
+    store: Option<&Store>,
+    mut permit: Option<OwnedSemaphorePermit>,
+) {
+    loop {
+        abandonment.wait().await;
+        if let Some(_permit) = permit.take().or_else(|| store?.allow_abandoned_fetch()) {
+            sleep(MAX_UNATTENDED).await;
+        }
+        if abandonment.confirm() {
+            return;
+        }
+    }
+}
+
+/// Makes the task check whether its backend's connections must close, whenever client connections do.
+async fn wake_on_cuts(worker: &WorkerContext) -> Infallible {
+    loop {
+        worker.cuts_changed.notified().await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -54,9 +55,18 @@ impl FillRequest {
         resource.select(&self.key.context, || self.fields(), now).cloned()
     }
 
-    pub(super) fn timeouts(&self) -> Timeouts {
+    /// The node that a shared fill for this request goes through, if that is not this node.
+    pub(super) fn remote_owner(&self) -> Option<SocketAddr> {
+        let is_eligible = self.settings.is_cluster_wide && self.connection.is_some();
+        let cache = self.route.cache.as_ref().filter(|_| is_eligible)?;
+        let owner = *cache.node.peers.owners.load().owner_of(&self.key.url)?;
+        (!owner.is_local && !owner.is_suspect).then_some(owner.address)
+    }
+
+    /// The route's timeouts for work that starts at `started_at`.
+    pub(super) fn timeouts(&self, started_at: Instant) -> Timeouts {
         Timeouts {
-            started_at: self.started_at,
+            started_at,
             request: self.route.options.request_timeout,
             grpc: None,
             first_byte: self.route.options.first_byte_timeout,

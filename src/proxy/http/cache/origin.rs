@@ -25,6 +25,7 @@ use crate::proxy::http::filter::sticky_pool;
 use crate::proxy::http::route::{Action, Groups};
 use crate::proxy::http::sticky::Binding;
 use crate::proxy::http::stream::{BodyReader, BodyRules, OutgoingHead, YIELD_BUDGET_BYTES};
+use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
@@ -37,13 +38,15 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
     let Action::Forward(groups) = &request.route.action else { return };
     let retries = request.route.options.retries.as_deref();
     let policy = retries.map_or(RetryPolicy::Never, RetryPolicy::Configured);
+    let now = time::now();
     let mut caller = FillCaller {
         sink,
         request: &request,
         groups,
-        timer: Timer::new(time::now()),
+        timer: Timer::new(now),
         private_connections: PrivateConnections::default(),
-        sent_at: time::now(),
+        timeouts: request.timeouts(now),
+        sent_at: now,
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -66,6 +69,9 @@ struct FillCaller<'a> {
     /// Takes the connection on which a backend starts an NTLM or Negotiate login. The client's next
     /// request has credentials, and bypasses the cache.
     private_connections: PrivateConnections,
+    /// They count from the start of the fetch, because the waiters must not inherit the time that the
+    /// leader has already spent.
+    timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
 }
@@ -114,7 +120,7 @@ impl Caller for FillCaller<'_> {
                 private_connections: &self.private_connections,
                 owner: ConnectionOwner { client: request.client.ip(), is_auth_service: false },
             },
-            timeouts: request.timeouts(),
+            timeouts: self.timeouts,
             response_limits: HeadLimits::for_responses(route.options.max_header),
             framing: Framing::None,
             is_head: false,
@@ -172,7 +178,7 @@ impl Caller for FillCaller<'_> {
             }
             return Ok(None);
         }
-        self.sink.start(head, self.sent_at, CacheResult::Miss);
+        self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
         let rules =
             BodyRules { max_header: self.request().response_limits.head, ..BodyRules::default() };
         let mut reader = BodyReader::new(head.body, &start, rules);
@@ -195,7 +201,7 @@ impl Caller for FillCaller<'_> {
         attempt: &mut Attempt<'_>,
     ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send {
         let mut transfer = BodyTransfer::until_close().with_pacers(attempt.pacers());
-        let timeouts = self.request.timeouts();
+        let timeouts = self.timeouts;
         self.timer.set(timeouts.deadline_after(time::now(), timeouts.idle()));
         poll_fn(move |cx| {
             if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
@@ -252,7 +258,7 @@ impl Caller for FillCaller<'_> {
             }
             FetchEvent::Resumed { pool, lease } => {
                 // The resumed attempt is older than the last one.
-                self.sent_at = self.request.started_at;
+                self.sent_at = self.timeouts.started_at;
                 result.timings.backend = Some(lease.address());
                 (pool, lease)
             }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::base::time;
+use crate::cache::FetchTimes;
 use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
 use crate::cache::peer::{PeerKeys, PeerResult, PeerStream};
 use crate::http::cache::status::CacheResult;
@@ -40,16 +41,13 @@ enum Ending {
     Abandoned(PeerResult),
 }
 
-/// Fetches the response into `sink`. Returns `false` if the request must go to a backend instead, in
-/// which case no client has received anything.
-pub(super) async fn fetch(sink: &mut FillSink) -> bool {
-    let request = Arc::clone(&sink.request);
+/// Fetches the response into `sink` from the owner at `address`. Returns `false` if the request must go
+/// to a backend instead, in which case no client has received anything.
+pub(super) async fn fetch(sink: &mut FillSink, address: SocketAddr) -> bool {
+    let (request, sent_at) = (Arc::clone(&sink.request), time::now());
     let Some(cache) = &request.route.cache else { return false };
     let (peers, worker) = (&cache.node.peers, &request.worker);
-    let owner = peers.owners.load().owner_of(&request.key.url).copied();
-    let owner = owner.filter(|owner| !owner.is_local && !owner.is_suspect);
-    let Some((owner, keys)) = owner.zip(peers.keys.load_full()) else { return false };
-    let (address, sent_at) = (owner.address, time::now());
+    let Some(keys) = peers.keys.load_full() else { return false };
     let Some(_permit) = worker.http.lock().cache_peers.start_fetch(address, sent_at) else {
         return false;
     };
@@ -165,15 +163,19 @@ async fn receive(
 /// Passes the head to `sink`, and returns whether the response may be stored. Returns `None` if this
 /// node has purged it since the owner fetched it.
 fn start(sink: &mut FillSink, response: PeerResponse, sent_at: Instant) -> Option<bool> {
-    let PeerResponse { status, reason, fields, framing, fetched_ago_us, replaces_error } = response;
-    // The owner measured this when the request arrived, so the result is never too late.
-    let fetched_at = sent_at.checked_sub(Duration::from_micros(fetched_ago_us))?;
-    if sink.request.store.is_purged(&sink.request.key.url, fields.iter(), fetched_at) {
+    // The owner measured these when the request arrived, so the results are never too late.
+    let time_of = |ago_us| sent_at.checked_sub(Duration::from_micros(ago_us));
+    let times = FetchTimes {
+        head: time_of(response.fetched_ago_us)?,
+        body: time_of(response.body_fetched_ago_us)?,
+    };
+    let PeerResponse { status, reason, fields, framing, replaces_error, .. } = response;
+    if sink.request.store.is_purged(&sink.request.key.url, fields.iter(), times.body) {
         return None;
     }
     let head = StoredHead { status, reason: reason.into(), fields };
     let fields = Vec::from_iter(head.fields.iter());
-    let entry = sink.start(&head.with_fields(&fields, framing), fetched_at, CacheResult::Peer);
+    let entry = sink.start(&head.with_fields(&fields, framing), times, CacheResult::Peer);
     if let Some(entry) = entry.as_ref().filter(|_| replaces_error) {
         entry.record_failure(time::now());
     }

@@ -83,12 +83,16 @@ async fn serve_connection(
         if !keys()?.trusts(stream.get_ref().1) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+        if worker.is_draining() {
+            // The other node then stops using this one, or connects to the process that replaces it.
+            return Ok(());
+        }
         let connection = std::ptr::from_ref(&*stream).addr();
         match fill_request(*fetch, worker, connection) {
             Some(request) => {
                 // A graceful shutdown waits for the response.
                 let _in_flight = InFlight::new(worker);
-                Responder { stream: &mut stream, timeouts: request.timeouts() }
+                Responder { stream: &mut stream, timeouts: request.timeouts(request.started_at) }
                     .respond(request)
                     .await?;
             }
@@ -103,7 +107,7 @@ fn fill_request(
     worker: &Arc<WorkerContext>,
     connection: usize,
 ) -> Option<Arc<FillRequest>> {
-    if worker.is_draining() || !worker.memory.admit() {
+    if !worker.memory.admit() {
         return None;
     }
     let snapshot = worker.snapshot.load();
@@ -133,7 +137,6 @@ async fn obtain(request: &Arc<FillRequest>) -> Result<CachedResponse, Message> {
     let mut leader = match resolve(request, &Lookup::default()).await {
         Resolution::Found(response) => return Ok(*response),
         Resolution::Leading(leader) => leader,
-        Resolution::TimedOut => return Err(Message::TimedOut),
         Resolution::Forward | Resolution::NotStored => return Err(Message::Declined),
     };
     loop {
@@ -160,19 +163,21 @@ impl Responder<'_> {
                 Err(reply) => return self.send(&reply).await,
             };
         body.settle();
-        let (framing, fetched_ago) = match &head {
+        let micros_ago = |at| request.started_at.saturating_duration_since(at).as_micros() as u64;
+        let (framing, [fetched_ago_us, body_fetched_ago_us]) = match &head {
             Head::Shared(entry) => (
                 framing_of(body.length()),
-                request.started_at.saturating_duration_since(entry.fetched_at),
+                [entry.fetched_at, entry.body_fetched_at].map(micros_ago),
             ),
-            Head::Private(_, framing) => (*framing, Duration::ZERO),
+            Head::Private(_, framing) => (*framing, [0; 2]),
         };
         let response = PeerResponse {
             status: head.stored().status,
             reason: head.stored().reason.to_string(),
             fields: head.stored().fields.clone(),
             framing,
-            fetched_ago_us: fetched_ago.as_micros() as u64,
+            fetched_ago_us,
+            body_fetched_ago_us,
             replaces_error: status.result == CacheResult::Stale,
         };
         self.send(&Message::Head(Box::new(response))).await?;

@@ -36,8 +36,8 @@ impl RecordingCompressor {
 
     fn record(&mut self, output: &[u8]) {
         if let Some(recorder) = self.recorder.as_mut().filter(|_| !output.is_empty()) {
-            recorder.append(output);
-            self.recorder.take_if(|_| !self.store.make_room());
+            let length = recorder.append(output);
+            self.recorder.take_if(|_| !self.store.make_room(length));
         }
     }
 }

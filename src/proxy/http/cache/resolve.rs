@@ -2,14 +2,15 @@
 //! request, or a fill of its own.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::base::time;
-use crate::cache::{Entry, FillOutcome, FillWaiter, Joined, SharedBody, Sharing, Stored};
+use crate::cache::{Coalescing, Entry, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::request::Audience;
 use crate::http::cache::status::{CacheResult, ForwardReason};
+use crate::traffic::Permit;
 
 use super::fill::{self, Leader};
 use super::fill_request::FillRequest;
@@ -17,16 +18,20 @@ use super::response::{Body, CachedResponse};
 use super::sink::FillPlan;
 
 /// After this many rounds, a request fetches for itself. A round is repeated if the store changed, or
-/// if the response that it waited for was purged or is another variant.
+/// if the response that it waited for has stalled, was purged or is another variant.
 const MAX_ROUNDS: usize = 4;
+/// A request does not join a body that has made no progress for this long, and fetches it again.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
 
 /// The parts of a request that affect the lookup, but not the fetch.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Lookup {
     /// The client's directives that the route honors.
     pub(super) directives: Directives,
     pub(super) is_head: bool,
     pub(super) has_range: bool,
+    /// The request's concurrency permit.
+    pub(super) permit: Option<Arc<Permit>>,
 }
 
 /// The result of [`resolve`].
@@ -38,8 +43,6 @@ pub(super) enum Resolution {
     Forward,
     /// The request has `only-if-cached`, and nothing is usable.
     NotStored,
-    /// The fill that the request waited for has timed out.
-    TimedOut,
 }
 
 /// What a waiter does once the response head has arrived.
@@ -49,7 +52,6 @@ enum AfterWait {
     Retry(Option<Arc<Entry>>),
     /// Fetch without waiting again, so that all waiters proceed at the same time.
     FetchAlone,
-    TimedOut,
 }
 
 pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Resolution {
@@ -58,7 +60,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
     // Another request's response may be too old for a client that limits the age.
     let mut may_wait =
         !(no_cache || max_age.is_some() || min_fresh.is_some() || requester.no_store);
-    let (mut other_variant, mut has_timed_out) = (None::<Arc<Entry>>, false);
+    let mut other_variant = None::<Arc<Entry>>;
     let mut round = 0;
     loop {
         round += 1;
@@ -69,7 +71,6 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             return Resolution::Found(Box::new(response));
         }
         match usable {
-            _ if has_timed_out => return Resolution::TimedOut,
             _ if only_if_cached => return Resolution::NotStored,
             None if lookup.is_head => return Resolution::Forward,
             _ => {}
@@ -87,6 +88,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
         if !is_shared && request.connection.is_none() {
             return Resolution::Forward;
         }
+        let owner = is_shared.then(|| request.remote_owner()).flatten();
         let (joined, reason) = {
             let resource = store.peek(&key.url);
             let stored_vary = resource.as_ref().and_then(|resource| resource.vary(&key.context));
@@ -100,14 +102,18 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             };
             let vary =
                 other_variant.as_deref().map(Entry::vary).or(stored_vary).unwrap_or_default();
-            let sharing = if is_shared { Sharing::ByHeaders(vary) } else { Sharing::None };
-            (store.join((key, &request.fields()), found.as_ref(), sharing, now), reason)
+            let coalescing = match is_shared {
+                true => Coalescing::Shared { vary, is_remote: owner.is_some() },
+                false => Coalescing::None,
+            };
+            (store.join((key, &request.fields()), found.as_ref(), coalescing, now), reason)
         };
         let waiter = match joined {
             Joined::Changed => continue,
             Joined::Waiter(waiter) => waiter,
             Joined::Leader(fill) => {
-                let plan = FillPlan { stale: usable.cloned(), is_shared, is_passthrough, reason };
+                let (stale, _permit) = (usable.cloned(), lookup.permit.clone());
+                let plan = FillPlan { stale, is_shared, owner, _permit, is_passthrough, reason };
                 return Resolution::Leading(fill::start(request, fill, plan));
             }
         };
@@ -116,8 +122,6 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             AfterWait::Use(response) => return Resolution::Found(response),
             AfterWait::Retry(variant) => other_variant = variant.or(other_variant),
             AfterWait::FetchAlone => may_wait = false,
-            // The next round may find a stale response that covers for the backend.
-            AfterWait::TimedOut => has_timed_out = true,
         }
     }
 }
@@ -155,15 +159,21 @@ async fn wait_for_fill(
     let joined_late = waiter.has_outcome();
     let (entry, body) = match waiter.outcome().await {
         FillOutcome::Shared(entry, body) => (entry, body),
-        FillOutcome::Uncacheable | FillOutcome::Failed => return AfterWait::FetchAlone,
-        FillOutcome::TimedOut => return AfterWait::TimedOut,
+        // If the backend has failed, the next round may find a stale response that covers for it.
+        FillOutcome::NotShared => return AfterWait::FetchAlone,
     };
     let now = time::now();
     let is_usable_now = matches!(
         entry.usability(now, &Directives::default()),
         Usability::Fresh | Usability::WhileRevalidating
     );
-    if request.store.has_purged_tag(&entry) {
+    let is_stalled = match &body {
+        SharedBody::Streaming(stream) => {
+            stream.silent_since().is_some_and(|since| now > since + MAX_SILENCE)
+        }
+        SharedBody::Complete(_) => false,
+    };
+    if is_stalled || request.store.has_purged_tag(&entry) {
         waiter.retire(&request.store);
         return AfterWait::Retry(None);
     }

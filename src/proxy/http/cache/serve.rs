@@ -59,7 +59,10 @@ pub(in crate::proxy::http) async fn serve(
     };
     let status = match &response {
         Ok(Some(response)) => response.status,
-        _ => CacheStatus::new(CacheResult::Miss, Some(ForwardReason::UriMiss)),
+        _ => cx
+            .request
+            .cache_status
+            .unwrap_or(CacheStatus::new(CacheResult::Miss, Some(ForwardReason::UriMiss))),
     };
     report(cx, cache, status);
     let Some(response) = response? else { return Ok(None) };
@@ -142,7 +145,12 @@ fn find_fresh(
         client_key: request.client_key(&cx.info.private_connections),
         connection: Some(connection),
     };
-    let lookup = Lookup { directives, is_head: request.is_head, has_range: headers.has_range };
+    let lookup = Lookup {
+        directives,
+        is_head: request.is_head,
+        has_range: headers.has_range,
+        permit: cx.permit.clone(),
+    };
     Err((Arc::new(fill_request), Box::new(lookup)))
 }
 
@@ -174,18 +182,13 @@ async fn obtain(
     request: &Arc<FillRequest>,
     lookup: &Lookup,
 ) -> Result<Option<CachedResponse>, ProxyError> {
-    let deadline = cx.timeouts().deadline_after(time::now(), Duration::ZERO);
-    let resolved = wait(cx, timeout_at(deadline.into(), resolve(request, lookup))).await?;
-    let mut leader =
-        match resolved.map_err(|_| ProxyError::upstream(504, Reason::RequestTimeout))? {
-            Resolution::Found(response) => return Ok(Some(*response)),
-            Resolution::Leading(leader) => leader,
-            Resolution::Forward => return Ok(None),
-            Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
-            Resolution::TimedOut => {
-                return Err(ProxyError::upstream(504, RequestReason::FirstByteTimeout));
-            }
-        };
+    let mut leader = match wait(cx, resolve(request, lookup)).await? {
+        Resolution::Found(response) => return Ok(Some(*response)),
+        Resolution::Leading(leader) => leader,
+        Resolution::Forward => return Ok(None),
+        Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
+    };
+    cx.request.cache_status = Some(CacheStatus::new(CacheResult::Miss, Some(leader.reason)));
     await_own_fill(cx, request, &mut leader).await.map(Some)
 }
 
@@ -196,7 +199,6 @@ async fn await_own_fill(
     leader: &mut Leader,
 ) -> Result<CachedResponse, ProxyError> {
     loop {
-        // The fill enforces the timeouts, and reports which backend it was waiting for.
         match wait(cx, leader.next(request)).await? {
             LeaderEvent::Interim(head) => send_interim(cx, &head).await,
             LeaderEvent::Done(result) => {
@@ -211,8 +213,8 @@ async fn await_own_fill(
     }
 }
 
-/// Runs `future` unless the client disconnects. Connection listings show the request as waiting for a
-/// response meanwhile.
+/// Runs `future` until the client disconnects or the request's deadline passes. Connection listings
+/// show the request as waiting for a response meanwhile.
 async fn wait<T>(
     cx: &RequestContext<'_>,
     future: impl Future<Output = T>,
@@ -222,7 +224,12 @@ async fn wait<T>(
         cx.record.report(Activity::Answering, |_| ());
         future.as_mut().poll(task)
     });
-    cx.client.watch().run_until_disconnect(reporting).await.ok_or(ProxyError::CLIENT_GONE)
+    let deadline = cx.timeouts().deadline_after(time::now(), Duration::ZERO);
+    let result =
+        cx.client.watch().run_until_disconnect(timeout_at(deadline.into(), reporting)).await;
+    result
+        .ok_or(ProxyError::CLIENT_GONE)?
+        .map_err(|_| ProxyError::upstream(504, Reason::RequestTimeout))
 }
 
 /// Forwards a 1xx response to a client that understands it.

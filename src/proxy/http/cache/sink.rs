@@ -3,6 +3,7 @@
 
 mod body;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -11,20 +12,21 @@ use tokio::sync::mpsc;
 
 use crate::base::time;
 use crate::cache::{
-    Entry, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
+    Entry, FetchTimes, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
 };
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Freshness, Usability, is_error_status};
 use crate::http::cache::range::complete_length;
+use crate::http::cache::request::{Audience, Requester};
 use crate::http::cache::status::{CacheResult, CacheStatus, ForwardReason};
 use crate::http::cache::storable::{Exchange, Uncacheable, evaluate};
 use crate::http::cache::stored_head::StoredHead;
 use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
-use crate::http::sink::FieldSink as _;
 use crate::proxy::http::backend_timings::BackendTimings;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::sticky::Binding;
+use crate::traffic::Permit;
 
 use super::fill_request::FillRequest;
 use super::response::{Body, CachedResponse, Head, framing_of};
@@ -36,6 +38,10 @@ pub(super) struct FillPlan {
     pub(super) stale: Option<Stored>,
     /// Whether other requests can wait for the fill.
     pub(super) is_shared: bool,
+    /// The node to fetch through, if the fill is shared and another node owns the URL.
+    pub(super) owner: Option<SocketAddr>,
+    /// The leader's concurrency permit. Disconnecting must not free it while the fetch continues.
+    pub(super) _permit: Option<Arc<Permit>>,
     /// Whether the backend gets the client's conditions and range. Otherwise it is asked for the
     /// whole response, which any client can use.
     pub(super) is_passthrough: bool,
@@ -94,7 +100,7 @@ impl FillSink {
             fill,
             plan,
             leader,
-            pending: Some((result, FillOutcome::Failed)),
+            pending: Some((result, FillOutcome::NotShared)),
             body: None,
         }
     }
@@ -112,12 +118,12 @@ impl FillSink {
         }
     }
 
-    /// Accepts a response head, whose request was sent to a backend at `fetched_at`. Until it is
-    /// published, another head can replace it. Returns the entry if the response may be stored.
+    /// Accepts a response head. Until it is published, another head can replace it. Returns the entry
+    /// if the response may be stored.
     pub(super) fn start(
         &mut self,
         head: &ResponseHead<'_>,
-        fetched_at: Instant,
+        times: FetchTimes,
         result: CacheResult,
     ) -> Option<Arc<Entry>> {
         let length = match head.body {
@@ -130,6 +136,9 @@ impl FillSink {
         let is_covered = is_error_status(head.status) && self.record_failure();
         let verdict = match self.evaluate(&stored_head) {
             _ if is_covered => Err(Uncacheable::Status),
+            Ok(_) if head.fields.iter().any(|field| field.name.eq_ignore_ascii_case("trailer")) => {
+                Err(Uncacheable::Trailers)
+            }
             Ok(_) if head.body == Framing::UntilClose => Err(Uncacheable::UnknownLength),
             verdict => {
                 verdict.and_then(|freshness| body.reserve(&self.request).map(|()| freshness))
@@ -137,7 +146,7 @@ impl FillSink {
         };
         let entry = match verdict {
             Ok(freshness) => {
-                let entry = self.new_entry(stored_head, freshness, fetched_at);
+                let entry = self.new_entry(FetchedHead { head: stored_head, freshness, times });
                 let shared = SharedBody::Streaming(Arc::clone(body.stream()));
                 self.share(&entry, (Body::Streaming(reader), shared), (result, head.status));
                 body.store_as(Arc::clone(&entry));
@@ -146,7 +155,7 @@ impl FillSink {
             Err(reason) => {
                 body.stop_retaining(&self.request);
                 let private = Head::Private(Box::new(StoredHead::verbatim(head)), head.body);
-                self.keep_private(private, Body::Streaming(reader), reason);
+                self.keep_private(private, Body::Streaming(reader), reason, head.status);
                 self.check_range(stored_head);
                 None
             }
@@ -164,19 +173,19 @@ impl FillSink {
     ) -> bool {
         let Some(Stored { entry: stale, content }) = self.plan.stale.take() else { return false };
         let update = StoredHead::end_to_end(not_modified, current_date);
-        let Some(mut head) = stale.head.updated_by(&update) else { return false };
+        let Some(head) = stale.head.updated_by(&update) else { return false };
         let body = Body::Complete(Arc::clone(&content));
         match self.evaluate(&head) {
             Ok(freshness) => {
-                let entry = self.new_entry(head, freshness, fetched_at);
+                let times = FetchTimes { head: fetched_at, body: stale.body_fetched_at };
+                let entry = self.new_entry(FetchedHead { head, freshness, times });
                 let shared = SharedBody::Complete(Arc::clone(&content));
                 self.share(&entry, (body, shared), (CacheResult::Revalidated, 304));
                 self.fill.commit(Stored { entry, content }, &self.request.fields());
             }
             Err(reason) => {
-                head.fields.add_number("Content-Length", content.length());
                 let private = Head::Private(Box::new(head), framing_of(Some(content.length())));
-                self.keep_private(private, body, reason);
+                self.keep_private(private, body, reason, 304);
             }
         }
         true
@@ -220,7 +229,14 @@ impl FillSink {
 
     /// Ends the body, and stores the response if that is allowed.
     pub(super) fn finish(&mut self, trailers: Option<HeaderList>) {
-        if let Some(stored) = self.body.take().and_then(|body| body.finish(trailers)) {
+        let Some(mut body) = self.body.take() else { return };
+        if let Some(status) =
+            body.stored_status().filter(|_| trailers.as_ref().is_some_and(|list| !list.is_empty()))
+        {
+            body.stop_retaining(&self.request);
+            self.reject(Uncacheable::Trailers, status);
+        }
+        if let Some(stored) = body.finish(trailers) {
             self.fill.commit(stored, &self.request.fields());
         }
     }
@@ -231,8 +247,7 @@ impl FillSink {
         if let Some(status) = self.body.take().and_then(|body| body.stored_status()) {
             self.reject(Uncacheable::Truncated, status);
         }
-        let outcome = if error.status == 504 { FillOutcome::TimedOut } else { FillOutcome::Failed };
-        self.set_pending(Err(error), outcome);
+        self.set_pending(Err(error), FillOutcome::NotShared);
         self.publish();
     }
 
@@ -246,8 +261,7 @@ impl FillSink {
         evaluate(head, &exchange, &request.settings.defaults)
     }
 
-    fn new_entry(&self, head: StoredHead, freshness: Freshness, fetched_at: Instant) -> Arc<Entry> {
-        let fetched = FetchedHead { head, freshness, fetched_at };
+    fn new_entry(&self, fetched: FetchedHead) -> Arc<Entry> {
         self.fill.new_entry(fetched, &self.request.key, &self.request.fields())
     }
 
@@ -265,17 +279,16 @@ impl FillSink {
         self.set_pending(Ok(response), FillOutcome::Shared(Arc::clone(entry), shared_body));
     }
 
-    /// Prepares a response that only the leader gets.
-    fn keep_private(&mut self, head: Head, body: Body, reason: Uncacheable) {
-        let status = head.stored().status;
-        self.reject(reason, status);
+    /// Prepares a response that only the leader gets. `status` is the backend's.
+    fn keep_private(&mut self, head: Head, body: Body, reason: Uncacheable, status: u16) {
+        self.reject(reason, head.stored().status);
         let status = CacheStatus {
             forward_status: Some(status),
             uncacheable: Some(reason),
             ..CacheStatus::new(CacheResult::Miss, Some(self.plan.reason))
         };
         let response = CachedResponse { head, body, status, interest: None };
-        self.set_pending(Ok(response), FillOutcome::Uncacheable);
+        self.set_pending(Ok(response), FillOutcome::NotShared);
     }
 
     fn set_pending(&mut self, response: Result<CachedResponse, ProxyError>, outcome: FillOutcome) {
@@ -285,7 +298,9 @@ impl FillSink {
     }
 
     fn reject(&self, reason: Uncacheable, status: u16) {
-        let response = UncacheableResponse { reason, status, at: time::now() };
+        let Requester { audience, no_store } = self.request.requester;
+        let is_special_request = audience == Audience::Credentials || no_store;
+        let response = UncacheableResponse { reason, status, at: time::now(), is_special_request };
         self.fill.reject(&self.request.key, &self.request.fields(), response);
     }
 

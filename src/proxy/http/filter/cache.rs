@@ -47,10 +47,25 @@ impl CacheFilter {
             ["location", "content-location"].iter().any(|l| name.eq_ignore_ascii_case(l))
         };
         for field in head.fields.iter().filter(|field| is_location(field.name)) {
-            let location = std::str::from_utf8(field.value).ok().map(UrlPattern::parse);
-            if let Some(url) = location.and_then(|location| location.ok()?.on_host(host)) {
+            let location = std::str::from_utf8(field.value).ok();
+            let location =
+                location.and_then(|reference| resolve_reference(reference, request.head.path()));
+            if let Some(url) = location.and_then(|location| location.on_host(host)) {
                 self.0.invalidate(&url, now);
             }
         }
     }
+}
+
+/// Resolves a URI reference against the path of its request (RFC 3986, section 5.2).
+fn resolve_reference(reference: &str, base_path: &str) -> Option<UrlPattern> {
+    let first_segment = reference.split(['/', '?', '#']).next()?;
+    let absolute = match reference.bytes().next()? {
+        _ if reference.starts_with("//") => format!("http:{reference}"),
+        b'/' => reference.to_owned(),
+        b'?' | b'#' => format!("{base_path}{reference}"),
+        _ if first_segment.contains(':') => reference.to_owned(),
+        _ => format!("{}/{reference}", base_path.rsplit_once('/')?.0),
+    };
+    UrlPattern::parse(&absolute).ok()
 }

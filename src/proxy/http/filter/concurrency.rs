@@ -28,14 +28,14 @@ impl ConcurrencyFilter {
         // A new request must not overtake the queue.
         let denial = match (!caps.has_waiting()).then(|| caps.acquire(cx.request.client.ip())) {
             Some(Ok(permit)) => {
-                cx.permit = Some(permit);
+                cx.permit = Some(Arc::new(permit));
                 return Ok(());
             }
             Some(Err(denial)) => Some(denial),
             None => None,
         };
         let acquired = Box::pin(wait_for_permit(cx, caps, denial)).await;
-        cx.permit = acquired.map_err(|outcome| self.reject(cx, outcome))?;
+        cx.permit = acquired.map_err(|outcome| self.reject(cx, outcome))?.map(Arc::new);
         Ok(())
     }
 

@@ -50,8 +50,9 @@ pub(in crate::proxy::http) struct RequestContext<'c> {
     pub(in crate::proxy::http) timer: &'c mut Timer,
     pub(in crate::proxy::http) request: &'c mut Request,
     pub(in crate::proxy::http) record: RequestRecord<'c>,
-    /// The permit of the route's concurrency limit. It is released when the request ends.
-    pub(in crate::proxy::http) permit: Option<Permit>,
+    /// The permit of the route's concurrency limit. It is released when the request has ended, and
+    /// so has any fetch that the request started for the cache.
+    pub(in crate::proxy::http) permit: Option<Arc<Permit>>,
 }
 
 impl RequestContext<'_> {

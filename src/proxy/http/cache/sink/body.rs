@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
@@ -16,17 +16,15 @@ use crate::proxy::http::cache::fill_request::FillRequest;
 
 /// The size of one read, and so the buffer, for a body that is not stored.
 const RELAY_READ_SIZE: usize = 32 * 1024;
-/// How long, in total, slow clients may delay the other clients of a body that is not stored.
-const MAX_DELAY: Duration = Duration::from_secs(10);
+/// How long a client that reads nothing may hold up the other clients of a body that is not stored.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct IncomingBody {
     writer: StreamWriter,
     /// Set while the response may be stored.
     entry: Option<Arc<Entry>>,
-    /// How long slow readers have delayed the others, not counting `stall`.
-    delay: Duration,
-    /// When the current delay started, and the timer for the rest of [`MAX_DELAY`].
-    stall: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// The offset of the reader that others are waiting for, and its timer.
+    stall: Option<(u64, Pin<Box<Sleep>>)>,
     /// The relay buffer also counts toward the memory of the leader's connection.
     _client_charge: Option<MemoryCharge>,
 }
@@ -35,13 +33,8 @@ impl IncomingBody {
     /// Creates the body, and the leader's reader.
     pub(super) fn new(fill: &Fill, length: Option<u64>) -> (IncomingBody, StreamReader) {
         let (writer, reader) = fill.new_body(length);
-        let body = IncomingBody {
-            writer,
-            entry: None,
-            delay: Duration::ZERO,
-            stall: None,
-            _client_charge: None,
-        };
+        writer.record_activity(time::now());
+        let body = IncomingBody { writer, entry: None, stall: None, _client_charge: None };
         (body, reader)
     }
 
@@ -51,11 +44,12 @@ impl IncomingBody {
 
     /// Makes room in the store for the declared length.
     pub(super) fn reserve(&self, request: &FillRequest) -> Result<(), Uncacheable> {
-        if self.stream().length().is_some_and(|length| length > request.settings.max_object) {
+        let length = self.stream().length().unwrap_or(0);
+        if length > request.settings.max_object {
             return Err(Uncacheable::TooLarge);
         }
         self.writer.reserve();
-        if request.store.make_room() { Ok(()) } else { Err(Uncacheable::NoRoom) }
+        if request.store.make_room(length) { Ok(()) } else { Err(Uncacheable::NoRoom) }
     }
 
     pub(super) fn store_as(&mut self, entry: Arc<Entry>) {
@@ -93,9 +87,11 @@ impl IncomingBody {
     ) -> Result<(), (Uncacheable, u16)> {
         let has_grown = self.writer.append(data);
         let Some(status) = self.stored_status() else { return Ok(()) };
-        let reason = if self.writer.written() > request.settings.max_object {
+        self.writer.record_activity(time::now());
+        let length = self.writer.written();
+        let reason = if length > request.settings.max_object {
             Uncacheable::TooLarge
-        } else if has_grown && !request.store.make_room() {
+        } else if has_grown && !request.store.make_room(length) {
             Uncacheable::NoRoom
         } else {
             return Ok(());
@@ -104,22 +100,18 @@ impl IncomingBody {
         Err((reason, status))
     }
 
-    /// See [`StreamWriter::poll_demand`]. Readers that keep the others waiting for too long are
-    /// dropped.
+    /// See [`StreamWriter::poll_demand`]. A reader that stalls while others wait for it is dropped.
     pub(super) fn poll_demand(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        let demand = self.writer.poll_demand(cx);
-        if demand.is_ready() || !self.writer.has_waiting_reader() {
-            self.delay +=
-                self.stall.take().map_or(Duration::ZERO, |(since, _)| time::now() - since);
-            return demand;
+        loop {
+            let demand = self.writer.poll_demand(cx);
+            let blocking = demand.is_pending().then(|| self.writer.blocking_offset()).flatten();
+            self.stall.take_if(|(offset, _)| blocking != Some(*offset));
+            let Some(offset) = blocking else { return demand };
+            let (_, timer) =
+                self.stall.get_or_insert_with(|| (offset, Box::pin(sleep(STALL_TIMEOUT))));
+            ready!(timer.as_mut().poll(cx));
+            self.writer.drop_readers_at(offset);
         }
-        let remaining = MAX_DELAY.saturating_sub(self.delay);
-        let (_, timer) =
-            self.stall.get_or_insert_with(|| (time::now(), Box::pin(sleep(remaining))));
-        ready!(timer.as_mut().poll(cx));
-        self.writer.drop_slow_readers();
-        (self.stall, self.delay) = (None, Duration::ZERO);
-        self.writer.poll_demand(cx)
     }
 
     /// Completes the body, and returns the response if it is to be stored.
