@@ -27,11 +27,12 @@ pub(crate) struct Args {
     /// Run the main cases in short rounds, and also print their results as a single table
     #[arg(long)]
     pub summary: bool,
-    /// Number of measured rounds [default: 5, with --summary 7, with --quick 2]
+    /// Number of measured rounds [default: 5, with --summary 7, with --quick 2, in the
+    /// cache-memory cases 1]
     #[arg(long)]
     rounds: Option<usize>,
     /// Length of a round in the cases that run for a fixed time; some cases have a minimum
-    /// [default: 5, with --summary or --quick 1]
+    /// [default: 5, in the cache-hit cases 2, with --summary or --quick 1]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Skip the warm-up round
@@ -47,6 +48,10 @@ pub(crate) struct Args {
     /// --quick 2000]
     #[arg(long)]
     connections: Option<usize>,
+    /// Size of the cache in the cache cases; below 4, the largest mixed responses are not stored
+    /// [default: 64, with --quick 4]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
+    cache_size: Option<u64>,
     /// Use this tidegate binary instead of the one that cargo built
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_tidegate"))]
     pub tidegate: PathBuf,
@@ -85,6 +90,21 @@ impl Args {
     /// The number of rounds for a memory case. Memory use varies little between rounds.
     pub(crate) fn memory_rounds(&self) -> usize {
         if self.summary { self.rounds().min(3) } else { self.rounds() }
+    }
+
+    /// The number of rounds for a cache memory case, in which one round can take half a minute.
+    pub(crate) fn cache_memory_rounds(&self) -> usize {
+        self.rounds.unwrap_or(1).max(1)
+    }
+
+    /// The length of a round of cache hits. It is short, because four proxies take turns.
+    pub(crate) fn cache_hit_seconds(&self) -> u64 {
+        self.seconds.unwrap_or(if self.quick { 1 } else { 2 })
+    }
+
+    /// The size of the cache, in MiB.
+    pub(crate) fn cache_mib(&self) -> u64 {
+        self.cache_size.unwrap_or(if self.quick { 4 } else { 64 })
     }
 
     /// The length of a timed round. Only `--quick` goes below the case's `minimum`.

@@ -9,6 +9,7 @@ use crate::servers::{Server, ServerKind, WorkDir};
 use crate::tls::Certificates;
 use crate::{production, summary};
 
+mod cache;
 mod http1;
 mod http2;
 mod tls;
@@ -58,7 +59,11 @@ impl Case {
             Workload::Bulk => vec![("iperf3", "iperf3")],
             Workload::Wrk(_) => vec![("wrk", "wrk"), ("nginx", "nginx-light")],
             Workload::H2load(_) => vec![("h2load", "nghttp2-client"), ("nginx", "nginx-light")],
-            Workload::GrpcCalls(_) | Workload::GrpcSaturation(_) => Vec::new(),
+            Workload::CacheHits(_) => vec![("wrk", "wrk")],
+            Workload::GrpcCalls(_)
+            | Workload::GrpcSaturation(_)
+            | Workload::CacheMemory(_)
+            | Workload::CacheCoalescing(_) => Vec::new(),
             Workload::SteadyHttp1(..) | Workload::StreamFairness(_) | Workload::SlowStreams(_) => {
                 vec![("nginx", "nginx-light")]
             }
@@ -70,6 +75,16 @@ impl Case {
     /// Whether the case uses nginx as a TCP proxy, which requires the stream module.
     pub(crate) fn needs_nginx_stream(&self) -> bool {
         !self.kind.is_http() && self.peers.contains(&Peer::Nginx)
+    }
+
+    /// The name of the baseline. For cache hits, it is the other proxy with the lowest CPU time.
+    fn select_baseline(&self, columns: &[Column]) -> &'static str {
+        let others = columns.iter().filter(|column| column.peer != Peer::Tidegate.name());
+        let medians = others.filter_map(|column| Some((column.peer, column.median(0)?)));
+        match (self.workload, medians.min_by(|a, b| a.1.total_cmp(&b.1))) {
+            (Workload::CacheHits(_), Some((fastest, _))) => fastest,
+            _ => self.baseline.name(),
+        }
     }
 }
 
@@ -235,6 +250,7 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
     cases.extend(tls::cases());
     cases.extend(http1::cases());
     cases.extend(http2::cases());
+    cases.extend(cache::cases());
     let names: Vec<&str> = cases.iter().map(|case| case.name).collect();
     if let Some(unknown) = args.cases.iter().find(|name| !names.contains(&name.as_str())) {
         return Err(format!("unknown case {unknown}; available cases: {}", names.join(", ")).into());
@@ -278,7 +294,10 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
     };
 
     // Measure memory in a new process each round, because allocators retain freed memory.
-    let restart_each_round = matches!(case.workload, Workload::Idle | Workload::SlowStreams(_));
+    let restart_each_round = matches!(
+        case.workload,
+        Workload::Idle | Workload::SlowStreams(_) | Workload::CacheMemory(_)
+    );
     let mut proxies = Vec::new();
     if !restart_each_round {
         for index in 0..case.peers.len() {
@@ -292,7 +311,11 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
         }
     }
     let mut columns: Vec<Column> = case.peers.iter().map(|peer| Column::new(peer.name())).collect();
-    let rounds = if restart_each_round { args.memory_rounds() } else { args.rounds() };
+    let rounds = match case.workload {
+        Workload::CacheMemory(_) => args.cache_memory_rounds(),
+        _ if restart_each_round => args.memory_rounds(),
+        _ => args.rounds(),
+    };
     // A warm-up round has no effect on a process that is started later.
     let first_round = usize::from(restart_each_round || args.no_warm_up);
     for round in first_round..=rounds {
@@ -318,7 +341,7 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
     Ok(CaseResult {
         name: case.name,
         title: case.title,
-        baseline: case.baseline.name(),
+        baseline: case.select_baseline(&columns),
         metrics: case
             .metrics
             .iter()

@@ -13,7 +13,7 @@ use crate::production;
 use crate::servers::{ServerKind, WorkDir, wait_for_response};
 
 /// The response body for paths that have no file.
-const SMALL_BODY: &str = "hello from the backend\n";
+pub(crate) const SMALL_BODY: &str = "hello from the backend\n";
 /// Paths with larger responses, and their lengths.
 const FILES: [(&str, usize); 3] = [("16k", 16 << 10), ("256k", 256 << 10), ("1m", 1 << 20)];
 

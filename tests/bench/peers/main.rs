@@ -1,4 +1,5 @@
-//! Compares tidegate with HAProxy and nginx on this host, with one worker each.
+//! Compares tidegate with HAProxy and nginx on this host, with one worker each. The cache cases also
+//! compare it with Varnish.
 //!
 //! ```text
 //! cargo bench --bench peers [-- --case NAME]… [-- --peers a,b] [-- --rounds N] [-- --quick] [-- --format json]
@@ -16,7 +17,8 @@
 //! - The clients and servers are standard tools: redis-benchmark against redis-server, iperf3, and
 //!   wrk and h2load against nginx. A built-in client makes TLS handshakes and downloads, so that
 //!   every proxy gets the same key exchange and close sequence. It also sends the steady-rate
-//!   requests and the gRPC calls, which those tools do not support.
+//!   requests and the gRPC calls, which those tools do not support. The cache cases have a
+//!   built-in origin that counts requests.
 //! - Every proxy does the same work. A column whose name ends in `-bare` is the exception: that
 //!   proxy sends no forwarding headers.
 //! - When run as root, the harness starts the proxies as `nobody`, as in production. The kernel
@@ -31,6 +33,8 @@
 )]
 
 mod args;
+mod cache;
+mod cache_origin;
 mod cases;
 mod clients;
 mod fairness;

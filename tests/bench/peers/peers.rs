@@ -12,6 +12,8 @@ use crate::servers::{
 use crate::tls::Certificates;
 
 mod background;
+mod cache_cluster;
+mod cache_config;
 mod http_config;
 mod production_config;
 mod tcp_config;
@@ -41,6 +43,14 @@ pub(crate) enum Peer {
     TidegateRoutes,
     /// tidegate with 2000 HTTP routes.
     TidegateManyRoutes,
+    /// tidegate with two HTTP routes and no cache.
+    TidegateNoCachedRoute,
+    /// The same routes, with a cache on the route that receives no requests.
+    TidegateOtherCachedRoute,
+    /// Three tidegate nodes whose cache has `scope: cluster`.
+    TidegateClusterScope,
+    /// Three tidegate nodes whose cache has `scope: node`.
+    TidegateNodeScope,
     /// HAProxy with `option splice-auto`. Its heuristic never splices for a fast client. For HTTP
     /// it sends the same forwarding headers as tidegate.
     Haproxy,
@@ -55,6 +65,10 @@ pub(crate) enum Peer {
     Nginx,
     /// nginx for HTTP, without forwarding headers.
     NginxNoForwardingHeaders,
+    /// nginx as a cache that sends stored responses with `sendfile`.
+    NginxSendfile,
+    /// Varnish with malloc storage. It has one thread per busy connection.
+    Varnish,
 }
 
 impl Peer {
@@ -70,12 +84,18 @@ impl Peer {
             Peer::TidegateTwoWorkers => "tidegate-2",
             Peer::TidegateRoutes => "tidegate-20-routes",
             Peer::TidegateManyRoutes => "tidegate-2000-routes",
+            Peer::TidegateNoCachedRoute => "tidegate-no-cache",
+            Peer::TidegateOtherCachedRoute => "tidegate-other-route",
+            Peer::TidegateClusterScope => "tidegate-scope-cluster",
+            Peer::TidegateNodeScope => "tidegate-scope-node",
             Peer::Haproxy => "haproxy",
             Peer::HaproxySplice => "haproxy-splice",
             Peer::HaproxyPlain => "haproxy-plain",
             Peer::HaproxyNoForwardingHeaders => "haproxy-bare",
             Peer::Nginx => "nginx",
             Peer::NginxNoForwardingHeaders => "nginx-bare",
+            Peer::NginxSendfile => "nginx-sendfile",
+            Peer::Varnish => "varnish",
         }
     }
 
@@ -95,9 +115,10 @@ impl Peer {
             | Peer::HaproxySplice
             | Peer::HaproxyPlain
             | Peer::HaproxyNoForwardingHeaders => Some(("haproxy", "haproxy")),
-            Peer::Nginx | Peer::NginxNoForwardingHeaders => {
+            Peer::Nginx | Peer::NginxNoForwardingHeaders | Peer::NginxSendfile => {
                 Some(("nginx", "nginx-light libnginx-mod-stream"))
             }
+            Peer::Varnish => Some(("varnishd", "varnish")),
             _ => None,
         }
     }
@@ -113,6 +134,8 @@ pub(crate) struct Proxy {
     pub access_log: Option<PathBuf>,
     /// The address of the admin API, if the proxy is tidegate.
     pub admin: Option<SocketAddr>,
+    /// The rest of the cluster, if clients connect to all of its nodes.
+    other_nodes: Vec<Proxy>,
     _scraper: Option<MetricsScraper>,
     _second_node: Option<SecondNode>,
 }
@@ -128,14 +151,10 @@ impl Proxy {
         args: &Args,
     ) -> Result<Proxy, BoxError> {
         if peer == Peer::Direct {
-            return Ok(Proxy {
-                address: server,
-                process: None,
-                access_log: None,
-                admin: None,
-                _scraper: None,
-                _second_node: None,
-            });
+            return Ok(Proxy::direct(server));
+        }
+        if matches!(peer, Peer::TidegateClusterScope | Peer::TidegateNodeScope) {
+            return cache_cluster::start(peer, server, cpus, dir, args);
         }
         let listen = free_address()?;
         let name = format!("{}-{}", peer.name(), listen.port());
@@ -144,6 +163,7 @@ impl Proxy {
         let (mut admin_address, mut scraper, mut second_node) = (None, None, None);
         let certificates = kind.terminates_tls().then(|| Certificates::in_dir(dir));
         let certificates = certificates.as_ref();
+        let varnish_arguments;
         let (program, arguments, config): (PathBuf, Vec<&str>, String) = match peer {
             Peer::Haproxy
             | Peer::HaproxySplice
@@ -157,12 +177,17 @@ impl Proxy {
                 };
                 (args.haproxy.clone(), vec!["-db", "-f"], config)
             }
-            Peer::Nginx | Peer::NginxNoForwardingHeaders => {
+            Peer::Nginx | Peer::NginxNoForwardingHeaders | Peer::NginxSendfile => {
                 let config = match kind.is_http() {
                     true => http_config::nginx(peer, kind, listen, server, dir, certificates, args),
                     false => tcp_config::nginx(listen, server, dir, certificates, args),
                 };
                 (args.nginx.clone(), vec!["-e", "stderr", "-c"], config)
+            }
+            Peer::Varnish => {
+                varnish_arguments = cache_config::varnish_arguments(listen, dir, &name, args);
+                let arguments = varnish_arguments.iter().map(String::as_str).collect();
+                ("varnishd".into(), arguments, cache_config::varnish(server))
             }
             _ => {
                 let admin = free_address()?;
@@ -172,7 +197,7 @@ impl Proxy {
                 let extra_config = [
                     certificates.map(tidegate_tls_config).unwrap_or_default(),
                     if kind.is_http() {
-                        http_config::tidegate_rule(peer, kind, server)
+                        http_config::tidegate_rule(peer, kind, server, args)
                     } else {
                         String::new()
                     },
@@ -215,6 +240,7 @@ impl Proxy {
             ServerKind::Redis
             | ServerKind::Http
             | ServerKind::HttpProduction(_)
+            | ServerKind::HttpCache
             | ServerKind::HttpGzip => wait_for_response(listen, kind, &mut process, &log),
             ServerKind::Iperf
             | ServerKind::Https
@@ -231,9 +257,27 @@ impl Proxy {
             process: Some(process),
             access_log: matches!(kind, ServerKind::HttpProduction(_)).then_some(access_log),
             admin: admin_address,
+            other_nodes: Vec::new(),
             _scraper: scraper,
             _second_node: second_node,
         })
+    }
+
+    /// This proxy, followed by the other nodes that clients connect to.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Proxy> + Clone {
+        std::iter::once(self).chain(&self.other_nodes)
+    }
+
+    fn direct(address: SocketAddr) -> Proxy {
+        Proxy {
+            address,
+            process: None,
+            access_log: None,
+            admin: None,
+            other_nodes: Vec::new(),
+            _scraper: None,
+            _second_node: None,
+        }
     }
 }
 

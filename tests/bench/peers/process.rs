@@ -35,6 +35,14 @@ pub(crate) fn is_root() -> bool {
         .is_ok_and(|status| status.lines().any(|line| line.starts_with("Uid:\t0\t")))
 }
 
+/// The resident set size of a process, in bytes.
+pub(crate) struct ResidentMemory {
+    /// The current size.
+    pub current: u64,
+    /// The largest size since the process started.
+    pub peak: u64,
+}
+
 /// A running server or proxy; killed with all its children on drop.
 pub(crate) struct ChildProcess {
     child: Child,
@@ -99,6 +107,17 @@ impl ChildProcess {
     /// The private memory of these processes, in bytes. Shared library pages are excluded.
     pub(crate) fn private_memory(&self) -> u64 {
         self.pids().into_iter().map(private_memory).sum()
+    }
+
+    /// The resident memory of the process, without its descendants.
+    pub(crate) fn resident_memory(&self) -> Result<ResidentMemory, BoxError> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        let bytes = |name: &str| {
+            let value = status.lines().find_map(|line| line.strip_prefix(name));
+            let kib = value.and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok());
+            kib.map(|kib| kib * 1024).ok_or_else(|| format!("the process status has no {name}"))
+        };
+        Ok(ResidentMemory { current: bytes("VmRSS:")?, peak: bytes("VmHWM:")? })
     }
 
     /// The number of open file descriptors of these processes.

@@ -88,7 +88,7 @@ impl WorkDone<'_> {
 }
 
 /// Polls `count` until it reaches `expected`.
-fn wait_for_count(
+pub(crate) fn wait_for_count(
     description: &str,
     expected: u64,
     count: impl Fn() -> Result<u64, BoxError>,
@@ -121,7 +121,8 @@ fn admitted_requests(admin: SocketAddr) -> Result<u64, BoxError> {
     read_metric(admin, "tidegate_limit_admitted_total{rule=\"bench\"}")
 }
 
-fn read_metric(admin: SocketAddr, series: &str) -> Result<u64, BoxError> {
+/// The value of `series`, which is a metric name with all its labels.
+pub(crate) fn read_metric(admin: SocketAddr, series: &str) -> Result<u64, BoxError> {
     let metrics = fetch(admin, "/metrics")?;
     let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
     value.ok_or_else(|| format!("tidegate did not report {series}").into())

@@ -15,25 +15,37 @@ use crate::args::Args;
 use crate::peers::LogFormat;
 use crate::process::{ChildProcess, CpuSet};
 use crate::tls::{Certificates, Client};
-use crate::{grpc_server, http1};
+use crate::{cache_origin, grpc_server, http1};
 
 /// The startup timeout for a server or a proxy.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A temporary directory for configurations and logs, writable by the unprivileged proxies.
-pub(crate) struct WorkDir(tempfile::TempDir);
+pub(crate) struct WorkDir {
+    files: tempfile::TempDir,
+    /// A second directory, on tmpfs if possible.
+    tmpfs: tempfile::TempDir,
+}
 
 impl WorkDir {
     /// Creates the directory.
     pub(crate) fn new() -> Result<WorkDir, BoxError> {
-        let dir = tempfile::tempdir()?;
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777))?;
-        Ok(WorkDir(dir))
+        let files = tempfile::tempdir()?;
+        let tmpfs = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
+        for dir in [&files, &tmpfs] {
+            fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777))?;
+        }
+        Ok(WorkDir { files, tmpfs })
     }
 
     /// The path of `name` in the directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.files.path().join(name)
+    }
+
+    /// The path of `name` for files that should stay in memory.
+    pub(crate) fn tmpfs_path(&self, name: &str) -> PathBuf {
+        self.tmpfs.path().join(name)
     }
 
     /// Writes a world-readable file and returns its path.
@@ -80,6 +92,8 @@ pub(crate) enum ServerKind {
     Https,
     /// nginx in plaintext, with gzip compression at the proxy.
     HttpGzip,
+    /// The built-in origin, [`crate::cache_origin`], with a cache at the proxy.
+    HttpCache,
     /// nginx, with HTTP/2 over TLS between the client and the proxy.
     Http2,
     /// The same, with a limit of 1000 concurrent streams.
@@ -113,6 +127,7 @@ impl ServerKind {
                 | ServerKind::HttpProduction(_)
                 | ServerKind::Https
                 | ServerKind::HttpGzip
+                | ServerKind::HttpCache
         ) || self.is_http2()
     }
 
@@ -177,6 +192,10 @@ impl Server {
         let address = free_address()?;
         if kind == ServerKind::Grpc {
             let runtime = grpc_server::start(address.port(), ADDRESS_COUNT)?;
+            return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
+        }
+        if kind == ServerKind::HttpCache {
+            let runtime = cache_origin::start(address.port(), ADDRESS_COUNT)?;
             return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
         }
         if kind.is_http() {

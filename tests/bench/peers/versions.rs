@@ -44,6 +44,7 @@ pub(crate) fn describe(args: &Args) -> Value {
         "tidegate": with_tls_library(&run(&args.tidegate, "--version"), Some("rustls with AWS-LC")),
         "haproxy": with_tls_library(&haproxy, haproxy_tls_library(&haproxy)),
         "nginx": with_tls_library(&nginx, nginx_tls_library(&nginx)),
+        "varnish": first_line(&run(Path::new("varnishd"), "-V")),
         "openssl": first_line(&run(Path::new("openssl"), "version")),
         "redis": version("redis-server"),
         "iperf3": version("iperf3"),

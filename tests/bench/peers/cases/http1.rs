@@ -8,7 +8,7 @@ use crate::servers::ServerKind;
 use crate::steady::SteadyLoad;
 
 /// Small responses on 64 keep-alive connections.
-const KEEPALIVE_LOAD: WrkLoad = WrkLoad {
+pub(super) const KEEPALIVE_LOAD: WrkLoad = WrkLoad {
     path: "/",
     connections: 64,
     close_connections: false,

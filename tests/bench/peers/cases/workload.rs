@@ -7,6 +7,7 @@ use rustls::{HandshakeKind, SupportedProtocolVersion, version};
 use super::Case;
 use crate::BoxError;
 use crate::args::Args;
+use crate::cache::{self, BodySizes};
 use crate::clients::{iperf, redis_benchmark};
 use crate::grpc_client::{run_calls, saturate};
 use crate::host::{kernel_memory, soft_descriptor_limit};
@@ -49,6 +50,12 @@ pub(super) enum Workload {
     StreamFairness(usize),
     /// This number of unread streams, alongside fast requests.
     SlowStreams(usize),
+    /// Requests from wrk for one stored response.
+    CacheHits(WrkLoad),
+    /// Requests for distinct URLs that overfill the cache.
+    CacheMemory(BodySizes),
+    /// This number of concurrent requests for one URL that no node has stored.
+    CacheCoalescing(usize),
 }
 
 /// Runs one round for one peer. Returns a value per metric, or `None` where it does not apply.
@@ -158,6 +165,12 @@ pub(super) fn run_round(
             let costs = slow_streams::measure(&client, streams, proxy.process.as_ref())?;
             Ok(vec![costs.memory, Some(costs.loaded_p99), Some(costs.baseline_p99)])
         }
+        Workload::CacheHits(load) => {
+            let load = WrkLoad { seconds: args.cache_hit_seconds(), ..load };
+            cache::measure_hits(proxy, load, dir, case.cpus.1)
+        }
+        Workload::CacheMemory(sizes) => cache::measure_memory(proxy, sizes),
+        Workload::CacheCoalescing(clients) => cache::measure_coalescing(proxy, clients),
     }
 }
 

@@ -9,11 +9,20 @@ use crate::servers::{ServerKind, WorkDir};
 use crate::tls::Certificates;
 use crate::versions::NginxBuild;
 
-use super::{Peer, nginx_tls_config, production_config};
+use super::{Peer, cache_config, nginx_tls_config, production_config};
 
 /// An HTTP rule. If the peer has routes, they all share the backend.
-pub(super) fn tidegate_rule(peer: Peer, kind: ServerKind, server: SocketAddr) -> String {
+pub(super) fn tidegate_rule(
+    peer: Peer,
+    kind: ServerKind,
+    server: SocketAddr,
+    args: &Args,
+) -> String {
+    if matches!(peer, Peer::TidegateNoCachedRoute | Peer::TidegateOtherCachedRoute) {
+        return cache_config::tidegate_two_routes(peer, server);
+    }
     let extra_config = match kind {
+        ServerKind::HttpCache => return cache_config::tidegate_rule(peer, args),
         ServerKind::Http2 | ServerKind::Http2ManyStreams => {
             format!("http: {{ max_streams: {} }}", kind.max_streams())
         }
@@ -78,6 +87,7 @@ pub(super) fn nginx(
             production_config::nginx(format, dir, listen),
             format!(" max_fails=0; server {server} backup"),
         ),
+        ServerKind::HttpCache => (cache_config::nginx(peer, dir, &name, args), String::new()),
         _ => ("access_log off;".to_owned(), String::new()),
     };
     // Use the same compression level as tidegate.
@@ -97,7 +107,7 @@ pub(super) fn nginx(
     };
     let header_directives: String = FORWARDED_HEADERS
         .iter()
-        .filter(|_| peer == Peer::Nginx)
+        .filter(|_| peer != Peer::NginxNoForwardingHeaders)
         .map(|(name, value)| format!(" {module}_set_header {name} {value};"))
         .collect();
     format!(
