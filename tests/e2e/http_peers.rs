@@ -2,6 +2,7 @@
 
 mod backends;
 mod breaker;
+mod cache;
 mod clients;
 mod h2_backends;
 mod overload;

@@ -29,14 +29,16 @@ impl Scenario {
     }
 
     /// Each scenario has its own rule, so that a misbehaving backend affects no other scenario.
-    fn rule(&self) -> String {
+    fn rule(&self, settings: &[&str]) -> String {
         let Scenario { name, web, backend, .. } = self;
+        let settings: String = settings.iter().map(|line| format!("    {line}\n")).collect();
         format!(
             "  - name: {name}\n\
              \x20   listen: \"{web}\"\n\
              \x20   protocol: http\n\
              \x20   health_check: {{ type: none }}\n\
              \x20   backends: [\"{backend}\"]\n\
+             {settings}\
              \x20   routes:\n\
              \x20     - {{ match: {{ path_prefix: /stripped }}, strip_prefix: /stripped, backends: [\"{backend}\"] }}\n\
              \x20     - {{ match: {{ path_prefix: /secure }}, redirect: \"https://{{host}}{{path}}{{query}}\" }}\n"
@@ -60,16 +62,22 @@ impl Scenario {
 #[test]
 #[ignore = "needs varnishtest: run with cargo test --test e2e -- --ignored"]
 fn varnishtest_scenarios_pass() {
+    run_scenarios("scenarios", 11, &[]);
+}
+
+/// Runs every file in `directory`, which must have at least `min_count` files. Each rule gets these
+/// additional `settings`, one per line.
+pub(super) fn run_scenarios(directory: &str, min_count: usize, settings: &[&str]) {
     let Some(_permit) = acquire_permit(&[Requirement::Tool("varnishtest", "varnish")]) else {
         return;
     };
-    let scenario_dir = Path::new(repo_root()).join("tests/e2e/http_peers/scenarios");
+    let scenario_dir = Path::new(repo_root()).join("tests/e2e/http_peers").join(directory);
     let mut files: Vec<PathBuf> =
         fs::read_dir(scenario_dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() > 10, "only {files:?}");
+    assert!(files.len() >= min_count, "only {files:?}");
     let scenarios: Vec<Scenario> = files.into_iter().map(Scenario::new).collect();
-    let rules: String = scenarios.iter().map(Scenario::rule).collect();
+    let rules: String = scenarios.iter().map(|scenario| scenario.rule(settings)).collect();
     // One worker, so that all clients share the connections to a backend.
     let _node = Node::start(Host::local(), "n", &format!("workers: 1\nrules:\n{rules}"));
     let failures: Vec<String> = thread::scope(|scope| {
