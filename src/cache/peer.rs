@@ -33,11 +33,14 @@ pub enum PeerResult {
     Declined,
     /// The owner could not be reached, or failed while it was responding.
     Failed,
+    /// The owner was not contacted, because it is suspect, has just failed, or too many fetches are
+    /// in flight.
+    Skipped,
 }
 
 impl PeerResult {
     /// All results, in the order of their discriminants.
-    pub const ALL: [PeerResult; 3] = [Self::Ok, Self::Declined, Self::Failed];
+    pub const ALL: [PeerResult; 4] = [Self::Ok, Self::Declined, Self::Failed, Self::Skipped];
 
     /// The name in metrics.
     pub fn label(self) -> &'static str {
@@ -45,6 +48,7 @@ impl PeerResult {
             Self::Ok => "ok",
             Self::Declined => "declined",
             Self::Failed => "failed",
+            Self::Skipped => "skipped",
         }
     }
 }

@@ -182,11 +182,9 @@ fn following_a_hint_fixes_the_config() {
 
 #[test]
 fn reserved_keys_are_never_suggested() {
-    for (text, reserved) in [
-        (rule("") + "tracings: 1", "`tracing`"),
-        (rule("caches: 1"), "`cache`"),
-        (rule("zone: a"), "`backends:`"),
-    ] {
+    for (text, reserved) in
+        [(rule("") + "tracings: 1", "`tracing`"), (rule("zone: a"), "`backends:`")]
+    {
         let errors = load_invalid(&text);
         assert!(errors.iter().all(|error| !error.hint.contains(reserved)), "{errors}");
     }

@@ -64,7 +64,10 @@ impl Directives {
 
     /// Adds the directives in one `Cache-Control` line.
     pub fn add_line(&mut self, line: &[u8]) {
-        for directive in split_directives(line) {
+        // It is unclear where the other directives of such a line start, so they grant no lifetime.
+        let has_unclosed_quote = has_unclosed_quote(line);
+        self.no_cache |= has_unclosed_quote;
+        for directive in split_directives(line, has_unclosed_quote) {
             let name_len = directive.iter().take_while(|byte| is_token_byte(**byte)).count();
             let (name, rest) = directive.split_at(name_len);
             let seconds = match rest {
@@ -117,15 +120,19 @@ pub(super) fn delta_seconds(seconds: u64) -> Duration {
 
 /// Splits a line at the separators outside quoted strings. Two mistakes must not hide `private` or
 /// `no-store`: a semicolon also separates, and quotes are ignored if one of them is unclosed.
-fn split_directives(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_directives(line: &[u8], has_unclosed_quote: bool) -> impl Iterator<Item = &[u8]> {
     let mut quotes = QuoteState::default();
-    line.iter().for_each(|byte| quotes.advance(*byte));
-    let has_unclosed_quote = std::mem::take(&mut quotes).is_quoted;
     let is_separator = move |byte: &u8| {
         quotes.advance(*byte);
         matches!(byte, b',' | b';') && (has_unclosed_quote || !quotes.is_quoted)
     };
     line.split(is_separator).map(<[u8]>::trim_ascii)
+}
+
+fn has_unclosed_quote(line: &[u8]) -> bool {
+    let mut quotes = QuoteState::default();
+    line.iter().for_each(|byte| quotes.advance(*byte));
+    quotes.is_quoted
 }
 
 /// Tracks whether a position in a header value is inside a quoted string.

@@ -39,7 +39,10 @@ impl Pending {
         }
         let request = request.body(Empty::<Bytes>::new()).unwrap();
         Pending(tokio::spawn(async move {
-            let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
+            let stream = TcpStream::connect(address).await.unwrap();
+            // A FIN right after a request could be a half-close, but a reset is unambiguous.
+            stream.set_zero_linger().unwrap();
+            let stream = TokioIo::new(stream);
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(stream).await.unwrap();
             tokio::spawn(connection);

@@ -79,8 +79,9 @@ impl CacheCluster {
     async fn fallbacks(&self) -> u64 {
         let mut total = 0;
         for node in &self.nodes {
-            total += metric(node, &["peer_fetches_total", "\"failed\""]).await;
-            total += metric(node, &["peer_fetches_total", "\"declined\""]).await;
+            for result in ["\"failed\"", "\"declined\"", "\"skipped\""] {
+                total += metric(node, &["peer_fetches_total", result]).await;
+            }
         }
         total
     }

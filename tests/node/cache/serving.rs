@@ -116,7 +116,7 @@ async fn compressed_form_is_stored_with_the_response() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn successful_unsafe_request_invalidates_whichever_route_it_takes() {
-    let writes = "routes: [{ match: { methods: [POST] }, cache: false, backends: [ORIGIN] }]";
+    let writes = "routes: [{ match: { method: [POST] }, cache: false, backends: [ORIGIN] }]";
     let site = Site::start(&format!("cache: true, {writes}")).await;
     for path in ["/a", "/b", "/c"] {
         site.miss(&format!("GET {path}"), "", (FRESH, "old")).await;

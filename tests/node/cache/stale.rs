@@ -1,5 +1,7 @@
 //! Revalidation, and stale responses. `Age` makes a response stale as soon as it is stored.
 
+use std::time::Duration;
+
 use super::*;
 
 fn stale(directives: &str) -> String {
@@ -61,7 +63,9 @@ async fn response_that_became_private_ends_the_use_of_the_stale_one() {
 async fn stale_response_covers_for_a_failing_backend_without_waiting_for_it() {
     let site = Site::start("cache: { stale_if_error: 10m }").await;
     for (request, status) in [("GET /error", Some(503)), ("GET /closed", None)] {
-        site.miss(request, "", (&stale(""), "old")).await;
+        // A response that is stale on arrival would not be revalidated for several clients at a time.
+        site.miss(request, "", ("Cache-Control: max-age=1", "old")).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         let clients = site.send_waiting(3, request, "").await;
         let failing = site.origin.next().await;
         match status {

@@ -67,7 +67,7 @@ fn cluster_scope_needs_an_address_and_keys() {
         let rule = "rules: [{ listen: \"0.0.0.0:80\", protocol: http, backends: [\"b:1\"], cache: { scope: cluster } }]";
         error_lines(&format!("{rule}\ncluster: {{ {cluster} }}")).remove(0)
     };
-    assert!(first_error("").contains("add `cache_addr:"));
+    assert!(first_error("").contains("cache.scope: `cluster` requires an address"));
     assert!(first_error("cache_addr: \"0.0.0.0:9091\"").contains("requires cluster keys"));
     // A file that is meant for a cluster also works on a single node.
     assert!(settings("cache: { scope: cluster }").rule.cache.is_some());

@@ -57,6 +57,7 @@ fn private_and_useless_responses_are_not_stored() {
         ("Cache-Control: max-age=5|Vary: a b", VaryAll),
         ("ETag: \"a\"|Last-Modified: Fri, 31 Dec 1999 23:00:00 GMT", NoLifetime),
         ("Cache-Control: max-age=5|Age: 5", Expired),
+        ("Cache-Control: note=\"open, max-age=5", Expired),
         ("Cache-Control: max-age=5, no-cache=\"X-Token\"|ETag: \"a\"", Private),
         ("Cache-Control: max-age=5|Content-Type: Text/Event-Stream ; charset=utf-8", EventStream),
         ("Cache-Control: no-cache|Last-Modified: Fri, 31 Dec 1999 23:00:00 GMT", Expired),

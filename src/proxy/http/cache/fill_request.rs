@@ -1,11 +1,11 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::base::ClientAddr;
 use crate::base::memory::MemoryAccount;
+use crate::cache::peer::CacheNode;
 use crate::cache::{CacheKey, Store, Stored};
 use crate::http::cache::request::Requester;
 use crate::http::header_list::Fields;
@@ -56,11 +56,11 @@ impl FillRequest {
     }
 
     /// The node that a shared fill for this request goes through, if that is not this node.
-    pub(super) fn remote_owner(&self) -> Option<SocketAddr> {
+    pub(super) fn remote_owner(&self) -> Option<CacheNode> {
         let is_eligible = self.settings.is_cluster_wide && self.connection.is_some();
         let cache = self.route.cache.as_ref().filter(|_| is_eligible)?;
         let owner = *cache.node.peers.owners.load().owner_of(&self.key.url)?;
-        (!owner.is_local && !owner.is_suspect).then_some(owner.address)
+        (!owner.is_local).then_some(owner)
     }
 
     /// The route's timeouts for work that starts at `started_at`.

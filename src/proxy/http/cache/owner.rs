@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use crate::base::time;
 use crate::cache::FetchTimes;
 use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
-use crate::cache::peer::{PeerKeys, PeerResult, PeerStream};
+use crate::cache::peer::{CacheNode, PeerKeys, PeerResult, PeerStream};
 use crate::http::cache::status::CacheResult;
 use crate::http::cache::stored_head::StoredHead;
 use crate::net;
@@ -41,14 +41,16 @@ enum Ending {
     Abandoned(PeerResult),
 }
 
-/// Fetches the response into `sink` from the owner at `address`. Returns `false` if the request must go
+/// Fetches the response into `sink` from `owner`. Returns `false` if the request must go
 /// to a backend instead, in which case no client has received anything.
-pub(super) async fn fetch(sink: &mut FillSink, address: SocketAddr) -> bool {
+pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
     let (request, sent_at) = (Arc::clone(&sink.request), time::now());
     let Some(cache) = &request.route.cache else { return false };
     let (peers, worker) = (&cache.node.peers, &request.worker);
-    let Some(keys) = peers.keys.load_full() else { return false };
-    let Some(_permit) = worker.http.lock().cache_peers.start_fetch(address, sent_at) else {
+    let (address, keys) = (owner.address, peers.keys.load_full());
+    let permit = worker.http.lock().cache_peers.start_fetch(address, sent_at);
+    let Some((_permit, keys)) = permit.zip(keys).filter(|_| !owner.is_suspect) else {
+        peers.fetches[PeerResult::Skipped as usize].fetch_add(1, Relaxed);
         return false;
     };
     let message = Message::Fetch(Box::new(peer_request(&request, cache.digest)));

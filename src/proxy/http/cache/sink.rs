@@ -3,7 +3,6 @@
 
 mod body;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -11,6 +10,7 @@ use std::time::Instant;
 use tokio::sync::mpsc;
 
 use crate::base::time;
+use crate::cache::peer::CacheNode;
 use crate::cache::{
     Entry, FetchTimes, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
 };
@@ -39,7 +39,7 @@ pub(super) struct FillPlan {
     /// Whether other requests can wait for the fill.
     pub(super) is_shared: bool,
     /// The node to fetch through, if the fill is shared and another node owns the URL.
-    pub(super) owner: Option<SocketAddr>,
+    pub(super) owner: Option<CacheNode>,
     /// The leader's concurrency permit. Disconnecting must not free it while the fetch continues.
     pub(super) _permit: Option<Arc<Permit>>,
     /// Whether the backend gets the client's conditions and range. Otherwise it is asked for the

@@ -23,7 +23,10 @@ fn concurrent_clients_on_all_nodes_cause_one_origin_request() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let testbed = Testbed::start();
     let fallbacks = || {
-        testbed.peer_fetches(&ALL_NODES, "failed") + testbed.peer_fetches(&ALL_NODES, "declined")
+        ["failed", "declined", "skipped"]
+            .map(|result| testbed.peer_fetches(&ALL_NODES, result))
+            .into_iter()
+            .sum::<usize>()
     };
     wait_until("a round has exactly one origin request", TIMEOUT, || {
         let (path, fallbacks_before) = (testbed.new_path(), fallbacks());
@@ -39,9 +42,8 @@ fn concurrent_clients_on_all_nodes_cause_one_origin_request() {
         }
         let (count, fallbacks) =
             (testbed.origin.request_count(&path), fallbacks() - fallbacks_before);
-        assert!(count <= 1 + fallbacks, "{count} origin requests, {fallbacks} failed or declined");
+        assert!(count <= 1 + fallbacks, "{count} origin requests, {fallbacks} fallbacks");
         if count > 1 {
-            // A node skips an owner that has just failed, and no metric counts that.
             testbed.wait_for_owners();
         }
         (count == 1).then_some(())
