@@ -229,6 +229,41 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/cache/explain:
+    get:
+      operationId: explainCache
+      tags: [State]
+      summary: Show whether a URL is cached and, if not, why
+      description: Describes a GET request without sending it. It changes neither the cache nor its eviction order.
+      parameters:
+        - name: url
+          in: query
+          required: true
+          description: The URL as clients request it. The scheme is optional, and a path is enough if `header` sets `Host`.
+          schema: {type: string}
+        - name: rule
+          in: query
+          description: Examine only this rule. The default is the HTTP rules that listen on the URL's port, or else all HTTP rules.
+          schema: {type: string}
+        - name: header
+          in: query
+          description: 'Request headers for selecting the route, each as `Name: value`. With `nodes=all`, they are sent to the peers.'
+          schema: {type: array, items: {type: string}}
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/CacheExplanation'}
+                  - {$ref: '#/components/schemas/CacheExplanationByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+
   /api/v1/config:
     get:
       operationId: getConfig
@@ -1054,6 +1089,19 @@ components:
         grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
         latency_ms: {$ref: '#/components/schemas/Latency'}
         routes: {type: array, items: {$ref: '#/components/schemas/Route'}}
+        cache: {$ref: '#/components/schemas/CacheStats'}
+
+    CacheStats:
+      type: object
+      description: The cache of a rule. It is omitted if no route of the rule has a cache.
+      required: [bytes, max_bytes, responses, evictions, hits, lookups]
+      properties:
+        bytes: {type: integer, description: 'Memory in use, including fetches in progress.'}
+        max_bytes: {type: integer, description: The limit on `bytes`.}
+        responses: {type: integer, description: Stored responses.}
+        evictions: {type: integer, description: Responses that were removed to make room.}
+        hits: {type: integer, description: 'Requests with the result `hit`, `stale` or `coalesced`.'}
+        lookups: {type: integer, description: Requests with any result except `bypass`.}
 
     Route:
       type: object
@@ -1249,6 +1297,75 @@ components:
         refused: {type: boolean, description: Whether the connection was refused.}
         hangs: {type: boolean, description: Whether it accepts connections without responding.}
 
+    CacheExplanation:
+      type: object
+      required: [node, url, rules]
+      properties:
+        node: {type: string}
+        url: {type: string, description: The normalized URL without its scheme and port.}
+        rules: {type: array, items: {$ref: '#/components/schemas/RuleExplanation'}}
+
+    RuleExplanation:
+      type: object
+      required: [rule, route, state, cluster_scope, owner, fetching, uncacheable, variants]
+      properties:
+        rule: {type: string}
+        route: {type: [string, 'null'], description: 'The matching route. Empty for the default backends, and null if nothing matches.'}
+        state: {type: string, enum: [no_route, not_forwarded, no_cache, stored, fetching, uncacheable, absent], description: The first state that applies.}
+        cluster_scope: {type: boolean, description: 'Whether the route has `scope: cluster`.'}
+        owner:
+          type: [object, 'null']
+          description: The node that fetches the URL for the cluster.
+          required: [node, local, suspect]
+          properties:
+            node: {type: string}
+            local: {type: boolean, description: Whether it is the examined node.}
+            suspect: {type: boolean, description: Whether it is suspected of having failed.}
+        fetching: {type: boolean, description: Whether a fetch is in progress.}
+        uncacheable:
+          type: [object, 'null']
+          description: The last response, if it was not stored.
+          required: [reason, description, hint, status, ago_s]
+          properties:
+            reason: {type: string, description: The `detail` of `Cache-Status`.}
+            description: {type: string}
+            hint: {type: string}
+            status: {type: integer}
+            ago_s: {type: integer}
+        variants: {type: array, items: {$ref: '#/components/schemas/StoredVariant'}, description: 'All stored responses for the URL, newest first.'}
+
+    StoredVariant:
+      type: object
+      description: Text from clients and backends is escaped and truncated to 256 characters.
+      required: [route, status, freshness, age_s, ttl_s, revalidation_failed, body_bytes, memory_bytes, scheme, host, raw_path, key_headers, vary, encodings, tags, tags_omitted, etag, last_modified]
+      properties:
+        route: {type: [string, 'null'], description: The route that can serve it. Null if it belongs to an earlier configuration.}
+        status: {type: integer}
+        freshness: {type: string, enum: [fresh, stale_while_revalidate, stale_if_error, stale]}
+        age_s: {type: integer}
+        ttl_s: {type: integer, description: The remaining lifetime. Negative once it has expired.}
+        revalidation_failed: {type: boolean, description: Whether the last revalidation failed.}
+        body_bytes: {type: integer}
+        memory_bytes: {type: integer, description: 'The memory of the headers, the body and its compressed forms.'}
+        scheme: {type: string, description: The scheme of the requests that it serves.}
+        host: {type: string, description: The `Host` of the requests that it serves.}
+        raw_path: {type: [string, 'null'], description: 'The path of the requests that it serves, if that is not in normal form.'}
+        key_headers: {type: array, items: {type: string}, description: The names of the forwarded headers in its key.}
+        vary: {type: array, items: {type: string}, description: The names in its `Vary` header.}
+        encodings:
+          type: array
+          description: The forms that the node has compressed and stored.
+          items:
+            type: object
+            required: [name, bytes]
+            properties:
+              name: {type: string}
+              bytes: {type: integer}
+        tags: {type: array, items: {type: string}, description: The first 32 tags.}
+        tags_omitted: {type: integer}
+        etag: {type: [string, 'null']}
+        last_modified: {type: [string, 'null']}
+
     Config:
       type: object
       required: [digest, config, origins]
@@ -1374,6 +1491,21 @@ components:
         backends_total: {type: integer}
         protocol: {type: [string, 'null'], enum: [http, tcp, null], description: Protocol of the rule.}
         statuses: {$ref: '#/components/schemas/StatusRates'}
+        cache:
+          type: [object, 'null']
+          description: The sum of the rule's `CacheStats` on all nodes, with recent rates. Null for a route, and for a rule without a cache.
+          required: [bytes, max_bytes, responses, evictions, hits, lookups, hit_ratio, hit_rate, lookup_rate, eviction_rate]
+          properties:
+            bytes: {type: integer}
+            max_bytes: {type: integer}
+            responses: {type: integer}
+            evictions: {type: integer}
+            hits: {type: integer}
+            lookups: {type: integer}
+            hit_ratio: {type: [number, 'null'], description: 'The share of recent lookups that were hits, from 0 to 1. Null without recent lookups.'}
+            hit_rate: {type: number}
+            lookup_rate: {type: number}
+            eviction_rate: {type: number}
 
     StatusRates:
       type: object
@@ -1647,6 +1779,21 @@ components:
             properties:
               node: {type: string}
               answer: {$ref: '#/components/schemas/Bans'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    CacheExplanationByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/CacheExplanation'}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 
     ConnectionsByNode:

@@ -7,6 +7,7 @@ mod all_nodes;
 pub mod backend_server;
 mod backends;
 pub mod bench;
+mod cache;
 pub mod certs;
 mod check;
 pub mod client;
@@ -106,6 +107,9 @@ enum Command {
     Limits(LimitsArgs),
     /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),
+    /// Inspect the HTTP cache
+    #[command(subcommand)]
+    Cache(cache::CacheCommand),
     /// List or close open connections on all nodes
     Connections(ConnectionsArgs),
     /// Show one node's readiness, configuration and gossip status
@@ -212,6 +216,7 @@ pub fn main() -> ExitCode {
         Command::Status(args) => {
             print_view(&args, "/api/v1/status", |status, _| tables::render_status(status))
         }
+        Command::Cache(command) => cache::run(command),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
         Command::Top(args) => top::top(&args),

@@ -2,6 +2,7 @@
 
 mod all_nodes;
 mod backends;
+mod cache;
 mod events;
 mod limits;
 mod members;
@@ -13,6 +14,10 @@ mod status;
 
 pub use all_nodes::{MissingNode, NodeResponse, NodeResponses};
 pub use backends::{Backend, Backends, CheckResult, Circuit};
+pub use cache::{
+    CacheExplanation, CacheStats, RuleExplanation, StoredEncoding, StoredVariant, UnstoredResponse,
+    UrlOwner, UrlState, VariantFreshness,
+};
 pub use events::{Event, Events};
 pub use limits::{Limit, Limits};
 pub use members::{Member, Members};

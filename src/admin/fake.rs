@@ -16,6 +16,7 @@ use super::api_types::{
 use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
+use super::explain_query::ExplainQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
 use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, SeriesByName};
@@ -119,6 +120,7 @@ impl FakeNode {
                     panic: false,
                     requests: None,
                     routes: Vec::new(),
+                    cache: None,
                 }],
             },
             backends: Backends {
@@ -267,6 +269,14 @@ impl NodeApi for FakeNode {
         let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
         let clients = LimitedClients { clients: vec![client], ..LimitedClients::default() };
         Box::pin(async { clients })
+    }
+
+    fn explain_cache(
+        &self,
+        query: ExplainQuery,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
+        Box::pin(async move { Ok(serde_json::value::to_raw_value(&(query, all_nodes)).unwrap()) })
     }
 
     fn config(&self, query: &ConfigQuery) -> Result<RunningConfig, String> {

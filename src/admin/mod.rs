@@ -12,6 +12,7 @@ mod connection_info;
 pub mod connections;
 pub mod event_query;
 mod event_stream;
+pub mod explain_query;
 pub mod guard;
 pub mod humanize;
 pub mod limited_clients;

@@ -10,6 +10,7 @@ use super::api_types;
 use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
+use super::explain_query::ExplainQuery;
 use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, SeriesByName};
 use super::running_config::{ConfigQuery, RunningConfig};
@@ -39,6 +40,15 @@ pub trait NodeApi: Send + Sync {
     fn bans(&self) -> api_types::Bans;
     /// `/api/v1/limits/clients`.
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
+    /// `/api/v1/cache/explain` for this node or for all nodes, as JSON.
+    ///
+    /// # Errors
+    /// There is no such rule, or the node has stopped.
+    fn explain_cache(
+        &self,
+        query: ExplainQuery,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>>;
     /// `/api/v1/config`.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! Maps a request to its response. Only commands have a body, which is read after the request
 //! headers have been authorized.
 
+mod cache_explain;
 mod response;
 mod route;
 #[cfg(test)]
@@ -188,6 +189,7 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             Ok(filter) => json(StatusCode::OK, &api.limited_clients(filter).await),
             Err(rejection) => command_error_response(&rejection),
         },
+        Route::CacheExplain => cache_explain::respond(&query, api).await,
         Route::Config => config_response(&query, api),
         Route::Reload => match api.reload() {
             Ok(number) => json(StatusCode::ACCEPTED, &json!({ "reload": number })),

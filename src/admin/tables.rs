@@ -5,6 +5,8 @@
 
 mod backends;
 mod bans;
+mod cache_explain;
+mod caches;
 mod connections;
 mod layout;
 mod limited_clients;
@@ -18,6 +20,7 @@ mod status;
 
 pub use backends::render_backends;
 pub use bans::render_bans;
+pub use cache_explain::{render_cache_explanation, render_cache_explanation_all_nodes};
 pub use connections::{render_connections, render_kill_result};
 pub use layout::Width;
 pub use limited_clients::render_limited_clients;

@@ -16,7 +16,7 @@ use super::console::{CliError, block_on, failed, print, terminal_width};
 pub(super) struct NodeScopeArgs {
     #[command(flatten)]
     pub(super) view: ViewArgs,
-    /// Show every node in the cluster, with totals, and list the nodes that did not respond
+    /// Show every node in the cluster, with totals for counters, and list the nodes that did not respond
     #[arg(long)]
     all_nodes: bool,
 }
@@ -31,7 +31,8 @@ pub(super) fn print_scoped_view<T: DeserializeOwned>(
     if !args.all_nodes {
         return print_view(&args.view, path, format_single_node);
     }
-    let (client, path) = (admin_client(&args.view.node)?, format!("{path}?nodes=all"));
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let (client, path) = (admin_client(&args.view.node)?, format!("{path}{separator}nodes=all"));
     let (_, mut response) = block_on(client.get_json::<Value>(&path))?.map_err(failed)?;
     // Version 0.1.0 ignores the query and returns its own view.
     if response.get("nodes").is_none() {

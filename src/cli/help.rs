@@ -18,6 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "rules",
             "limits",
             "connections",
+            "cache",
             "config",
         ],
     ),

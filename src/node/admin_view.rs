@@ -2,6 +2,7 @@
 
 mod backends;
 mod bans;
+mod cache;
 mod limits;
 mod members;
 mod requests;
@@ -17,6 +18,7 @@ use super::instance::Node;
 use crate::admin::commands::{Command, CommandError};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::event_query::EventQuery;
+use crate::admin::explain_query::ExplainQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
 use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
@@ -24,6 +26,8 @@ use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::admin::{View, api_types};
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
+
+pub(super) use cache::cache_stats;
 
 /// A weak reference, so that the admin listener does not keep its node alive.
 pub(super) struct AdminView(pub(super) Weak<Node>);
@@ -66,6 +70,17 @@ impl NodeApi for AdminView {
                 Some(node) => node.select_limited_clients(&filter).await,
                 None => LimitedClients::default(),
             }
+        })
+    }
+
+    fn explain_cache(
+        &self,
+        query: ExplainQuery,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
+        Box::pin(async move {
+            let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
+            self.0.upgrade().ok_or_else(stopped)?.explain_cache(query, all_nodes).await
         })
     }
 

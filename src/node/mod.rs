@@ -15,6 +15,7 @@ mod backend_overrides;
 mod boot;
 mod build;
 mod cache;
+mod cache_explain;
 mod changes;
 mod cluster_events;
 mod commands;

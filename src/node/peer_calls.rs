@@ -15,6 +15,7 @@ use super::admin_view::AdminView;
 use super::instance::Node;
 use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
+use crate::admin::explain_query::ExplainQuery;
 use crate::admin::{NodeApi, View};
 use crate::base::time;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
@@ -45,6 +46,8 @@ pub(super) enum PeerQuery {
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.
     LimitedClients { rule: Option<String> },
+    /// The state of a URL in the node's caches.
+    ExplainCache(ExplainQuery),
     /// A request to list or close open connections.
     Connections(ConnectionOperation),
 }
@@ -97,6 +100,10 @@ impl Node {
             PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
+            PeerQuery::ExplainCache(query) => match self.explain_local_cache(&query) {
+                Ok(explanation) => to_json(&explanation),
+                Err(rejection) => Err(format!("rejected the query: {}", rejection.message())),
+            },
             PeerQuery::Connections(operation) => {
                 let response = self
                     .run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES)

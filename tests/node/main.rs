@@ -3,6 +3,7 @@
 
 mod access_control;
 mod backend_down;
+mod cache_explain;
 mod certificates;
 mod client_hello;
 mod cluster;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::cache::CacheStats;
 use super::requests::Requests;
 
 /// `GET /api/v1/rules`.
@@ -51,6 +52,9 @@ pub struct Rule {
     /// `#none` counts requests for which no route was selected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+    /// `None` if no route of the rule has a cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheStats>,
 }
 
 /// One route of a rule.

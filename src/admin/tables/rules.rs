@@ -1,5 +1,6 @@
 //! Rules, with the requests of their routes.
 
+use super::caches::{render_caches, render_caches_all_nodes};
 use super::layout::Width;
 use super::nodes::{CounterTable, TOTAL_LABEL, group_by_name, render_missing_nodes, sum};
 use super::requests::render_requests;
@@ -21,13 +22,15 @@ pub fn render_rules(view: &Rules, width: Width) -> String {
         let lines = named_routes(view).map(|(name, requests)| (vec![name], requests));
         text += &format!("\n{}", render_requests(&["ROUTE"], lines, width));
     }
-    text
+    text + &render_caches(view, width)
 }
 
 /// `tidegate rules --all-nodes`: one row per rule or route and node, and a total for each.
 pub fn render_rules_all_nodes(responses: &NodeResponses<Rules>, width: Width) -> String {
     let text = TABLE.render_all_nodes(responses, |view| &view.rules, width);
-    text + &render_routes_all_nodes(responses, width) + &render_missing_nodes(responses)
+    text + &render_routes_all_nodes(responses, width)
+        + &render_caches_all_nodes(responses, width)
+        + &render_missing_nodes(responses)
 }
 
 fn cells(rule: &Rule) -> [String; 7] {

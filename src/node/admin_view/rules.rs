@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::requests;
+use super::{cache_stats, requests};
 use crate::admin::api_types;
 use crate::balance::Policy;
 use crate::node::instance::Node;
@@ -50,6 +50,7 @@ fn rule(rule: &Rule) -> api_types::Rule {
         backends_total: total,
         panic: pool.panic,
         requests,
+        cache: cache_stats(rule),
         routes: routes
             .iter()
             .zip(groups)

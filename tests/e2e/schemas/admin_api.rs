@@ -159,7 +159,8 @@ fn running_nodes_behave_as_the_openapi_file_describes() {
     let (certs, home) = (Certs::generate(), temp_dir());
     let backends = ["a", "b"].map(Backend::http);
     let [a, b] = backends.each_ref().map(|backend| backend.address().to_string());
-    let [admin, gossip, peer_gossip, web, tcp, unused] = [(); 6].map(|()| free_loopback_addr());
+    let [admin, gossip, peer_gossip, web, tcp, cached, unused] =
+        [(); 7].map(|()| free_loopback_addr());
     let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
     let config = format!(
         r#"admin: {{ listen: "{admin}", token_file: token }}
@@ -172,6 +173,7 @@ rules:
     circuit_breaker: {{}}
     backend_connection_limit: 9
     routes: [{{ name: api, groups: [{{ backends: ["{a}"] }}, {{ backends: ["{b}"] }}] }}]
+  - {{ name: cached, listen: "{cached}", protocol: http, cache: true, backends: ["{a}"] }}
   - {{ name: tcp, listen: "{tcp}", backends: ["{a}"] }}
   - {{ name: tls, listen: "127.0.0.2:0", backends: ["{b}"], tls: {{ cert: "{cert}", key: "{key}" }} }}
 "#
@@ -202,6 +204,15 @@ rules:
     // Fill the lists that are empty on an idle node.
     load::send_request(web, "/").unwrap();
     load::send_request(web, "/").expect_err("the second request exceeds the rate limit");
+    for path in ["/", "/max-age/600"] {
+        load::send_request(cached, path).unwrap();
+    }
+    for (path, field) in [("/", "/uncacheable/hint"), ("/max-age/600", "/variants/0")] {
+        let target = format!("/api/v1/cache/explain?url={cached}{path}&rule=cached&header=A:b");
+        wait_until(&format!("{target} has {field}"), DEFAULT_TIMEOUT, || {
+            api.get(&target)["rules"][0].pointer(field).map(drop)
+        });
+    }
     fs::write(&file, config.replace("limit: 9", "limit: 8")).unwrap();
     api.post("reload", &Value::Null, 202);
     wait_until("the reload is reported", DEFAULT_TIMEOUT, || {
@@ -260,6 +271,7 @@ fn call_read_operations(api: &mut Client) {
         api.get(&format!("/api/v1/{view}"));
         assert_eq!(api.get(&format!("/api/v1/{view}?nodes=all"))["nodes"][1]["node"], "lb2");
     }
+    assert_eq!(api.get("/api/v1/cache/explain?url=a/&nodes=all")["nodes"][1]["node"], "lb2");
     api.get("/api/v1/config?changed=true&rule=web");
     api.get("/api/v1/config?format=yaml");
     let event = api.get("/api/v1/events/stream?since=1h");
@@ -295,6 +307,8 @@ fn provoke_errors(api: &mut Client, a: &str) {
     let cross_origin = format!("{AUTH_HEADER}Origin: https://example.com\r\n");
     api.call("POST /api/v1/reload", &cross_origin, &Value::Null, 403);
     api.call("GET /api/v1/config?rule=none", AUTH_HEADER, &Value::Null, 404);
+    api.call("GET /api/v1/cache/explain?url=/a", AUTH_HEADER, &Value::Null, 400);
+    api.call("GET /api/v1/cache/explain?url=a/&rule=tcp", AUTH_HEADER, &Value::Null, 404);
     api.post("bans", &json!({ "client": "nobody" }), 400);
     api.post("bans", &json!({ "client": "1".repeat(5000) }), 413);
     api.post("bans/lift", &json!({ "client": "192.0.2.8" }), 404);

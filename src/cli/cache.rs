@@ -1,0 +1,46 @@
+//! `tidegate cache`: inspects the HTTP cache.
+
+use crate::admin::explain_query::ExplainQuery;
+use crate::admin::tables;
+use clap::{Args, Subcommand};
+
+use super::admin_api::with_query;
+use super::all_nodes::{NodeScopeArgs, print_scoped_view};
+use super::console::CliError;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CacheCommand {
+    /// Show whether a URL is stored and, if not, why. Each node has its own cache, so this covers
+    /// one node by default, and every node with `--all-nodes`
+    Explain(ExplainArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ExplainArgs {
+    /// The URL as clients request it, such as `https://example.com/page?id=1`
+    #[arg(value_name = "URL")]
+    url: String,
+    /// Examine only this rule [default: the HTTP rules that listen on the URL's port, or else all
+    /// HTTP rules]
+    #[arg(long, value_name = "RULE")]
+    rule: Option<String>,
+    /// Add a request header for selecting the route, as `Name: value`. May be repeated
+    #[arg(short = 'H', long = "header", value_name = "HEADER")]
+    headers: Vec<String>,
+    #[command(flatten)]
+    scope: NodeScopeArgs,
+}
+
+/// Runs a `tidegate cache` subcommand.
+pub(super) fn run(CacheCommand::Explain(args): CacheCommand) -> Result<(), CliError> {
+    let query = ExplainQuery { url: args.url, rule: args.rule, headers: args.headers };
+    query.with_request(|_| ()).map_err(|error| CliError::Usage(error.message().into_owned()))?;
+    let mut parameters = vec![("url", Some(&*query.url)), ("rule", query.rule.as_deref())];
+    parameters.extend(query.headers.iter().map(|header| ("header", Some(header.as_str()))));
+    print_scoped_view(
+        &args.scope,
+        &with_query("/api/v1/cache/explain", &parameters),
+        tables::render_cache_explanation,
+        tables::render_cache_explanation_all_nodes,
+    )
+}

@@ -1,0 +1,95 @@
+//! Describes one stored response.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::admin::api_types::{StoredEncoding, StoredVariant, VariantFreshness};
+use crate::base::text::printable;
+use crate::cache::Stored;
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::Usability;
+use crate::http::cache::tags::tags;
+use crate::http::compression::ContentEncoding;
+use crate::proxy::http::Route;
+
+/// Maximum number of listed tags and key headers. With [`MAX_CHARS`], it keeps the variants of a URL
+/// within the size limit for responses between nodes.
+const MAX_ITEMS: usize = 32;
+/// Maximum length of text from a client or a backend.
+const MAX_CHARS: usize = 256;
+
+/// Describes `stored`, and attributes it to the first of `routes` that can serve it.
+pub(super) fn describe<'a>(
+    stored: &Stored,
+    mut routes: impl Iterator<Item = &'a Arc<Route>>,
+    now: Instant,
+) -> StoredVariant {
+    let Stored { entry, content } = stored;
+    let key = KeyParts::parse(entry.context());
+    let route = routes.find(|route| route.cache().is_some_and(|cache| cache.digest == key.digest));
+    let (age, fields) = (entry.age(now), &entry.head.fields);
+    let encodings = ContentEncoding::ALL.into_iter().filter_map(|encoding| {
+        let bytes = content.encoded(encoding)?.length();
+        Some(StoredEncoding { name: encoding.name().to_owned(), bytes })
+    });
+    StoredVariant {
+        route: route.map(|route| route.name.to_string()),
+        status: entry.head.status,
+        freshness: match entry.usability(now, &Directives::default()) {
+            Usability::Fresh => VariantFreshness::Fresh,
+            Usability::WhileRevalidating => VariantFreshness::StaleWhileRevalidate,
+            Usability::OnError => VariantFreshness::StaleIfError,
+            Usability::AcceptedStale | Usability::Expired => VariantFreshness::Stale,
+        },
+        age_s: age.as_secs(),
+        ttl_s: entry.freshness.ttl_seconds(age),
+        revalidation_failed: entry.has_failed(),
+        body_bytes: content.length(),
+        memory_bytes: stored.size() as u64,
+        scheme: key.scheme,
+        host: key.host,
+        raw_path: key.raw_path,
+        key_headers: key.header_names,
+        vary: entry.vary().split_terminator(',').map(|name| printable(name, MAX_CHARS)).collect(),
+        encodings: encodings.collect(),
+        tags: tags(fields.iter()).take(MAX_ITEMS).map(text).collect(),
+        tags_omitted: tags(fields.iter()).skip(MAX_ITEMS).count(),
+        etag: fields.get("etag").map(text),
+        last_modified: fields.get("last-modified").map(text),
+    }
+}
+
+/// The parts of a cache key's context that are safe to show.
+struct KeyParts {
+    digest: u64,
+    scheme: String,
+    host: String,
+    raw_path: Option<String>,
+    header_names: Vec<String>,
+}
+
+impl KeyParts {
+    /// Reads what `cache_key` in `proxy::http::cache` writes: the route's digest, a line with the
+    /// scheme, host, forwarded host, path and port, and a `name:value` line for each header.
+    fn parse(context: &[u8]) -> KeyParts {
+        let (digest, rest) = context.split_first_chunk().unwrap_or((&[0; 8], &[]));
+        let mut lines = rest.split(|byte| *byte == b'\n');
+        let origin = lines.next().unwrap_or_default();
+        let part = |index| origin.split(|byte| *byte == b' ').nth(index).unwrap_or_default();
+        let names = lines.filter_map(|line| line.get(..line.iter().position(|b| *b == b':')?));
+        let mut header_names: Vec<_> = names.take(MAX_ITEMS).map(text).collect();
+        header_names.dedup();
+        KeyParts {
+            digest: u64::from_be_bytes(*digest),
+            scheme: text(part(0)),
+            host: text(part(1)),
+            raw_path: Some(text(part(3))).filter(|path| !path.is_empty()),
+            header_names,
+        }
+    }
+}
+
+/// Converts untrusted bytes to bounded text that is safe to print, even as part of raw JSON.
+fn text(bytes: &[u8]) -> String {
+    printable(&String::from_utf8_lossy(bytes), MAX_CHARS)
+}
