@@ -6,6 +6,7 @@
 //! [`stream`] clears them, because they would change every row every second.
 
 pub mod aggregate;
+pub mod cache;
 pub mod history;
 pub mod stream;
 pub mod summary;
@@ -14,8 +15,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::api_types::{Ban, CertificateStatus};
+use super::api_types::{Ban, CacheStats, CertificateStatus};
 use super::limited_clients::{LimitedClient, LimitedClients};
+use cache::CacheRow;
 use history::backends::BackendReport;
 use history::{SeriesKey, TimeSeries, TrafficRates};
 use summary::HealthSummary;
@@ -92,6 +94,9 @@ pub struct RuleRow {
     /// HTTP responses per second by status class (`2xx`). Classes without responses are omitted.
     #[serde(default)]
     pub statuses: BTreeMap<String, f64>,
+    /// The rule's cache; `None` for a route and for a rule without a cache.
+    #[serde(default)]
+    pub cache: Option<CacheRow>,
 }
 
 /// A backend of a rule or a route.
@@ -261,6 +266,8 @@ pub struct NodeReport {
     pub down: Vec<DownBackend>,
     /// Recent traffic per backend. Older nodes do not send this field.
     pub backends: Option<BackendReport>,
+    /// The caches by rule. Older nodes do not send this field.
+    pub caches: BTreeMap<String, CacheStats>,
     /// When its configuration was loaded.
     pub config_since: Option<f64>,
     /// The clients that its limits reject or throttle.

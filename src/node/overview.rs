@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
-use super::admin_view::AdminView;
+use super::admin_view::{AdminView, cache_stats};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
 use super::problems::ProblemCause;
@@ -100,6 +100,10 @@ impl Node {
         let mut limited = self.limited_clients(None);
         limited.retain_top(|_| true, Some(MAX_OVERVIEW_CLIENTS));
         let (problems, config_since) = self.current_problems();
+        let caches = snapshot.rules.iter();
+        let caches =
+            caches.filter_map(|rule| Some((rule.plan.name.to_string(), cache_stats(rule)?)));
+        let caches = caches.collect();
         let history = self.traffic.lock();
         let series = with_series
             .then(|| history.series_within_budget(MAX_SERIES_BYTES))
@@ -116,6 +120,7 @@ impl Node {
             }),
             not_ready: status.not_ready,
             limited,
+            caches,
             connections: status.connections,
             active: active.collect(),
             fullness: snapshot.rules.iter().flat_map(|rule| rule_occupancy(rule)).collect(),
@@ -271,8 +276,9 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
         total.add(&counts);
         counters.push((key(Some(route)), totals(&counts)));
     }
+    let cache = cache_stats(rule).unwrap_or_default().into();
     // Put the rule first, because truncation drops entries from the end.
-    counters.insert(0, (key(None), TrafficCounters { up, down, ..totals(&total) }));
+    counters.insert(0, (key(None), TrafficCounters { up, down, cache, ..totals(&total) }));
     counters
 }
 

@@ -2,6 +2,7 @@
 
 mod actions;
 pub(crate) mod browser;
+mod cache;
 mod cluster;
 mod legibility;
 mod manual;

@@ -2,6 +2,7 @@
 
 import { ownerOf } from "./actions.js";
 import { backendColumns, backendLevel, markDuplicates } from "./backends.js";
+import { cacheTotals, hitRatioChart } from "./cache.js";
 import { chart } from "./chart.js";
 import { h, set, table, text, worstFirst } from "./dom.js";
 import { seriesName, seriesOf, statusSeries } from "./history.js";
@@ -42,7 +43,7 @@ const poolColumn = { name: "Pool", title: "The rule, route or group that uses th
 const poolBackendColumns = backendColumns.toSpliced(1, 0, poolColumn).filter((column) => column.name !== "Votes");
 
 /** The charts of a row, each with `read(series)`, which selects its values. */
-function createCharts({ protocol }) {
+function createCharts({ protocol, cache }) {
   const noun = protocol === "http" ? "Requests" : "Connections";
   const rate = {
     title: noun, about: `${noun} and errors per second on all nodes`, format: perSecond, minTop: 1,
@@ -57,7 +58,7 @@ function createCharts({ protocol }) {
     title: "Latency", about: "Request duration. Points from before the page was opened show the slowest node", format: ms, minTop: 2,
     series: [{ name: "p50", label: "p50" }, { name: "p99", label: "p99" }], read: (series) => [series.p50, series.p99],
   };
-  return (protocol === "http" ? [rate, statuses, latency] : [rate]).map((options) => ({ ...chart(options), read: options.read }));
+  return (protocol === "http" ? [rate, statuses, latency, ...(cache ? [hitRatioChart] : [])] : [rate]).map((options) => ({ ...chart(options), read: options.read }));
 }
 
 /** A heading and a table that are hidden while there are no rows. */
@@ -130,6 +131,7 @@ function extraTotals(row) {
     row.active !== null && { label: "Active", value: active(row), title: "Open connections (in-flight requests for a route) and their limit" },
     isRule && { label: "In", value: bits(row.up), title: "Data received from clients" },
     isRule && { label: "Out", value: bits(row.down), title: "Data sent to clients" },
+    ...(row.cache ? cacheTotals([row]) : []),
   ];
 }
 
@@ -164,10 +166,10 @@ export function drawDetail(state, selected, redraw) {
   if (!selected) return;
 
   const row = state.rules.find(({ rule, route }) => rule === selected.rule && route === selected.route);
-  if (!row || !view || view.protocol !== row.protocol) {
+  if (!row || !view || view.protocol !== row.protocol || view.hasCache !== Boolean(row.cache)) {
     view?.body.remove();
     missing.remove();
-    view = row ? { ...createView(row), protocol: row.protocol } : null;
+    view = row ? { ...createView(row), protocol: row.protocol, hasCache: Boolean(row.cache) } : null;
     root.append(view?.body ?? missing);
   }
   if (!row) return;

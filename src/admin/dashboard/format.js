@@ -28,6 +28,14 @@ export function bits(bytes) {
   return `${digits} ${unit}bit/s`;
 }
 
+/** A size in binary units, as in the configuration: 1572864 → "1.5 MiB". */
+export function bytes(size) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let unit = 0;
+  while (size >= 1024 && unit < units.length - 1) [size, unit] = [size / 1024, unit + 1];
+  return `${size >= 100 ? Math.round(size) : Number(size.toPrecision(3))} ${units[unit]}`;
+}
+
 /** Milliseconds. */
 export function ms(value) {
   if (value === null || value === undefined) return "–";

@@ -9,7 +9,7 @@ export const seriesName = ({ rule, route }) => (route === null ? rule : `${rule}
 export function seriesOf(history, row) {
   const name = seriesName(row);
   const found = history?.series && Object.hasOwn(history.series, name) ? history.series[name] : {};
-  return { rate: [], errors: [], p50: [], p99: [], statuses: {}, ...found };
+  return { rate: [], errors: [], p50: [], p99: [], statuses: {}, cache_hits: [], cache_lookups: [], ...found };
 }
 
 /** The series of one status class. The node omits the zeros before the first response of a class. */
@@ -32,6 +32,7 @@ export function extend(history, rules, fresh) {
     const classes = CLASSES.filter((name) => old.statuses[name] || row.statuses?.[name]);
     const statuses = Object.fromEntries(classes.map((name) => [name, append(old.statuses[name] ?? [], row.statuses?.[name] ?? 0)]));
     const lines = ["rate", "errors", "p50", "p99"].map((name) => [name, append(old[name], row[name])]);
-    return [seriesName(row), { ...Object.fromEntries(lines), statuses }];
+    const cache = row.cache && { cache_hits: append(old.cache_hits, row.cache.hit_rate), cache_lookups: append(old.cache_lookups, row.cache.lookup_rate) };
+    return [seriesName(row), { ...Object.fromEntries(lines), statuses, ...cache }];
   }));
 }

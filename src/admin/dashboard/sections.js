@@ -2,6 +2,7 @@
 
 import * as actions from "./actions.js";
 import { backendLevel, drawBackends } from "./backends.js";
+import { cacheColumns, cachedRules, cacheTotals } from "./cache.js";
 import { h, reconcile, manual, set, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
@@ -16,6 +17,8 @@ const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
 const rulesTable = table(section("rules"), "Rules and routes on all nodes", ruleColumns, (r) => `${r.rule}\n${r.route}`);
+const cacheSummary = section("cache").appendChild(h("dl", { class: "totals" }));
+const cacheTable = table(section("cache"), "HTTP caches on all nodes", cacheColumns, (r) => r.rule);
 const backendGroups = section("backends").appendChild(h("div", { class: "groups" }));
 const limitsTable = table(section("limits"), "Rate limits on all nodes", limitColumns, limitKey);
 const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id, undefined, MAX_EVENTS);
@@ -83,6 +86,7 @@ const firstLimits = (rows, all) => firstOf("limits", rows, FIRST_LIMITS, all, (a
 
 const SECTIONS = [
   { id: "rules", name: "Traffic", level: ruleLevel, rows: (state) => state.rules.filter((row) => row.route === null), key: (rule) => rule.rule },
+  { id: "cache", name: "Cache", rows: (state) => cachedRules(state.rules) },
   // A backend that several rules share counts once.
   { id: "backends", name: "Backends", level: backendLevel, key: (backend) => backend.address },
   { id: "nodes", name: "Nodes", level: nodeLevel },
@@ -115,9 +119,14 @@ export function draw(state, words) {
     draw(rows);
   };
   const filtered = words.length > 0;
+  const withSeries = (row) => ({ ...row, steps: state.history?.length, series: seriesOf(state.history, row) });
   show("rules", filter(state.rules), (rows) => {
     drawTotals(totals, rows.filter((row) => row.route === null));
-    rulesTable(firstRules(rows, filtered).map((row) => ({ ...row, steps: state.history?.length, series: seriesOf(state.history, row) })), ruleLevel);
+    rulesTable(firstRules(rows, filtered).map(withSeries), ruleLevel);
+  });
+  show("cache", filter(cachedRules(state.rules)), (rows) => {
+    drawTotals(cacheSummary, [], cacheTotals(rows));
+    cacheTable(rows.map(withSeries));
   });
   const expanded = filtered || section("expand").ariaPressed === "true";
   show("backends", filter(state.backends), (rows) => drawBackends(backendGroups, rows, expanded, manual(section("backends"))));

@@ -13,6 +13,7 @@ const CARDS = [
   { title: "Access control", keys: ["access", "auth", "authorization"] },
   { title: "Load balancing", keys: ["balance", "groups", "sticky", "slow_start", "panic_threshold", "retries"] },
   { title: "Health checks", keys: ["health_check", "outlier", "circuit_breaker"] },
+  { title: "Cache", keys: ["cache"] },
   { title: "Local response", keys: ["redirect", "respond"] },
 ];
 /** These settings of a rule apply in addition to those of a route. For all other keys, the route's value takes precedence. */

@@ -5,6 +5,7 @@ mod rates;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
+use super::cache::CacheRow;
 use super::history::{SeriesKey, TrafficRates, round_significant};
 use super::summary::summarize;
 use super::{
@@ -152,7 +153,9 @@ fn rule_rows(
     for rule in &views.rules.rules {
         let active = reports.iter().filter_map(|(_, report)| report.active.get(&rule.name)).sum();
         let protocol = Some(if rule.requests.is_some() { "http" } else { "tcp" }.to_owned());
+        let key = SeriesKey { rule: rule.name.clone(), route: None, limit: None };
         rows.push(RuleRow {
+            cache: CacheRow::sum(&rule.name, reports, traffic(&key).cache),
             protocol: protocol.clone(),
             listen: rule.listen.join(", "),
             active: Some(active),

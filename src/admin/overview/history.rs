@@ -1,13 +1,16 @@
 //! Traffic history: samples the counters at fixed steps and derives rates and time series.
 
 pub mod backends;
+pub mod cache;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Add as _;
 
 use serde::{Deserialize, Serialize};
 
 use crate::proxy::LatencyCounts;
 use backends::BackendHistory;
+use cache::CacheActivity;
 
 /// The sampling interval in milliseconds. Steps are aligned to wall-clock time, so that the points
 /// of different nodes can be summed.
@@ -55,6 +58,9 @@ pub struct TrafficCounters {
     /// Request latencies.
     #[serde(skip_serializing_if = "is_default")]
     pub times: LatencyCounts,
+    /// The counters of a rule's cache.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cache: CacheActivity,
 }
 
 /// The current rates of a rule, route or limit, on one node or summed over several.
@@ -77,6 +83,9 @@ pub struct TrafficRates {
     /// below.
     #[serde(default)]
     pub failing_since: Option<f64>,
+    /// The rates of a rule's cache. Older nodes do not send this field.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cache: CacheActivity,
 }
 
 impl TrafficRates {
@@ -88,6 +97,7 @@ impl TrafficRates {
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
+        self.cache.add(&other.cache);
         let start_times = [self.failing_since, other.failing_since];
         self.failing_since = start_times.into_iter().flatten().reduce(f64::min);
     }
@@ -113,6 +123,12 @@ pub struct TimeSeries {
     /// class, and is removed when it has only zeros left.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub statuses: BTreeMap<String, VecDeque<Option<f32>>>,
+    /// Cache hits per second; empty before the first lookup. Unlike a ratio, it can be summed.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub cache_hits: VecDeque<Option<f32>>,
+    /// Cache lookups per second, for the same steps as `cache_hits`.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub cache_lookups: VecDeque<Option<f32>>,
 }
 
 /// The series of a node.
@@ -229,6 +245,7 @@ impl TrafficCounters {
                 self.statuses[class].saturating_sub(previous.statuses[class])
             }),
             times: self.times.since(&previous.times),
+            cache: self.cache.increase_since(&previous.cache),
         }
     }
 
@@ -239,6 +256,7 @@ impl TrafficCounters {
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
+        self.cache.add(&other.cache);
     }
 
     /// Converts the increase over `steps` steps to rates.
@@ -253,13 +271,14 @@ impl TrafficCounters {
             statuses: self.statuses.map(rate),
             times: self.times.clone(),
             failing_since: None,
+            cache: self.cache.per_second(seconds),
         }
     }
 }
 
 impl TimeSeries {
-    /// Appends one point to each series (rate, errors, latency, status classes). `increase` is the
-    /// counter increase during the sampling step, or `None` if the step was missed.
+    /// Appends one point to each series (rate, errors, latency, status classes, cache). `increase`
+    /// is the counter increase during the sampling step, or `None` if the step was missed.
     fn push(&mut self, increase: Option<&TrafficCounters>, latencies: &LatencyCounts) {
         let rate = |count: u64| (count as f64 * 1000.0 / STEP_MS as f64) as f32;
         let quantile_ms = |quantile| {
@@ -282,6 +301,11 @@ impl TimeSeries {
             }
         }
         self.statuses.retain(|_, points| points.iter().rev().any(|point| *point > Some(0.0)));
+        let cache = increase.map(|increase| increase.cache.per_second(STEP_MS as f64 / 1000.0));
+        if cache.is_some_and(|cache| cache.lookups > 0.0) || !self.cache_lookups.is_empty() {
+            push_bounded(&mut self.cache_hits, cache.map(|cache| cache.hits as f32));
+            push_bounded(&mut self.cache_lookups, cache.map(|cache| cache.lookups as f32));
+        }
     }
 
     /// Merges the series of another node, aligned by step.
@@ -294,6 +318,8 @@ impl TimeSeries {
         merge_points(&mut self.errors, &other.errors, steps, |local, other| local + other);
         merge_points(&mut self.p50, &other.p50, steps, f32::max);
         merge_points(&mut self.p99, &other.p99, steps, f32::max);
+        merge_points(&mut self.cache_hits, &other.cache_hits, steps, f32::add);
+        merge_points(&mut self.cache_lookups, &other.cache_lookups, steps, f32::add);
         for (class, points) in &other.statuses {
             let local = self.statuses.entry(class.clone()).or_default();
             merge_points(local, points, steps, |local, other| local + other);

@@ -6,11 +6,28 @@ use crate::admin::limited_clients::LimitedClient;
 use crate::admin::overview::summary::{LONG_WAIT_S, Severity};
 use crate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
 
-use super::rows::Align::{Number, Text};
+use super::rows::Align::{self, Number, Text};
 use super::rows::{
     Cell, Row, Sort, Subject, Table, decimal_cell, duration_cell, integer_cell, ratio_cell, sorted,
 };
 use super::view::View;
+
+/// The columns of the rules. The last [`CACHE_COLUMN_COUNT`] appear only if a rule has a cache.
+const RULE_COLUMNS: &[(&str, Align)] = &[
+    ("RULE", Text),
+    ("RATE/s", Number),
+    ("ERRORS/s", Number),
+    ("p50 ms", Number),
+    ("p99 ms", Number),
+    ("OPEN", Number),
+    ("BACKENDS", Number),
+    ("IN Mbit/s", Number),
+    ("OUT Mbit/s", Number),
+    ("HIT %", Number),
+    ("CACHE", Number),
+    ("EVICTED/s", Number),
+];
+const CACHE_COLUMN_COUNT: usize = 3;
 
 /// The rows of `view`.
 pub(super) fn build_table(
@@ -20,18 +37,11 @@ pub(super) fn build_table(
     sort: Option<Sort>,
 ) -> Table {
     let (columns, rows): (&[_], Vec<Row>) = match view {
+        View::Rules if overview.rules.iter().any(|rule| rule.cache.is_some()) => {
+            (RULE_COLUMNS, overview.rules.iter().map(rule_row_with_cache).collect())
+        }
         View::Rules => (
-            &[
-                ("RULE", Text),
-                ("RATE/s", Number),
-                ("ERRORS/s", Number),
-                ("p50 ms", Number),
-                ("p99 ms", Number),
-                ("OPEN", Number),
-                ("BACKENDS", Number),
-                ("IN Mbit/s", Number),
-                ("OUT Mbit/s", Number),
-            ],
+            &RULE_COLUMNS[..RULE_COLUMNS.len() - CACHE_COLUMN_COUNT],
             overview.rules.iter().map(rule_row).collect(),
         ),
         View::Backends => (
@@ -96,6 +106,8 @@ pub(super) fn build_table(
             overview.certificates.iter().map(certificate_row).collect(),
         ),
     };
+    // A reload can remove the cache columns while one of them is the sort column.
+    let sort = sort.filter(|sort| sort.column < columns.len());
     Table { columns, rows: sorted(rows, view, sort) }
 }
 
@@ -139,6 +151,22 @@ fn rule_row(rule_row: &RuleRow) -> Row {
         is_child: is_route,
         subject: Subject::None,
     }
+}
+
+/// Like [`rule_row`], followed by the hit ratio, memory and evictions of the rule's cache.
+fn rule_row_with_cache(rule: &RuleRow) -> Row {
+    let cache_cells: Option<[Cell; CACHE_COLUMN_COUNT]> = rule.cache.map(|cache| {
+        let (used, limit) = (cache.totals.bytes, cache.totals.max_bytes);
+        let text = format!("{}/{}", humanize::bytes(used), humanize::bytes(limit));
+        [
+            decimal_cell(cache.hit_ratio.map(|ratio| 100.0 * ratio)),
+            Cell { text, value: Some(used as f64) },
+            decimal_cell(cache.eviction_rate),
+        ]
+    });
+    let mut row = rule_row(rule);
+    row.cells.extend(cache_cells.unwrap_or_default());
+    row
 }
 
 /// Formats open connections and their limit as `87/100`, or with a queue as `100/100, 12 queued
@@ -407,5 +435,22 @@ mod tests {
         assert_eq!(first_cells(&sorted(None)), ["a", "b", "  x", "  y"]);
         let by_rate_ascending = Sort { column: 1, reversed: true };
         assert_eq!(first_cells(&sorted(Some(by_rate_ascending))), ["b", "  x", "  y", "a"]);
+    }
+
+    #[test]
+    fn cache_columns_appear_only_while_a_rule_has_a_cache() {
+        use crate::admin::overview::cache::CacheRow;
+
+        let mut cache = CacheRow { hit_ratio: Some(0.75), ..CacheRow::default() };
+        (cache.totals.bytes, cache.totals.max_bytes) = (512, 1 << 20);
+        let rules = vec![RuleRow { cache: Some(cache), ..RuleRow::default() }, RuleRow::default()];
+        let mut overview = Overview { rules, ..Overview::default() };
+        let by_memory = Some(Sort { column: 10, reversed: false });
+        let table = build_table(&overview, &[], View::Rules, by_memory);
+        let cells = &table.rows[0].cells;
+        assert_eq!((table.columns[9].0, cells[9].value), ("HIT %", Some(75.0)));
+        assert_eq!((&*cells[10].text, &*table.rows[1].cells[10].text), ("512 B/1.0 MiB", ""));
+        overview.rules[0].cache = None;
+        assert_eq!(build_table(&overview, &[], View::Rules, by_memory).columns.len(), 9);
     }
 }
