@@ -33,12 +33,14 @@ fn alert_rules_pass_promtool_checks_and_tests() {
     }
 }
 
-/// Additional rules that give every panel data: routes, every status class and a certificate.
+/// Additional rules that give every panel data: routes, every status class, a cache and a certificate.
 fn extra_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
     let [site, tls] = ports;
     format!(
         "  - name: site\n    listen: \"127.0.0.1:{site}\"\n    protocol: http\n    retries: {{}}\n    circuit_breaker: {{}}\n    \
+         cache: true\n    \
          routes:\n      - {{ name: app, match: {{ path_prefix: /app }}, backends: [\"{backend}\"] }}\n      \
+         - {{ name: cached, match: {{ path_prefix: /max-age }}, backends: [\"{backend}\"] }}\n      \
          - {{ name: ill, match: {{ path: /ill }}, respond: 503 }}\n  \
          - {{ name: tls, listen: \"127.0.0.1:{tls}\", backends: [\"{backend}\"], tls: {{ {} }} }}\n",
         certs.yaml_pair("server")
@@ -116,6 +118,7 @@ fn every_grafana_panel_has_data_from_a_real_cluster() {
         assert!(!timed_out, "no data for:\n{}", pending.join("\n"));
         for (site, web) in sites.iter().zip(&cluster.web) {
             let _ = (load::send_request(*site, "/app"), load::send_request(*site, "/ill"));
+            let _ = load::send_request(*site, "/max-age/60");
             // Exceed the rate limit.
             (0..20).for_each(|_| drop(load::send_request(*web, "/")));
         }

@@ -65,6 +65,7 @@ fn start_rule(rule: &str, backend: &Backend) -> Node {
     backends: ["{backend_addr}"]
     auth: {{ forward: "http://{backend_addr}/" }}
     circuit_breaker: {{}}
+    cache: true
     rate_limit: {limits}
     routes:
       - name: api
