@@ -1,14 +1,15 @@
 //! `tidegate demo`: runs three nodes and three backends on loopback in one process, and prints
-//! commands to try. It needs no files and no other software.
+//! commands to try. It needs no configuration and no other software.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use super::backend_server::{Backend, Mode};
+use super::keys;
 use crate::base::{DrainWatch, drain_signal};
 use crate::config::{self, LogFormat, LogPlan};
 use crate::net::raise_descriptor_limit;
@@ -31,8 +32,30 @@ struct Ports {
     limited: u16,
     /// HTTP, with routes by path.
     routed: u16,
+    /// HTTP, with a cache.
+    cached: u16,
     admin: u16,
     gossip: u16,
+    /// The connections between the nodes' caches.
+    cache_peers: u16,
+}
+
+/// A temporary file with new cluster keys, which `scope: cluster` requires. It is removed on drop.
+struct KeyFile(PathBuf);
+
+impl KeyFile {
+    /// Returns `None` if there is no writable temporary directory, as in a minimal container.
+    fn create() -> Option<KeyFile> {
+        let name = format!("tidegate-demo-{:016x}.keys", rand::random::<u64>());
+        let path = std::env::temp_dir().join(name);
+        keys::generate(&path).ok().map(|_| KeyFile(path))
+    }
+}
+
+impl Drop for KeyFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
 }
 
 /// Returns the address of the node at `index`: 127.0.0.1, 127.0.0.2, …
@@ -64,9 +87,11 @@ async fn run() -> ExitCode {
     let started = async {
         let backends = start_backends(&drain).await?;
         let ports = pick_ports()?;
+        // The nodes keep the keys in memory, so the file is needed only during startup.
+        let key_file = KeyFile::create();
         let mut nodes: Vec<Arc<Node>> = Vec::new();
         for index in 0..NODE_COUNT {
-            let text = node_config(index, &ports, &backends);
+            let text = node_config(index, &ports, &backends, key_file.as_ref());
             let plan = config::parse(&text, "demo.yaml", Path::new(""))?.plan;
             let node = Node::start(plan).await?;
             tokio::spawn(drain_on_leave(Arc::clone(&node)));
@@ -126,8 +151,10 @@ fn pick_ports() -> std::io::Result<Ports> {
         web: pick_port(8080, |address| TcpListener::bind(address)?.local_addr())?,
         limited: pick_port(8081, |address| TcpListener::bind(address)?.local_addr())?,
         routed: pick_port(8082, |address| TcpListener::bind(address)?.local_addr())?,
+        cached: pick_port(8083, |address| TcpListener::bind(address)?.local_addr())?,
         admin: pick_port(9900, |address| TcpListener::bind(address)?.local_addr())?,
         gossip: pick_port(9090, |address| UdpSocket::bind(address)?.local_addr())?,
+        cache_peers: pick_port(9091, |address| TcpListener::bind(address)?.local_addr())?,
     })
 }
 
@@ -152,8 +179,14 @@ fn pick_port(
     Ok(candidate)
 }
 
-/// Returns the configuration file of the node at `index`.
-fn node_config(index: usize, ports: &Ports, backends: &[SocketAddr]) -> String {
+/// Returns the configuration file of the node at `index`. Without `key_file`, each node fetches its
+/// own cache misses.
+fn node_config(
+    index: usize,
+    ports: &Ports,
+    backends: &[SocketAddr],
+    key_file: Option<&KeyFile>,
+) -> String {
     let quoted = |addresses: &mut dyn Iterator<Item = SocketAddr>| {
         addresses.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
     };
@@ -162,6 +195,15 @@ fn node_config(index: usize, ports: &Ports, backends: &[SocketAddr]) -> String {
     let (first, rest) = backends.split_at(1);
     let [first, rest, backends] =
         [first, rest, backends].map(|addresses| quoted(&mut addresses.iter().copied()));
+    let (scope, cache_peers) = match key_file {
+        Some(KeyFile(path)) => {
+            // A JSON string is also a YAML string.
+            let path = serde_json::Value::from(path.to_string_lossy());
+            let address = SocketAddr::from((node_ip(index), ports.cache_peers));
+            ("cluster", format!("  keys_file: {path}\n  cache_addr: \"{address}\"\n"))
+        }
+        None => ("node", String::new()),
+    };
     format!(
         r#"workers: 1
 shutdown_timeout: 1s
@@ -187,17 +229,25 @@ rules:
         match: {{ path_prefix: /apiB }}
         strip_prefix: /apiB
         backends: [{rest}]
+  - name: cached
+    listen: "{host}:{cached}"
+    protocol: http
+    cache: {{ max_size: 16MiB, scope: {scope} }}
+    routes:
+      - name: pages
+        backends: [{backends}]
 cluster:
   enabled: true
   node_name: n{name}
   bind_addr: "{host}:{gossip}"
   peers: [{peers}]
-"#,
+{cache_peers}"#,
         host = node_ip(index),
         admin = ports.admin,
         web = ports.web,
         limited = ports.limited,
         routed = ports.routed,
+        cached = ports.cached,
         gossip = ports.gossip,
         name = index + 1,
     )
@@ -205,7 +255,7 @@ cluster:
 
 /// Builds the text that lists the demo's addresses and the commands to try.
 fn usage_guide(ports: &Ports) -> String {
-    let Ports { web, limited, routed, admin, gossip } = ports;
+    let Ports { web, limited, routed, cached, admin, gossip, .. } = ports;
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
     let mut text = String::from(
         "tidegate demo: three nodes and three backends in one process. Press Ctrl-C to \
@@ -216,7 +266,7 @@ fn usage_guide(ports: &Ports) -> String {
         let _ = writeln!(
             text,
             "  n{name}: web {host}:{web}   limited {host}:{limited}   routed {host}:{routed}   \
-             admin http://{host}:{admin}   gossip {host}:{gossip}"
+             cached {host}:{cached}   admin http://{host}:{admin}   gossip {host}:{gossip}"
         );
     }
     let on_all_nodes = |port: &u16, path: &str| {
@@ -230,6 +280,7 @@ fn usage_guide(ports: &Ports) -> String {
         (0..=2 * REQUEST_LIMIT / NODE_COUNT).map(|i| (i + 1).to_string()).collect();
     let rounds = rounds.join(" ");
     let (first, second, last) = (node_ip(0), node_ip(1), node_ip(NODE_COUNT - 1));
+    let cached_url = format!("http://{first}:{cached}/max-age/300");
     let _ = write!(
         text,
         "
@@ -248,7 +299,14 @@ Try these commands in another terminal:
     for i in {rounds}; do for a in {all_routed}; do curl -s -o /dev/null -w '%{{http_code}} ' http://$a; done; done; echo
     curl -i http://{second}:{routed}/apiA
 
-  Show requests, errors and latency per route
+  Cache a response; Cache-Status shows a miss (fwd=uri-miss) and then a hit
+    curl -i {cached_url}
+    curl -i {cached_url}
+
+  Show whether a URL is cached on each node and, if not, why
+    {program} cache explain {cached_url} --all-nodes --admin http://{first}:{admin}
+
+  Show requests, errors and latency per route, and the cache's hit ratio
     {program} rules --admin http://{first}:{admin}
 
   List the cluster members as n1 sees them

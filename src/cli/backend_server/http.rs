@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -69,6 +69,7 @@ impl HttpResponder {
         let (endpoint, argument) = (parts.next().unwrap_or_default(), parts.next());
         let number = argument.and_then(|text| text.parse::<u64>().ok());
         let requested_delay = argument.and_then(parse_delay);
+        let max_age = number.filter(|_| endpoint == "max-age");
         let (status, body) = match (endpoint, argument, number, requested_delay) {
             ("", None, ..) => (StatusCode::OK, name_body()),
             ("healthz", None, ..) if self.failing.load(Ordering::Relaxed) => {
@@ -85,6 +86,8 @@ impl HttpResponder {
                 tokio::time::sleep(requested_delay.min(MAX_DELAY)).await;
                 (StatusCode::OK, name_body())
             }
+            // The body never repeats the request, because caches share it between clients.
+            _ if max_age.is_some() => (StatusCode::OK, ResponseBody::text(self.greeting.clone())),
             // A 1xx response is not final, so the client would wait forever.
             ("status", _, Some(code @ 200..=599), _) => {
                 (StatusCode::from_u16(code as u16).unwrap_or_default(), name_body())
@@ -106,6 +109,8 @@ impl HttpResponder {
         response
             .headers_mut()
             .insert(HeaderName::from_static("x-backend"), self.name_header.clone());
+        let directive = max_age.and_then(|seconds| format!("max-age={seconds}").parse().ok());
+        response.headers_mut().extend(directive.map(|value: HeaderValue| (CACHE_CONTROL, value)));
         response
     }
 }

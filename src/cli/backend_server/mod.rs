@@ -44,8 +44,8 @@ pub enum Mode {
         greet: bool,
     },
     /// Serves HTTP/1.1 with keep-alive. Responses contain the backend's name and the request,
-    /// except that `/` returns only the name. `/bytes/N`, `/delay/TIME` and `/status/CODE` control
-    /// the response, and `/fail` toggles the status of `/healthz`.
+    /// except that `/` returns only the name. `/bytes/N`, `/delay/TIME`, `/status/CODE` and
+    /// `/max-age/SECONDS` control the response, and `/fail` toggles the status of `/healthz`.
     Http,
 }
 

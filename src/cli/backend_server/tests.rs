@@ -126,6 +126,7 @@ async fn paths_control_size_status_and_delay() {
     }
     assert!(get(address, "/status/418").await.starts_with("HTTP/1.1 418 "));
     assert!(get(address, "/status/204").await.starts_with("HTTP/1.1 204 "));
+    assert!(get(address, "/max-age/60").await.contains("\r\ncache-control: max-age=60\r\n"));
     for path in ["/delay/1", "/delay/2ms"] {
         let start = std::time::Instant::now();
         assert!(get(address, path).await.starts_with("HTTP/1.1 200 "), "{path}");
