@@ -11,9 +11,55 @@ pub(super) const HOST_SEPARATOR: char = ' ';
 pub struct CacheKey {
     /// The result of [`resource_url`]. Purges and invalidation match on it.
     pub url: String,
-    /// Everything else that must be equal: the route's settings, the scheme, the host and path exactly
-    /// as they were sent, and the forwarded headers.
+    /// Everything else that must be equal: a [`KeyPrefix`], and a `name:value` line for each header
+    /// that can change the URL.
     pub context: Vec<u8>,
+}
+
+/// The start of a key's context. None of its parts contains whitespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyPrefix<'a> {
+    /// The digest of the route's settings.
+    pub route_digest: u64,
+    /// The client's scheme.
+    pub scheme: &'a str,
+    /// The host exactly as it was sent.
+    pub host: &'a str,
+    /// The host that a trusted proxy reported, or nothing.
+    pub forwarded_host: &'a str,
+    /// The path as it was sent, or nothing if it is in normal form.
+    pub raw_path: &'a str,
+    /// The client's port, or nothing if the backend does not learn it.
+    pub port: &'a str,
+}
+
+impl<'a> KeyPrefix<'a> {
+    /// Starts a context.
+    #[inline]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut context = Vec::with_capacity(128);
+        context.extend_from_slice(&self.route_digest.to_be_bytes());
+        for part in [self.scheme, self.host, self.forwarded_host, self.raw_path, self.port] {
+            context.extend_from_slice(part.as_bytes());
+            context.push(b' ');
+        }
+        context.push(b'\n');
+        context
+    }
+
+    /// Splits a context into its prefix and its header lines.
+    pub fn decode(context: &'a [u8]) -> Option<(KeyPrefix<'a>, &'a [u8])> {
+        let (digest, rest) = context.split_first_chunk()?;
+        let (line, headers) = rest.split_at(rest.iter().position(|byte| *byte == b'\n')?);
+        let mut parts = std::str::from_utf8(line).ok()?.split(' ');
+        let [scheme, host, forwarded_host, raw_path, port] =
+            [(); 5].map(|()| parts.next().unwrap_or_default());
+        let route_digest = u64::from_be_bytes(*digest);
+        Some((
+            KeyPrefix { route_digest, scheme, host, forwarded_host, raw_path, port },
+            &headers[1..],
+        ))
+    }
 }
 
 /// The normalized URL that groups all responses for one resource. It has no scheme or port, so that a

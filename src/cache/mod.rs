@@ -34,7 +34,7 @@ pub use content::{Content, EncodingRecorder};
 pub use entry::{Entry, FetchTimes, FetchedHead, Stored};
 pub use fill::{Abandonment, Coalescing, Fill, FillWaiter, Joined};
 pub use history::PurgeHistory;
-pub use key::{CacheKey, resource_url};
+pub use key::{CacheKey, KeyPrefix, resource_url};
 pub use outcome::{FillOutcome, SharedBody};
 pub use purge::{Purge, PurgeError, PurgeKind, UrlPattern};
 pub use registry::Caches;

@@ -19,6 +19,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "limits",
             "connections",
             "purge",
+            "cache",
             "config",
         ],
     ),

@@ -4,6 +4,7 @@
 mod access_control;
 mod backend_down;
 mod cache;
+mod cache_explain;
 mod certificates;
 mod client_hello;
 mod cluster;

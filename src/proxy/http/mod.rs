@@ -14,6 +14,7 @@
 mod auth;
 mod backend_timings;
 mod bandwidth;
+mod body_watch;
 mod cache;
 mod client;
 mod client_info;

@@ -4,13 +4,13 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::task::{Context, Poll, ready};
 
-use crate::base::time;
 use crate::cache::ReadError;
 use crate::http::body::{BodyFilter, Frame};
 use crate::http::message::Framing;
 use crate::net::body::{BodyTransfer, yield_to_reactor};
 use crate::net::{ByteCounter as _, MessageStream};
 use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::body_watch::BodyWatch;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::stream::{
@@ -107,7 +107,7 @@ impl BodySender {
     ) -> Result<(), ProxyError> {
         let [rule_pacer, route_pacer] = bandwidth.map_or([None; 2], ClientBandwidth::download);
         let mut pace = BodyTransfer::until_close().with_pacers([rule_pacer, route_pacer, None]);
-        let (timeouts, mut last_activity, mut watches_client) = (cx.timeouts(), None, true);
+        let mut watch = BodyWatch::new(cx.timeouts());
         poll_fn(|task| {
             cx.record.report(Activity::Relaying, |_| ());
             let unsent_before = cx.client.unsent_len();
@@ -117,25 +117,7 @@ impl BodySender {
                 return polled;
             }
             let is_active = pace.take_active() || cx.client.unsent_len() < unsent_before;
-            let last_activity = match last_activity {
-                Some(last_activity) if !is_active => last_activity,
-                _ => {
-                    let now = time::now();
-                    cx.timer.set(timeouts.deadline_after(now, timeouts.idle()));
-                    *last_activity.insert(now)
-                }
-            };
-            if watches_client
-                && let Poll::Ready(is_gone) = cx.client.poll_disconnected(task, last_activity)
-            {
-                if is_gone {
-                    return Poll::Ready(Err(ProxyError::CLIENT_GONE));
-                }
-                watches_client = false;
-            }
-            ready!(cx.timer.poll(task));
-            let reason = timeouts.timeout_reason(time::now(), Reason::IdleTimeout);
-            Poll::Ready(Err(ProxyError::proxy(504, reason)))
+            watch.poll(task, cx, is_active, true).map(Err)
         })
         .await
     }

@@ -10,13 +10,12 @@ use std::time::Duration;
 use tokio::time::timeout_at;
 
 use crate::base::time;
-use crate::cache::{CacheKey, resource_url};
+use crate::cache::{CacheKey, KeyPrefix, resource_url};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
 use crate::http::cache::status::{CacheResult, CacheStatus, ForwardReason};
 use crate::http::cache::stored_head::StoredHead;
-use crate::http::encode;
 use crate::http::message::{Framing, Version};
 use crate::net::HeaderVersion;
 use crate::proxy::http::disposition::Disposition;
@@ -159,19 +158,18 @@ fn find_fresh(
 fn cache_key(request: &Request, route: &Route, cache: &RouteCache) -> CacheKey {
     let (head, origin) = (&request.head, request.origin());
     let url = resource_url(request.public_host(), head.path(), head.query());
-    let mut context = Vec::with_capacity(128);
-    context.extend_from_slice(&cache.digest.to_be_bytes());
     // The URL already has a path that is in normal form.
     let is_normal = url.strip_prefix(head.path()).is_some_and(|rest| rest.starts_with([' ', '?']));
-    let path = if is_normal { "" } else { head.path() };
-    for part in [origin.scheme.as_str(), request.host(), origin.host.unwrap_or_default(), path] {
-        context.extend_from_slice(part.as_bytes());
-        context.push(b' ');
-    }
-    if route.options.disclosure.forwarded_port {
-        encode::number(&mut context, origin.port.into());
-    }
-    context.push(b'\n');
+    let mut digits = itoa::Buffer::new();
+    let prefix = KeyPrefix {
+        route_digest: cache.digest,
+        scheme: origin.scheme.as_str(),
+        host: request.host(),
+        forwarded_host: origin.host.unwrap_or_default(),
+        raw_path: if is_normal { "" } else { head.path() },
+        port: if route.options.disclosure.forwarded_port { digits.format(origin.port) } else { "" },
+    };
+    let mut context = prefix.encode();
     write_url_headers(&mut context, head.fields(), &origin);
     CacheKey { url, context }
 }

@@ -2,12 +2,12 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::task::{Poll, ready};
+use std::task::Poll;
 
-use crate::base::time;
 use crate::net::h2::ServerStream;
 use crate::net::{self, ByteCounter as _, RelayEnd, RelayOptions};
 use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::body_watch::BodyWatch;
 use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::fetch::Attempt;
@@ -26,10 +26,7 @@ pub(super) async fn stream_bodies(
     attempt: &mut Attempt<'_>,
     download: &mut Download,
 ) -> Result<(), ProxyError> {
-    let (timeouts, mut pump) = (cx.timeouts(), Pump::new(attempt.pacers()));
-    // The body may end immediately, so the clock is read only before the first wait.
-    let mut last_activity = None;
-    let mut watches_client = true;
+    let (mut watch, mut pump) = (BodyWatch::new(cx.timeouts()), Pump::new(attempt.pacers()));
     poll_fn(|task| {
         if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
             return Poll::Ready(Err(reason.into()));
@@ -62,27 +59,8 @@ pub(super) async fn stream_bodies(
                 _ => ProxyError::upstream(502, Reason::AnswerTruncated),
             });
         }
-        let last_activity = match (last_activity, pump.take_active() || has_uploaded) {
-            (Some(last_activity), false) => last_activity,
-            _ => {
-                let now = time::now();
-                cx.timer.set(timeouts.deadline_after(now, timeouts.idle()));
-                *last_activity.insert(now)
-            }
-        };
-        // A response may pause for hours, during which no write would detect a disconnection.
-        if watches_client && (attempt.upload.is_complete() || cx.client.is_multiplexed()) {
-            match cx.client.poll_disconnected(task, last_activity) {
-                Poll::Ready(true) => return Poll::Ready(Err(ProxyError::CLIENT_GONE)),
-                Poll::Ready(false) => watches_client = false,
-                Poll::Pending => {}
-            }
-        }
-        ready!(cx.timer.poll(task));
-        Poll::Ready(Err(ProxyError::proxy(
-            504,
-            timeouts.timeout_reason(time::now(), Reason::IdleTimeout),
-        )))
+        let is_active = pump.take_active() || has_uploaded;
+        watch.poll(task, cx, is_active, attempt.upload.is_complete()).map(Err)
     })
     .await
 }
