@@ -12,6 +12,8 @@ pub const PATH: &str = "/api/v1/cache/purge";
 pub const MAX_BODY_BYTES: usize = 1 << 20;
 /// Maximum number of URLs or tags in one request.
 pub const MAX_PURGES: usize = 10_000;
+/// Maximum size of the normalized URLs or tags in one request.
+const MAX_TOTAL_BYTES: usize = 1 << 20;
 /// Maximum number of characters of an invalid value that an error message repeats.
 const MAX_QUOTED_CHARS: usize = 100;
 
@@ -71,7 +73,15 @@ impl PurgeRequest {
         let prefix =
             prefix.iter().map(|url| parse(url, |url| UrlPattern::parse(url).map(Purge::Prefix)));
         let tags = tags.iter().map(|tag| parse(tag, Purge::tag));
-        urls.chain(prefix).chain(tags).chain(all.then_some(Ok(Purge::All))).collect()
+        let purges = urls.chain(prefix).chain(tags).chain(all.then_some(Ok(Purge::All)));
+        let purges = purges.collect::<Result<Vec<_>, _>>()?;
+        // Percent-encoding can make the URLs longer than the request, and than the cluster's purge log.
+        if purges.iter().map(|purge| purge.to_string().len()).sum::<usize>() > MAX_TOTAL_BYTES {
+            let message =
+                "the URLs exceed 1 MiB when they are percent-encoded; send several requests";
+            return Err(CommandError::Invalid(message.to_owned()));
+        }
+        Ok(purges)
     }
 }
 

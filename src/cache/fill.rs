@@ -70,13 +70,12 @@ impl Store {
         if current.map(address) != found.map(address) && (found.is_some() || shared_id.is_some()) {
             return Joined::Changed;
         }
-        index.next_fill += 1;
-        let slot = (url, shared_id.unwrap_or(FillId::Unshared(index.next_fill)));
+        let outcome = Arc::new(OutcomeSender::new(None));
+        let slot = (url, shared_id.unwrap_or(unshared_id(&outcome)));
         if let Some(outcome) = index.fills.get(&slot) {
             let (receiver, outcome) = (outcome.subscribe(), Arc::clone(outcome));
             return Joined::Waiter(FillWaiter { receiver, handle: Handle { slot, outcome } });
         }
-        let outcome = Arc::new(OutcomeSender::new(None));
         index.fills.insert(slot.clone(), Arc::clone(&outcome));
         Joined::Leader(Fill { store: Arc::clone(self), handle: Handle { slot, outcome } })
     }
@@ -90,12 +89,23 @@ struct Handle {
 }
 
 impl Handle {
-    /// Removes the fill from `index`. Returns `false` if a purge or a waiter has already done so.
+    /// Removes the fill from `index`. Returns `false` if it was already removed, as by a purge.
     fn unregister(&self, index: &mut Index) -> bool {
         let registered = index.fills.get(&self.slot);
-        registered.is_some_and(|outcome| Arc::ptr_eq(outcome, &self.outcome))
-            && index.fills.remove(&self.slot).is_some()
+        match registered.is_some_and(|outcome| Arc::ptr_eq(outcome, &self.outcome)) {
+            true => index.fills.remove(&self.slot).is_some(),
+            false => index.fills.remove(&self.unshared_slot()).is_some(),
+        }
     }
+
+    fn unshared_slot(&self) -> (Arc<str>, FillId) {
+        (Arc::clone(&self.slot.0), unshared_id(&self.outcome))
+    }
+}
+
+/// The address of a value is unique while the value exists.
+fn unshared_id(outcome: &Arc<OutcomeSender>) -> FillId {
+    FillId::Unshared(Arc::as_ptr(outcome).addr())
 }
 
 /// The right to store one response. Dropping it releases the waiters.
@@ -217,8 +227,11 @@ impl FillWaiter {
         outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(FillOutcome::NotShared)
     }
 
-    /// Keeps later requests from joining the fill, and its response from being stored.
-    pub fn retire(self, store: &Store) {
-        self.handle.unregister(&mut store.index.lock());
+    /// Keeps later requests from joining the fill. It can still store its response.
+    pub fn stop_sharing(self, store: &Store) {
+        let mut index = store.index.lock();
+        if self.handle.unregister(&mut index) {
+            index.fills.insert(self.handle.unshared_slot(), self.handle.outcome);
+        }
     }
 }

@@ -14,7 +14,7 @@ use super::purge::{Purge, UrlRange, hash_tag};
 
 /// At least this many URLs are remembered, and as many tags.
 const MIN_REMEMBERED: usize = 28_000;
-const MAX_PREFIXES: usize = 64;
+const MAX_PREFIXES: usize = 1024;
 
 /// The times of this node's purges and invalidations.
 #[derive(Debug, Default)]
@@ -41,7 +41,11 @@ impl PurgeHistory {
             Purge::Url(url) => times.targets.raise(self.hasher.hash_one(url.target()), at),
             Purge::Tag(tag) => times.tags.raise(hash_tag(tag.as_bytes()), at),
             Purge::Prefix(prefix) => {
-                times.prefixes.push_back((prefix.prefix(), at));
+                let range = prefix.prefix();
+                times
+                    .prefixes
+                    .retain(|(earlier, earlier_at)| *earlier != range || *earlier_at > at);
+                times.prefixes.push_back((range, at));
                 if times.prefixes.len() > MAX_PREFIXES {
                     times.all = times.all.max(times.prefixes.pop_front().map(|(_, at)| at));
                 }

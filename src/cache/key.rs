@@ -78,7 +78,14 @@ pub(super) fn write_target(out: &mut String, raw_path: &str, query: Option<&str>
     out.push_str(path::normalize(raw_path).as_deref().unwrap_or(raw_path));
     if let Some(query) = query {
         out.push('?');
-        out.push_str(query);
+        match query.is_ascii() {
+            true => out.push_str(query),
+            // Browsers percent-encode these bytes, but other clients and operators may not.
+            false => query.bytes().for_each(|byte| match byte.is_ascii() {
+                true => out.push(byte.into()),
+                false => out.push_str(&format!("%{byte:02X}")),
+            }),
+        }
     }
 }
 

@@ -131,7 +131,8 @@ impl UrlPattern {
             Some(_) if !authority.contains('*') => {
                 let mut host = String::new();
                 write_host(&mut host, authority);
-                Some(host)
+                // A lone dot leaves nothing.
+                Some(Some(host).filter(|host| !host.is_empty()).ok_or(PurgeError::Url)?)
             }
             _ => return Err(PurgeError::Url),
         };
@@ -186,7 +187,7 @@ impl fmt::Display for UrlPattern {
 }
 
 /// A set of resource URLs. In sorted order, they are among the URLs that begin with `start`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UrlRange {
     pub(super) start: String,
     host: Option<String>,

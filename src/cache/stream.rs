@@ -76,6 +76,12 @@ impl BodyStream {
         Some(Arc::clone(content))
     }
 
+    /// Whether all data has arrived, although the end of the body may not have.
+    pub fn has_all_data(&self) -> bool {
+        let state = self.state.lock();
+        matches!(state.phase, Phase::Retained(_)) || self.length == Some(state.blocks.end())
+    }
+
     /// When data last arrived, unless the body is complete.
     pub fn silent_since(&self) -> Option<Instant> {
         let state = self.state.lock();

@@ -25,7 +25,15 @@ impl Node {
         let range = self.purges.issue(time::now(), purges);
         let mut responses = self.query_all(&PeerQuery::Purged(range)).await;
         if let Some(cluster) = &self.cluster {
-            explain_missing_nodes(&mut responses, &cluster.members());
+            let members = cluster.members();
+            explain_missing_nodes(&mut responses, &members);
+            if members.iter().all(|member| member.is_local) {
+                // This node has never reached its seeds, which may be serving the old responses.
+                responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
+                    node: seed.name.to_string(),
+                    why: "is a configured peer that this node has not reached yet".to_owned(),
+                }));
+            }
         }
         responses
     }

@@ -61,3 +61,16 @@ async fn every_node_has_applied_a_purge_when_it_returns_and_failed_nodes_are_lis
     assert!(missing.node == "n3" && missing.why.starts_with("has failed"), "{missing:?}");
     assert_applied(&nodes[1], "tag", "peer", 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_has_not_joined_lists_its_seeds_as_unconfirmed() {
+    let (backend, host, seed) = (Backend::echo().await, unique_host(), unique_host());
+    let cluster = format!("cluster: {{ bind_addr: \"{host}:9090\", peers: [\"{seed}:9090\"] }}");
+    let node =
+        TestNode::start(host, &(web_rule(host, &backends_yaml(&[&backend])) + &cluster)).await;
+    wait_until("the seed is listed", || async {
+        let result = purge(&node, &PurgeRequest { all: true, ..Default::default() }).await;
+        result.missing.iter().any(|missing| missing.node == format!("{seed}:9090"))
+    })
+    .await;
+}

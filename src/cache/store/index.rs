@@ -10,7 +10,7 @@ use crate::cache::resource::Resource;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cache) enum FillId {
     /// A fetch that no other request joins.
-    Unshared(u64),
+    Unshared(usize),
     /// The fetch for all requests with this context and `Vary` selection.
     Shared(Arc<[u8]>),
 }
@@ -22,7 +22,6 @@ pub(in crate::cache) struct Index {
     pub(super) tags: BTreeSet<(u64, Arc<str>)>,
     /// A purge removes the fetches for its URLs, which keeps their responses out of the store.
     pub(in crate::cache) fills: BTreeMap<(Arc<str>, FillId), Arc<OutcomeSender>>,
-    pub(in crate::cache) next_fill: u64,
     pub(super) max_size: usize,
     pub(super) responses: u64,
     pub(super) evictions: u64,

@@ -39,10 +39,17 @@ fn purge_removes_exactly_the_matching_urls() {
 
 #[test]
 fn invalid_purge_arguments_are_rejected() {
-    for text in ["", "ftp://a/", "http:///a", "*.a/", "a/b c", "a/%zz", "?q", "user@a/"] {
+    for text in ["", "ftp://a/", "http:///a", "*.a/", "a/b c", "a/%zz", "?q", "user@a/", "./page"] {
         assert!(UrlPattern::parse(text).is_err(), "{text}");
     }
     assert!(["", "a b", "a,b", "a\n"].iter().all(|tag| Purge::tag(tag).is_err()));
+}
+
+#[test]
+fn non_ascii_url_purges_the_form_that_browsers_send() {
+    let (caches, store) = new_store(MIB);
+    get("a/caf%C3%A9?q=%C3%A9").store(&store, "", 1);
+    assert_eq!(caches.purge(&url("a/café?q=é"), time::now()), 1);
 }
 
 #[test]
@@ -103,7 +110,9 @@ fn peer_copy_from_before_a_purge_is_recognized() {
         let (caches, store) = new_store(MIB);
         caches.purge(&purge, now + seconds(1));
         // Older prefixes are merged into one time for all URLs.
-        (0..200).for_each(|_| _ = caches.purge(&prefix("/other"), now - seconds(1)));
+        for index in 0..1100 {
+            caches.purge(&prefix(&format!("/other/{index}")), now - seconds(1));
+        }
         assert!(store.is_purged(&resource, tags.iter(), now), "{purge:?}");
         assert!(!store.is_purged(&resource, tags.iter(), now + seconds(2)), "{purge:?}");
     }
@@ -133,4 +142,20 @@ fn slow_fetch_does_not_replace_a_later_one() {
     get("a/").complete(&get("a/").lead(&store), now + seconds(1), "", 2);
     get("a/").complete(&slow, now, "", 1);
     assert_eq!(get("a/").find(&store, now).unwrap().content.length(), 2);
+}
+
+#[test]
+fn fetch_that_is_no_longer_shared_is_stored_unless_it_is_purged() {
+    for is_purged in [false, true] {
+        let (caches, store) = new_store(MIB);
+        let stalled = get("a/p").lead(&store);
+        let Joined::Waiter(waiter) = get("a/p").join(&store) else { panic!("no fill is running") };
+        waiter.stop_sharing(&store);
+        let _replacement = get("a/p").lead(&store);
+        if is_purged {
+            caches.purge(&url("a/p"), time::now());
+        }
+        get("a/p").complete(&stalled, time::now(), "", 1);
+        assert_eq!(get("a/p").is_stored(&store), !is_purged);
+    }
 }

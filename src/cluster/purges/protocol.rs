@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rand::seq::IteratorRandom;
+use rand::seq::{IteratorRandom, SliceRandom};
 
 use super::log::PurgeLog;
 use super::pull::Puller;
@@ -77,7 +77,10 @@ impl Protocol for PurgeProtocol {
                 if cx.local.has_left => {}
             Record::PurgeDigest(digest) => self.receive_digest(cx, from, *digest),
             Record::PullPurgeSummary(request) => self.purges.update(|log| {
-                send_summary(cx, log, from, &log.differing_rows(cx.now, &request.sums));
+                // If the traffic budget cuts the reply short, the next one has other rows.
+                let mut rows = log.differing_rows(cx.now, &request.sums);
+                rows.shuffle(cx.rng);
+                send_summary(cx, log, from, &rows);
             }),
             Record::PullPurges(pull) => self.reply_to_pull(cx, from, pull),
             _ => return Received::Unrecognized,
@@ -167,8 +170,9 @@ impl PurgeProtocol {
             if !dropped.is_empty() {
                 send_summary(cx, log, peer, &dropped);
             }
-            // The ranges take turns, so that a long one does not stall the others.
+            // The ranges take turns in random order, so that a long one does not stall the others.
             let (mut ranges, mut records) = (VecDeque::from(pull.ranges.clone()), Vec::new());
+            ranges.make_contiguous().shuffle(cx.rng);
             while let Some(mut range) = ranges.pop_front() {
                 let Some(batch) = log.next_batch(cx.now, &mut range) else { continue };
                 let record = Record::Purges(batch).to_bytes();

@@ -195,7 +195,7 @@ fn log_purge(purge: &Purge, cause: Cause, removed: u64) {
     let kind = purge.kind().label();
     match cause {
         Cause::Issued { is_local: true, .. } => {
-            tracing::info!(kind, selector = %purge, removed, "cache purged by an operator");
+            tracing::info!(kind, selector = %purge, removed, "cache purged");
         }
         Cause::Issued { .. } => {
             tracing::debug!(kind, selector = %purge, removed, "cache purged by a peer");

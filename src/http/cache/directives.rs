@@ -57,6 +57,8 @@ impl Directives {
                 Some(BareItem::Integer(number)) => u64::try_from(i64::from(*number)).ok(),
                 _ => None,
             };
+            directives.private |=
+                name.as_str() == "no-cache" && item != Some(&BareItem::Boolean(true));
             directives.add(name.as_str().as_bytes(), seconds);
         }
         (!dictionary.is_empty()).then_some(directives)

@@ -109,7 +109,7 @@ pub fn evaluate(
     // Applications often send personal pages without a lifetime of their own. A validation does not
     // make these safe to share, because a validator need not differ between users.
     let has_own_lifetime = stated_lifetime.is_some() && !lifetime.is_zero();
-    if !has_own_lifetime && !directives.public && directives.s_maxage.is_none() {
+    if !has_own_lifetime && !directives.public {
         if exchange.requester.audience == Audience::Credentials {
             return Err(Uncacheable::Authorization);
         }

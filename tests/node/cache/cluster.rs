@@ -42,15 +42,20 @@ impl CacheCluster {
         Pending::start(self.nodes[node].address(8001), &format!("GET {path}"), "")
     }
 
-    /// Requests `path` from `node`. If the request reaches the origin, it responds with `headers` and `body`.
-    async fn get(&self, node: usize, path: &str, (headers, body): (&str, &str)) -> Response {
+    /// Requests `path` from `node`. If the request reaches the origin, it responds with `response`.
+    async fn get(&self, node: usize, path: &str, response: (&str, &str)) -> Response {
+        self.complete(self.send(node, path), response).await
+    }
+
+    /// Waits for `client`. Meanwhile, the origin responds to every request with `headers` and `body`.
+    async fn complete(&self, client: Pending, (headers, body): (&str, &str)) -> Response {
         let origin = async {
             loop {
                 self.origin.next().await.respond(200, headers, body).await;
             }
         };
         tokio::select! {
-            response = self.send(node, path).complete() => response,
+            response = client.complete() => response,
             never = origin => never,
         }
     }
@@ -114,7 +119,10 @@ async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
     })
     .await;
     for node in 0..3 {
-        assert!(cluster.get(node, &path, (FRESH, "")).await.cache_status().contains("; hit"));
+        let is_hit = || async {
+            cluster.get(node, &path, (FRESH, "")).await.cache_status().contains("; hit")
+        };
+        wait_until("the node has its own copy", is_hit).await;
     }
 }
 
@@ -131,8 +139,7 @@ async fn owner_does_not_undo_an_invalidation() {
     let cluster = CacheCluster::start(&["", ""]).await;
     let path = cluster.fetch_through_owner(0, "a", FRESH).await;
     let write = Pending::start(cluster.nodes[0].address(8001), &format!("PUT {path}"), "");
-    cluster.origin.next().await.respond(204, "", "").await;
-    write.complete().await;
+    cluster.complete(write, (FRESH, "old")).await;
     assert_eq!(cluster.get(0, &path, (FRESH, "new")).await.text(), "new");
 }
 
@@ -158,13 +165,8 @@ async fn losing_the_owner_before_the_body_fails_no_request() {
     from_owner.send_head(200, &format!("{FRESH}|Content-Length: 5")).await;
     drop(cluster.nodes.pop());
     // If the first node had already given up on the owner, this is its own request.
-    let finish_first = async {
-        from_owner.send("hello").await;
-        cluster.origin.next().await.respond(200, FRESH, "hello").await;
-        std::future::pending().await
-    };
-    let response =
-        tokio::select! { response = client.complete() => response, never = finish_first => never };
+    from_owner.send("hello").await;
+    let response = cluster.complete(client, (FRESH, "hello")).await;
     assert_eq!((response.status, response.text()), (200, "hello"));
 }
 

@@ -57,6 +57,7 @@ fn private_and_useless_responses_are_not_stored() {
         ("Cache-Control: max-age=5|Vary: a b", VaryAll),
         ("ETag: \"a\"|Last-Modified: Fri, 31 Dec 1999 23:00:00 GMT", NoLifetime),
         ("Cache-Control: max-age=5|Age: 5", Expired),
+        ("CDN-Cache-Control: no-cache=\"X-Token\"|ETag: \"a\"", Private),
         ("Cache-Control: note=\"open, max-age=5", Expired),
         ("Cache-Control: max-age=5, no-cache=\"X-Token\"|ETag: \"a\"", Private),
         ("Cache-Control: max-age=5|Content-Type: Text/Event-Stream ; charset=utf-8", EventStream),
@@ -103,7 +104,7 @@ fn default_ttl_applies_only_where_it_is_safe() {
 
 #[test]
 fn validator_alone_does_not_make_a_personal_response_storable() {
-    let headers = "Cache-Control: no-cache, must-revalidate|ETag: \"v1\"";
+    let headers = "Cache-Control: s-maxage=0, must-revalidate|ETag: \"v1\"";
     let requester = Requester { audience: Audience::Credentials, no_store: false };
     assert_eq!(
         Case { requester, ..Case::default() }.lifetime(headers),

@@ -92,6 +92,13 @@ fn start(
             body = Body::Complete(Arc::clone(stored));
         }
     }
+    if cx.client.is_multiplexed()
+        && matches!(body, Body::Streaming(_))
+        && body.length() == Some(range.end)
+    {
+        // Trailers can follow a body of declared length, so it is read to its end.
+        range.end = u64::MAX;
+    }
     cx.record.record_response_start(final_status, now, coding);
     let mut sender = BodySender::new(cx, body, range, framing.framing, compressor);
     let result = sender.start(task, cx, head, is_paced, !framing.keep_alive);
@@ -148,7 +155,7 @@ fn encode_head(
     );
     let framing = match head {
         _ if cx.request.is_head || status == 304 => Framing::None,
-        Head::Private(_, framing) if is_unchanged => *framing,
+        Head::Private { framing, .. } if is_unchanged => *framing,
         _ => framing_of(sent_length),
     };
     let content = match (head, body) {
@@ -176,11 +183,13 @@ fn choose_portion<'a>(
     headers: &RequestHeaders,
 ) -> Portion<'a> {
     let (stored, fields) = (head.stored(), || request.head.fields());
-    // The fill may have withheld these headers from the backend. A private response can differ with
-    // every request, so they apply only if the backend shows that it would have applied them.
-    let supports = |name: &str| {
-        matches!(head, Head::Shared(_))
-            || stored.fields.get(name).is_some_and(|value| value != b"none")
+    // A private response can differ with every request, so the headers that the fill has withheld
+    // apply only if the backend shows that it would have applied them.
+    let supports = |name: &str| match head {
+        Head::Shared(_) => true,
+        Head::Private { is_passthrough, .. } => {
+            !is_passthrough && stored.fields.get(name).is_some_and(|value| value != b"none")
+        }
     };
     let portion =
         |status, reason, range, content_range| Portion { status, reason, range, content_range };

@@ -33,6 +33,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the owner may be silent once clients are receiving the body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a head without a body is held back. Only then can later requests see that it has stalled.
+const MAX_HOLD: Duration = Duration::from_secs(5);
+
 /// How the owner ended an exchange.
 enum Ending {
     /// The connection can carry another fetch.
@@ -140,11 +143,17 @@ async fn receive(
         return Ok(Ending::Abandoned(PeerResult::Declined));
     };
     // The head is held back until the body starts, so that the request can still go to a backend.
+    let publish_at = time::now() + MAX_HOLD;
     loop {
         let silence = if sink.is_published() { BODY_TIMEOUT } else { HEAD_TIMEOUT };
         let data = match timeout(silence, Message::read(stream)).await?? {
             Message::Data(data) => data,
-            Message::Heartbeat if is_storable => continue,
+            Message::Heartbeat if is_storable => {
+                if time::now() >= publish_at {
+                    sink.publish();
+                }
+                continue;
+            }
             // The client of an event stream is waiting for the head.
             Message::Heartbeat => Bytes::new(),
             Message::End(trailers) => {

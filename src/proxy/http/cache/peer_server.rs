@@ -169,7 +169,7 @@ impl Responder<'_> {
                 framing_of(body.length()),
                 [entry.fetched_at, entry.body_fetched_at].map(micros_ago),
             ),
-            Head::Private(_, framing) => (*framing, [0; 2]),
+            Head::Private { framing, .. } => (*framing, [0; 2]),
         };
         let response = PeerResponse {
             status: head.stored().status,

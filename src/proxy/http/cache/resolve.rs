@@ -174,19 +174,26 @@ async fn wait_for_fill(
         SharedBody::Complete(_) => false,
     };
     if is_stalled || request.store.has_purged_tag(&entry) {
-        waiter.retire(&request.store);
+        waiter.stop_sharing(&request.store);
         return AfterWait::Retry(None);
     }
     if !entry.is_selected_by(&request.fields()) {
         return AfterWait::Retry(Some(entry));
     }
     let is_usable = is_usable_now || !joined_late && entry.freshness.is_reusable();
-    let body = match body {
-        _ if !is_usable || !request.requester.accepts(&entry.freshness) => None,
-        SharedBody::Complete(content) => Some(Body::Complete(content)),
-        SharedBody::Streaming(stream) => stream.join().map(Body::Streaming),
+    let (body, has_all_data) = match body {
+        _ if !is_usable || !request.requester.accepts(&entry.freshness) => (None, false),
+        SharedBody::Complete(content) => (Some(Body::Complete(content)), true),
+        SharedBody::Streaming(stream) => {
+            (stream.join().map(Body::Streaming), stream.has_all_data())
+        }
     };
     let Some(body) = body else { return AfterWait::FetchAlone };
-    let response = CachedResponse::shared(entry, body, (CacheResult::Coalesced, Some(reason)), now);
+    // A request that arrives just before the response is stored waits for nothing.
+    let source = match joined_late && has_all_data {
+        true => (CacheResult::Hit, None),
+        false => (CacheResult::Coalesced, Some(reason)),
+    };
+    let response = CachedResponse::shared(entry, body, source, now);
     AfterWait::Use(Box::new(CachedResponse { interest: Some(waiter), ..response }))
 }

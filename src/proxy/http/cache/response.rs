@@ -21,7 +21,12 @@ pub(super) enum Head {
     /// A response that any matching request may get.
     Shared(Arc<Entry>),
     /// A response for the leader alone, as the backend sent it.
-    Private(Box<StoredHead>, Framing),
+    Private {
+        head: Box<StoredHead>,
+        framing: Framing,
+        /// The backend has already applied the client's conditions and range.
+        is_passthrough: bool,
+    },
 }
 
 pub(super) enum Body {
@@ -52,7 +57,7 @@ impl Head {
     pub(super) fn stored(&self) -> &StoredHead {
         match self {
             Head::Shared(entry) => &entry.head,
-            Head::Private(head, _) => head,
+            Head::Private { head, .. } => head,
         }
     }
 }

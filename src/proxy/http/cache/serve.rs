@@ -170,6 +170,9 @@ fn cache_key(request: &Request, route: &Route, cache: &RouteCache) -> CacheKey {
         port: if route.options.disclosure.forwarded_port { digits.format(origin.port) } else { "" },
     };
     let mut context = prefix.encode();
+    if let Some(query) = head.query().filter(|query| !query.is_ascii()) {
+        context.extend([b"raw-query:", query.as_bytes(), b"\n"].concat());
+    }
     write_url_headers(&mut context, head.fields(), &origin);
     CacheKey { url, context }
 }

@@ -154,7 +154,7 @@ impl FillSink {
             }
             Err(reason) => {
                 body.stop_retaining(&self.request);
-                let private = Head::Private(Box::new(StoredHead::verbatim(head)), head.body);
+                let private = self.private_head(StoredHead::verbatim(head), head.body);
                 self.keep_private(private, Body::Streaming(reader), reason, head.status);
                 self.check_range(stored_head);
                 None
@@ -172,6 +172,10 @@ impl FillSink {
         fetched_at: Instant,
     ) -> bool {
         let Some(Stored { entry: stale, content }) = self.plan.stale.take() else { return false };
+        // If the stale response was evicted meanwhile, a purge by tag could not find this fill.
+        if self.request.store.has_purged_tag(&stale) {
+            return false;
+        }
         let update = StoredHead::end_to_end(not_modified, current_date);
         let Some(head) = stale.head.updated_by(&update) else { return false };
         let body = Body::Complete(Arc::clone(&content));
@@ -184,7 +188,7 @@ impl FillSink {
                 self.fill.commit(Stored { entry, content }, &self.request.fields());
             }
             Err(reason) => {
-                let private = Head::Private(Box::new(head), framing_of(Some(content.length())));
+                let private = self.private_head(head, framing_of(Some(content.length())));
                 self.keep_private(private, body, reason, 304);
             }
         }
@@ -212,7 +216,7 @@ impl FillSink {
 
     /// Whether as many bytes have arrived as the head declared.
     pub(super) fn is_body_complete(&self) -> bool {
-        self.body.as_ref().is_some_and(IncomingBody::is_complete)
+        self.body.as_ref().is_some_and(|body| body.stream().has_all_data())
     }
 
     /// The most that should be read for one call of [`FillSink::append`].
@@ -259,6 +263,10 @@ impl FillSink {
             unix_now: time::unix_ms() / 1000,
         };
         evaluate(head, &exchange, &request.settings.defaults)
+    }
+
+    fn private_head(&self, head: StoredHead, framing: Framing) -> Head {
+        Head::Private { head: Box::new(head), framing, is_passthrough: self.plan.is_passthrough }
     }
 
     fn new_entry(&self, fetched: FetchedHead) -> Arc<Entry> {

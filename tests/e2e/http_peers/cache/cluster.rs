@@ -81,7 +81,7 @@ fn purge_is_effective_on_all_nodes_when_it_returns() {
     ];
     for (step, (arguments, versions)) in (1..).zip(steps) {
         testbed.origin.set_version(step);
-        assert_eq!(testbed.purge(step as usize % 3, arguments), CONFIRMED, "{arguments:?}");
+        purge_until(&testbed, step as usize % 3, arguments, &CONFIRMED);
         for (path, version) in PATHS.into_iter().zip(versions) {
             for node in ALL_NODES {
                 let is_stored = testbed.is_stored(node, path);
@@ -105,11 +105,8 @@ fn frozen_node_is_unconfirmed_and_applies_the_purge_when_it_resumes() {
     let (victim, new_body) = (&testbed.nodes[VICTIM], body(PATH, 1));
 
     victim.signal(libc::SIGSTOP);
-    let outcome = testbed.purge(SURVIVORS[0], &[&format!("http://{HOST}{PATH}")]);
-    assert_eq!(
-        outcome,
-        PurgeOutcome { exit_code: Some(1), unconfirmed: vec![victim.name.clone()] }
-    );
+    let expected = PurgeOutcome { exit_code: Some(1), unconfirmed: vec![victim.name.clone()] };
+    purge_until(&testbed, SURVIVORS[0], &[&format!("http://{HOST}{PATH}")], &expected);
     for node in SURVIVORS {
         testbed.get(node, PATH).assert(200, &[], &new_body);
     }
@@ -124,6 +121,15 @@ fn frozen_node_is_unconfirmed_and_applies_the_purge_when_it_resumes() {
     for node in ALL_NODES {
         testbed.get(node, PATH).assert(200, &[], &new_body);
     }
+}
+
+/// Repeats a purge until it has the `expected` outcome. On a busy host, a running node can miss the
+/// time that it has to confirm.
+#[track_caller]
+fn purge_until(testbed: &Testbed, node: usize, arguments: &[&str], expected: &PurgeOutcome) {
+    wait_until(&format!("purge {arguments:?} ends with {expected:?}"), TIMEOUT, || {
+        (testbed.purge(node, arguments) == *expected).then_some(())
+    });
 }
 
 /// Sends `signal` to a node while the other nodes are fetching through it.

@@ -68,10 +68,6 @@ impl IncomingBody {
         self._client_charge = connection.map(|client| client.memory.charge(RELAY_READ_SIZE));
     }
 
-    pub(super) fn is_complete(&self) -> bool {
-        self.stream().length() == Some(self.writer.written())
-    }
-
     pub(super) fn max_read(&self) -> usize {
         if self.entry.is_some() { usize::MAX } else { RELAY_READ_SIZE }
     }
