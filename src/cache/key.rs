@@ -1,6 +1,5 @@
 //! The cache key.
 
-use crate::http::authority::Authority;
 use crate::http::path;
 
 /// Separates the request target from the host in a resource URL. Neither can contain it.
@@ -89,9 +88,11 @@ pub(super) fn write_target(out: &mut String, raw_path: &str, query: Option<&str>
     }
 }
 
-/// Appends the lowercase host, without its port or a trailing dot.
+/// Appends the host of a valid `authority` in lowercase, without its port or a trailing dot.
 pub(super) fn write_host(out: &mut String, authority: &str) {
-    let host = Authority::parse(authority.as_bytes()).map_or(authority, |parsed| parsed.host);
+    // The colons in an IPv6 address are followed by a bracket.
+    let host = authority.trim_end_matches(|character: char| character.is_ascii_digit());
+    let host = host.strip_suffix(':').unwrap_or(authority);
     let start = out.len();
     out.push_str(host.strip_suffix('.').unwrap_or(host));
     out[start..].make_ascii_lowercase();

@@ -36,6 +36,11 @@ impl HeaderList {
         self.names.capacity() + self.values.capacity()
     }
 
+    /// Makes room for one more header, so that writing its value in parts does not reallocate.
+    pub fn reserve_value(&mut self, value_len: usize) {
+        self.values.reserve(ENTRY_PREFIX + value_len);
+    }
+
     /// The headers, in order.
     pub fn iter(&self) -> Fields<'_> {
         Fields { names: &self.names, values: &self.values }

@@ -38,6 +38,19 @@ fn purge_removes_exactly_the_matching_urls() {
 }
 
 #[test]
+fn resource_url_has_the_host_without_its_port() {
+    for (authority, host) in [
+        ("A1:80", "a1"),
+        ("a.:", "a"),
+        ("10.0.0.1", "10.0.0.1"),
+        ("[::1]", "[::1]"),
+        ("[::1]:8", "[::1]"),
+    ] {
+        assert_eq!(resource_url(authority, "/", None), format!("/ {host}"));
+    }
+}
+
+#[test]
 fn invalid_purge_arguments_are_rejected() {
     for text in ["", "ftp://a/", "http:///a", "*.a/", "a/b c", "a/%zz", "?q", "user@a/", "./page"] {
         assert!(UrlPattern::parse(text).is_err(), "{text}");

@@ -27,6 +27,7 @@ impl CacheFilter {
         if let Some(status) = &request.cache_status
             && !response.edits.replaces("Cache-Status")
         {
+            response.added_headers.reserve_value(80);
             response.added_headers.add_with("Cache-Status", |out| status.write(out));
         }
         if !is_safe_method(request.head.method())
