@@ -69,11 +69,11 @@ fn rows_preserve_purges_and_unknown_kinds_purge_everything() {
 fn long_purges_are_widened_to_fit_in_a_datagram() {
     let (now, mut log) = (time::now(), new_log(u64::MAX));
     let host = ["a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(61)].join(".");
-    let target = format!("/?q{}", "é".repeat(8192));
+    let target = format!("/?q{}", "%C3%A9".repeat(2730));
     let purges = vec![url(&format!("{host}{target}")), Purge::Tag("t".repeat(MAX_PURGE_TEXT + 1))];
     let mut range = log.issue(now, purges.clone());
     let batch = log.next_batch(now + 1000 * SECOND, &mut range).unwrap();
-    let prefix = UrlPattern::from_normalized(Some(&host), &target[..MAX_PURGE_TEXT - 1]);
+    let prefix = UrlPattern::from_normalized(Some(&host), &target[..MAX_PURGE_TEXT]);
     assert_eq!(
         Vec::from_iter(batch.rows.iter().map(from_row)),
         [Purge::Prefix(prefix), Purge::All]

@@ -145,7 +145,8 @@ async fn event_stream_is_relayed_immediately_and_ends_with_its_client() {
     request.send_chunk("data: 1\n\n").await;
     assert!(response.read_to(9).await);
     drop(response);
-    request.wait_for_close().await;
+    // The client sends a FIN first, which looks like a half-close until the next write fails.
+    request.send_chunks_until_closed("data: 2\n\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

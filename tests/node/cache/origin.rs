@@ -1,5 +1,7 @@
 //! An origin server that hands each request to the test.
 
+use std::time::Duration;
+
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
@@ -79,8 +81,13 @@ impl Received {
         let _ = self.stream.write_all(text.as_bytes()).await;
     }
 
-    pub(super) async fn wait_for_close(mut self) {
-        let closed = timeout(TEST_TIMEOUT, self.stream.read(&mut [0])).await;
-        assert!(matches!(closed, Ok(Ok(0) | Err(_))), "{closed:?}");
+    /// Sends `data` as a chunk every few milliseconds, until tidegate closes the connection.
+    pub(super) async fn send_chunks_until_closed(mut self, data: &str) {
+        let sending = async {
+            while timeout(Duration::from_millis(10), self.stream.read(&mut [0])).await.is_err() {
+                self.send_chunk(data).await;
+            }
+        };
+        timeout(TEST_TIMEOUT, sending).await.expect("the connection did not close");
     }
 }
