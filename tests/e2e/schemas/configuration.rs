@@ -33,7 +33,7 @@ const RULE_MISTAKES: &[(&str, &str)] = &[
     ("auth: { enabled: false }", "auth: { realm: staff }"),
     ("sticky: \"header:X-User\"", "sticky: header"),
     ("compression: yes", "compression: gzip"),
-    ("cache: { enabled: false }", "cache: { enabled: true }"),
+    ("cache: { max_size: 1GiB }", "cache: { max_size: large }"),
     ("routes: [{ backends: [\"app:80\"] }]", "routes: [{ backends: [app] }]"),
     ("routes: [{ redirect: /a }]", "routes: [{ redirect: { status: 301 } }]"),
     ("routes: [{ respond: 404 }]", "routes: [{ respond: 404, http: { max_streams: 5 } }]"),
