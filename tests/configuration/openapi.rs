@@ -9,8 +9,15 @@ use serde_json::Value;
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING_FILES: [&str; 6] =
-    ["routes/route.rs", "views.rs", "commands.rs", "connections.rs", "assets.rs", "manual.rs"];
+const ROUTING_FILES: [&str; 7] = [
+    "routes/route.rs",
+    "views.rs",
+    "commands.rs",
+    "connections.rs",
+    "purge.rs",
+    "assets.rs",
+    "manual.rs",
+];
 
 fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap()
