@@ -5,9 +5,10 @@
 // appears, and a follower connects if it receives nothing for a while. Web Locks and shared workers would require a
 // trusted TLS certificate.
 
-/** The node sends a message every second. A follower connects itself after this long without one. */
-const FOLLOWER_TIMEOUT_MS = 1500;
-/** Connections can die silently, so the leader reconnects after this timeout, with exponential backoff. */
+/**
+ * The node sends a message every second. Connections can die silently, so the leader reconnects after this timeout, with
+ * exponential backoff. A follower connects itself after half of the timeout.
+ */
 const [INITIAL_TIMEOUT_MS, MAX_TIMEOUT_MS] = [3000, 60_000];
 const CHECK_INTERVAL_MS = 400;
 
@@ -15,6 +16,17 @@ const CHECK_INTERVAL_MS = 400;
 const channel = new BroadcastChannel(`overview ${new URL(".", location).pathname}`);
 /** `turn` identifies the current leader. Later leaders have greater values. */
 let [stream, turn, lastMessage, timeout] = [null, "", -Infinity, INITIAL_TIMEOUT_MS];
+
+function doubleTimeout() {
+  timeout = Math.min(2 * timeout, MAX_TIMEOUT_MS);
+}
+
+/** Only data resets the timeout. Otherwise a first update that is slower than the timeout would never arrive. */
+function restartTimer(type) {
+  lastMessage = type === "end" ? -Infinity : performance.now();
+  if (type === "open") doubleTimeout();
+  else timeout = INITIAL_TIMEOUT_MS;
+}
 
 /**
  * Subscribes while the page is visible. `onMessage(kind, data)` receives all messages in order from the start of a
@@ -31,7 +43,7 @@ export function listen(onMessage, onRejected) {
     const source = new EventSource(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`);
     [stream, turn, lastMessage] = [source, `${Date.now()} ${Math.random()}`, performance.now()];
     const forward = ({ type, data }) => {
-      [lastMessage, timeout] = [performance.now(), INITIAL_TIMEOUT_MS];
+      restartTimer(type);
       channel.postMessage({ turn, type, data });
       if (type !== "open") onMessage(type, data);
     };
@@ -52,7 +64,7 @@ export function listen(onMessage, onRejected) {
     }
     // Updates are deltas, so only follow a stream that this window has seen from its start.
     if (stream || message.turn !== turn) return;
-    lastMessage = message.type === "end" ? -Infinity : performance.now();
+    restartTimer(message.type);
     if (message.type === "message" || message.type === "happened") onMessage(message.type, message.data);
   };
   const checkConnection = () => {
@@ -61,8 +73,8 @@ export function listen(onMessage, onRejected) {
       stop();
       // A hidden page misses updates, so it needs a new stream when it becomes visible.
       [turn, lastMessage] = ["", -Infinity];
-    } else if (performance.now() - lastMessage > (stream ? timeout : FOLLOWER_TIMEOUT_MS)) {
-      if (stream) timeout = Math.min(2 * timeout, MAX_TIMEOUT_MS);
+    } else if (performance.now() - lastMessage > (stream ? timeout : timeout / 2)) {
+      if (stream) doubleTimeout();
       connect();
     }
   };

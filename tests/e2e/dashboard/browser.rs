@@ -16,6 +16,9 @@ pub(crate) const CHROMIUM: [Requirement; 2] = [
     Requirement::Tool("chromedriver", "chromium-driver"),
 ];
 
+/// How long to wait for a page state. A browser is slow while other tests occupy every CPU.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -124,7 +127,7 @@ impl Browser {
             format!("{description}\nthe page shows: {verdict}")
         };
         wait_until_with_message(
-            DEFAULT_TIMEOUT,
+            PAGE_TIMEOUT,
             || (self.run_script(&script) == true).then_some(()),
             message,
         )

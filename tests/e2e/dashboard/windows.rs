@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
+use std::time::Duration;
 
 use super::browser::{Browser, CHROMIUM, Page};
 use super::cluster::start_cluster;
@@ -77,7 +78,8 @@ struct BlackholeProxy {
 }
 
 impl BlackholeProxy {
-    fn start(node: SocketAddr) -> BlackholeProxy {
+    /// Starts a proxy that delays the first event of every event stream by `first_event_delay`.
+    fn start(node: SocketAddr, first_event_delay: Duration) -> BlackholeProxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (last_dropped, opened) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -99,7 +101,7 @@ impl BlackholeProxy {
                         while let Ok(length @ 1..) = from.read(&mut buffer) {
                             // A dead connection discards data without notifying either side.
                             if connection_number > last_dropped.load(SeqCst)
-                                && to.write_all(&buffer[..length]).is_err()
+                                && forward(&mut to, &buffer[..length], first_event_delay).is_err()
                             {
                                 break;
                             }
@@ -118,12 +120,37 @@ impl BlackholeProxy {
     }
 }
 
+/// Writes `data`, and pauses for `delay` after the headers if it starts an event stream.
+fn forward(to: &mut TcpStream, data: &[u8], delay: Duration) -> std::io::Result<()> {
+    let head_end = data.windows(4).position(|bytes| bytes == b"\r\n\r\n").map_or(0, |at| at + 4);
+    let (head, rest) = data.split_at(head_end);
+    to.write_all(head)?;
+    if head.starts_with(b"HTTP/") && String::from_utf8_lossy(head).contains("text/event-stream") {
+        thread::sleep(delay);
+    }
+    to.write_all(rest)
+}
+
+/// The first update is the largest. Windows must not keep restarting the stream before it arrives.
+#[test]
+#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+fn windows_load_when_the_first_update_is_slow() {
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let (_backend, node) = start_node();
+    let proxy = BlackholeProxy::start(node.admin, Duration::from_secs(4));
+    let browser = Browser::start();
+    for page in [(); 2].map(|()| browser.open(&format!("http://{}/", proxy.address))) {
+        browser.switch_to(&page);
+        browser.wait_until("the page has loaded", "document.querySelector('#backends summary')");
+    }
+}
+
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn page_reconnects_after_silent_connection_loss() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (_backend, node) = start_node();
-    let proxy = BlackholeProxy::start(node.admin);
+    let proxy = BlackholeProxy::start(node.admin, Duration::ZERO);
     let browser = Browser::start();
     browser.open(&format!("http://{}/", proxy.address));
     browser.wait_until("the page has loaded", "document.querySelector('#backends summary')");
