@@ -51,11 +51,12 @@ fn shows_traffic_breakdown_and_merges_duplicate_failures() {
     let (healthy_addr, failing_addr) =
         (healthy.address().to_string(), failing.address().to_string());
     let ports = [(); 3].map(|()| free_port([0, 0, 0, 0].into()));
+    // Ejection is off, because its event could fall between the events that are to be merged.
     let nodes = start_cluster(2, |ip| {
         let rule = |(name, port): (&str, u16)| {
             format!(
                 "  - {{ name: {name}, listen: \"{ip}:{port}\", protocol: http, backends: [\"{healthy_addr}\", \"{failing_addr}\"], \
-                 health_check: {{ interval: 500ms, rise: 1, fall: 2 }} }}\n"
+                 health_check: {{ interval: 500ms, rise: 1, fall: 2 }}, outlier: {{ failures: 0 }} }}\n"
             )
         };
         ["api", "shop", "web"].into_iter().zip(ports).map(rule).collect()

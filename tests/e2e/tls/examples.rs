@@ -259,17 +259,18 @@ fn check_optional_client_certs(text: &str) {
     let (node, web) = start_example(&certs, text, &[("127.0.0.1:8000", backend.address())]);
     let [_, cert, _, key] = certs.client_cert_args("client.a");
     let cert_args = ["--cert", &cert, "--key", &key];
-    let mut admitted = [0, 0];
-    for (i, extra_args) in [&cert_args[..], &[]].into_iter().enumerate() {
-        // Each client has its own token bucket.
-        let first_rejection = (0..20).find(|_| {
+    for extra_args in [&cert_args[..], &[]] {
+        // Each client has its own token bucket, which gains one token per second.
+        let start = std::time::Instant::now();
+        let first_rejection = (0..100).find(|_| {
             let (url, resolve, ca) = curl_target(&certs, web, "localhost");
             let arguments = [&["--cacert", &ca, "--resolve", &resolve, &url], extra_args].concat();
             super::try_curl(&arguments).is_none()
         });
-        admitted[i] = first_rejection.expect("the limit is reached");
+        let admitted = first_rejection.expect("the limit is reached");
+        let max_admitted = 6 + start.elapsed().as_secs();
+        assert!((5..=max_admitted).contains(&admitted), "{admitted} of at most {max_admitted}");
     }
-    assert!(admitted.iter().all(|admitted| (5..=7).contains(admitted)), "{admitted:?}");
     wait_for_sessions(&node, "rate_limited", 2);
     let [_, cert, _, key] = certs.client_cert_args("revoked");
     get_expect_failure(&certs, web, "localhost", &["--cert", &cert, "--key", &key]);
