@@ -1,4 +1,4 @@
-//! What a fetch reports to the requests that are waiting for it.
+//! The outcome that a fetch reports to the requests that are waiting for it.
 
 use std::sync::Arc;
 

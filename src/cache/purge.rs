@@ -1,4 +1,4 @@
-//! What a purge removes.
+//! Selects the responses that a purge removes.
 
 use std::fmt;
 

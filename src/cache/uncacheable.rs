@@ -24,7 +24,7 @@ pub struct UncacheableResponse {
     pub status: u16,
     /// When it arrived.
     pub at: Instant,
-    /// Its request had credentials or `no-store`, unlike the other requests for the URL.
+    /// The request had credentials or `no-store`, unlike the other requests for the URL.
     pub is_special_request: bool,
 }
 

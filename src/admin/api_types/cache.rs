@@ -148,13 +148,13 @@ pub struct StoredVariant {
     pub tags: Vec<String>,
     /// The number of tags that are not listed.
     pub tags_omitted: usize,
-    /// Its `ETag` header.
+    /// The response's `ETag` header.
     pub etag: Option<String>,
     /// Its `Last-Modified` header.
     pub last_modified: Option<String>,
 }
 
-/// What a stored response can be used for.
+/// The ways in which a stored response can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VariantFreshness {

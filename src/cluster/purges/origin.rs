@@ -1,4 +1,4 @@
-//! What a node knows about the purges of one origin.
+//! A node's record of the purges of one origin.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -27,13 +27,13 @@ pub struct Freshness {
 pub enum Usability {
     /// It can be sent.
     Fresh,
-    /// It is stale, but the client accepts that.
+    /// The response is stale, but the client accepts that.
     AcceptedStale,
-    /// It can be sent while it is revalidated in the background.
+    /// The response can be sent while it is revalidated in the background.
     WhileRevalidating,
     /// It can be sent only if the backend fails.
     OnError,
-    /// It must be revalidated first.
+    /// The response must be revalidated first.
     Expired,
 }
 

@@ -1,4 +1,4 @@
-//! What the cache did for a request, as reported in metrics, the access log and `Cache-Status`
+//! The cache's result for a request, as reported in metrics, the access log and `Cache-Status`
 //! (RFC 9211).
 
 use super::storable::Uncacheable;

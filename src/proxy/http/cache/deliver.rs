@@ -170,7 +170,7 @@ fn encode_head(
 struct Portion<'a> {
     status: u16,
     reason: &'a str,
-    /// It ends at `u64::MAX` if the length is unknown.
+    /// The bytes to send. The range ends at `u64::MAX` if the length is unknown.
     range: Range<u64>,
     content_range: Option<String>,
 }

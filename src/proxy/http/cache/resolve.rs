@@ -45,7 +45,7 @@ pub(super) enum Resolution {
     NotStored,
 }
 
-/// What a waiter does once the response head has arrived.
+/// A waiter's next step after the response head has arrived.
 enum AfterWait {
     Use(Box<CachedResponse>),
     /// Look the request up again. The entry, if any, shows which headers select a variant.
