@@ -30,6 +30,7 @@ mod purge;
 mod show_config;
 mod test_tools;
 mod top;
+mod upgrade;
 mod user;
 
 use std::ffi::OsString;
@@ -142,6 +143,9 @@ enum Command {
     /// Reload a node's configuration and wait for the result. Also reopens the access log, like
     /// SIGHUP. If the configuration is rejected, prints every error and exits 1
     Reload(NodeArgs),
+    /// Replace a node's running binary without dropping connections. Install the new binary at the
+    /// same path first. If the new process fails, the node keeps running and the command exits 1
+    Upgrade(upgrade::UpgradeArgs),
     /// Shut down a node gracefully. The node drains its connections, leaves the cluster and exits
     Leave(NodeArgs),
     /// Make the cluster stop expecting a node that is gone for good
@@ -233,6 +237,7 @@ pub fn main() -> ExitCode {
         Command::Purge(args) => purge::run(args),
         Command::Health(args) => admin_api::health(&args),
         Command::Reload(args) => admin_api::reload(&args),
+        Command::Upgrade(args) => upgrade::run(&args),
         Command::Leave(args) => admin_api::leave(&args),
         Command::Forget(args) => forget::forget(&args),
         Command::Keys(command) => keys::command::run(command),

@@ -11,6 +11,7 @@ mod peers;
 mod requests;
 mod rules;
 mod status;
+mod upgrade;
 
 pub use all_nodes::{MissingNode, NodeResponse, NodeResponses};
 pub use backends::{Backend, Backends, CheckResult, Circuit};
@@ -29,3 +30,4 @@ pub use status::{
     CertificateStatus, ConfigStatus, GossipStatus, ReloadResult, RuleChange, StateStatus, Status,
     TicketStatus, UnservedRule,
 };
+pub use upgrade::{DrainingProcess, NodeProcess, Upgraded};

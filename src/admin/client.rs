@@ -10,10 +10,11 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status};
+use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status, Upgraded};
 use super::commands::CommandKind;
 use super::connections::{self, ConnectionFilter, KillResult};
 use super::purge::{self, PurgeRequest, PurgeResult};
+use super::upgrade;
 use crate::net::tls::Trust;
 
 pub use self::error::ClientError;
@@ -23,6 +24,8 @@ pub use self::target::{DEFAULT_URL, Target, TargetError};
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default timeout of a reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the handover and the response, after the new process of an upgrade is ready.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(45);
 /// The polling interval while waiting for a reload to finish.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -136,6 +139,24 @@ impl Client {
         tokio::time::timeout(RELOAD_TIMEOUT, wait_for_result)
             .await
             .unwrap_or_else(|_| Err(ClientError::TimedOut(self.target.clone(), RELOAD_TIMEOUT)))
+    }
+
+    /// Replaces the node's binary, and waits for the result. The new process must be ready within
+    /// `timeout`.
+    ///
+    /// # Errors
+    /// The request or the upgrade failed.
+    pub async fn upgrade(&self, timeout: Duration) -> Result<Upgraded, ClientError> {
+        let path = format!("{}?timeout={}ms", upgrade::PATH, timeout.as_millis());
+        let client = self.clone().with_timeout(timeout + HANDOVER_TIMEOUT);
+        let (status, body) = client.send(Method::POST, &path, None).await?;
+        if status == StatusCode::NOT_FOUND && serde_json::from_str::<ErrorBody>(&body).is_ok() {
+            let reason = "it runs a version without `tidegate upgrade`; restart it instead";
+            return Err(ClientError::Rejected(self.target.clone(), reason.to_owned()));
+        }
+        self.expect_status(StatusCode::OK, status, &body)?;
+        serde_json::from_str(&body)
+            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))
     }
 
     /// Makes the node leave its cluster and stop.

@@ -371,6 +371,15 @@ impl NodeApi for FakeNode {
         Ok(self.status.config.reloads + 1)
     }
 
+    fn upgrade(
+        &self,
+        timeout: std::time::Duration,
+    ) -> ApiFuture<'_, Result<super::api_types::Upgraded, CommandError>> {
+        Box::pin(
+            async move { Err(CommandError::Conflict(format!("not ready within {timeout:?}"))) },
+        )
+    }
+
     fn leave(&self) {
         self.leave_calls.fetch_add(1, Ordering::Relaxed);
     }

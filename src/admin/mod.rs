@@ -28,6 +28,7 @@ pub mod running_config;
 pub mod server;
 pub mod session;
 pub mod tables;
+pub mod upgrade;
 pub mod views;
 
 #[cfg(test)]

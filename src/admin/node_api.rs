@@ -1,6 +1,7 @@
 //! The interface between the admin API and the node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::value::{RawValue, to_raw_value};
@@ -118,6 +119,14 @@ pub trait NodeApi: Send + Sync {
     /// # Errors
     /// The node cannot reload, either at all or at the moment.
     fn reload(&self) -> Result<u64, String>;
+    /// Replaces the running binary. The new process must be ready within `timeout`.
+    ///
+    /// # Errors
+    /// The reason why the running process stays in use.
+    fn upgrade(
+        &self,
+        timeout: Duration,
+    ) -> ApiFuture<'_, Result<api_types::Upgraded, CommandError>>;
     /// The current certificate of the admin listener.
     fn admin_certificate(&self) -> Option<Arc<Certificate>>;
     /// The current token of the admin listener. `None` keeps the previous token, if any.

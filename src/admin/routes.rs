@@ -34,7 +34,7 @@ use super::overview::{self, Overview};
 use super::query::Query;
 use super::running_config::ConfigQuery;
 use super::session::NewSession;
-use super::{assets, commands, metrics, purge};
+use super::{assets, commands, metrics, purge, upgrade};
 use crate::base::time;
 
 pub use self::response::{Body, HttpResponse, body_timeout, body_too_large};
@@ -203,6 +203,12 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             Ok(number) => json(StatusCode::ACCEPTED, &json!({ "reload": number })),
             Err(reason) => error(StatusCode::CONFLICT, &reason),
         },
+        Route::Upgrade => {
+            match async { api.upgrade(upgrade::timeout_from_query(&query)?).await }.await {
+                Ok(upgraded) => json(StatusCode::OK, &upgraded),
+                Err(rejection) => command_error_response(&rejection),
+            }
+        }
         Route::Leave => {
             api.leave();
             json(StatusCode::ACCEPTED, &json!({ "leaving": true }))

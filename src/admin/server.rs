@@ -19,6 +19,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::node_api::NodeApi;
@@ -37,6 +38,8 @@ const MAX_HEADER_BYTES: usize = 16 * 1024;
 const MAX_HEADERS: usize = 64;
 /// Time that an in-flight response gets to finish when its connection is closed.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// Time that a new connection gets to send its request when the listener stops.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(500);
 /// Header timeout of the readiness listener.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed accept, such as `EMFILE`, to avoid a busy loop.
@@ -204,7 +207,9 @@ async fn serve_connection(
         .max_headers(MAX_HEADERS)
         .half_close(true)
         .keep_alive(matches!(state.scope, Scope::Admin(_)));
-    let service = service_fn(move |request| {
+    let first_request = Notify::new();
+    let service = service_fn(|request| {
+        first_request.notify_one();
         let state = Arc::clone(&state);
         async move { Ok::<_, Infallible>(handle(request, conn, close_at, &state).await) }
     });
@@ -215,6 +220,12 @@ async fn serve_connection(
         _ = connection.as_mut() => return,
         () = drain.reached(Draining::Over) => {}
         () = tokio::time::sleep_until(close_at.into()) => {}
+    }
+    // hyper would close a connection whose first request has not arrived. During an upgrade, that
+    // would fail a probe that was accepted just before the handover.
+    tokio::select! {
+        _ = connection.as_mut() => return,
+        _ = tokio::time::timeout(FIRST_REQUEST_GRACE, first_request.notified()) => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = tokio::time::timeout(CLOSE_GRACE, connection).await;

@@ -72,6 +72,10 @@ kinds! {
     MemoryPressure = "memory_pressure",
     /// A node's memory usage returned to normal.
     MemoryRecovered = "memory_recovered",
+    /// A node replaced its binary without a restart.
+    NodeUpgraded = "node_upgraded",
+    /// A node could not replace its binary, and kept running.
+    UpgradeFailed = "upgrade_failed",
 }
 
 /// An event as emitted by a module.

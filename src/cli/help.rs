@@ -26,7 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
     (
         "Setup and maintenance",
-        &["init", "keys", "doctor", "health", "leave", "forget", "completions"],
+        &["init", "keys", "doctor", "health", "upgrade", "leave", "forget", "completions"],
     ),
     ("Testing", &["demo", "certs", "backend-server", "client", "bench"]),
 ];

@@ -2,6 +2,7 @@
 //! and event loop.
 
 mod event_loop;
+mod suspension;
 mod usage_saver;
 
 use std::io;
@@ -19,7 +20,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::{Notify, oneshot};
 
-use self::event_loop::AgentLoop;
+use self::event_loop::{AgentLoop, LoopExit};
+pub use self::suspension::{InheritedIdentity, SuspendedState};
 use super::ClusterPlan;
 use super::advertise::find_advertise_address;
 use super::cache_addresses::advertised_address;
@@ -57,6 +59,12 @@ pub(super) enum AgentCommand {
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.
     Forget(NodeId, oneshot::Sender<()>),
+    /// Stop gossiping without leaving, and return the state.
+    Suspend(oneshot::Sender<SuspendedState>),
+    /// Continue from this state with a new boot ID, and report when the agent runs.
+    Resume(SuspendedState, oneshot::Sender<()>),
+    /// Close the sockets and exit without notifying peers.
+    Exit,
 }
 
 /// Everything that the agent's thread owns.
@@ -80,6 +88,8 @@ pub(super) struct Agent {
     pub(super) state: Mutex<State>,
     pub(super) state_writer: Option<StateWriter>,
     pub(super) usage_store: Option<UsageStore>,
+    /// The agent waits for [`AgentCommand::Resume`] before it uses its sockets.
+    pub(super) starts_suspended: bool,
 }
 
 /// Runs the agent until its command channel closes. After a panic, the agent restarts on the same
@@ -121,20 +131,31 @@ pub(super) fn run(
             ready();
         }
     };
+    let mut is_suspended = agent.starts_suspended;
     loop {
+        let (mut usage, mut resumed) = (None, None);
+        if std::mem::take(&mut is_suspended) {
+            report_ready();
+            match runtime.block_on(agent.wait_for_resume(&mut commands, &mut requests)) {
+                Some((tables, sender)) => (usage, resumed) = (Some(tables), Some(sender)),
+                None => return,
+            }
+        }
+        let mut report_running = || {
+            report_ready();
+            resumed.take().map(|sender| sender.send(()));
+        };
         let result = catch_unwind(AssertUnwindSafe(|| {
-            run_once(
-                &runtime,
-                &agent,
-                &mut commands,
-                &mut requests,
-                address_guessed,
-                &mut report_ready,
-            )
+            let channels = (&mut commands, &mut requests);
+            run_once(&runtime, &agent, channels, (address_guessed, usage), &mut report_running)
         }));
         report_ready();
         match result {
-            Ok(Ok(())) => return,
+            Ok(Ok(LoopExit::Stopped)) => return,
+            Ok(Ok(LoopExit::Suspended)) => {
+                is_suspended = true;
+                continue;
+            }
             Ok(Err(error)) => {
                 tracing::error!(target: LOG, %error, "the gossip socket failed; retrying")
             }
@@ -148,32 +169,38 @@ pub(super) fn run(
     }
 }
 
-/// Creates a gossip machine and runs its event loop until the command channel closes. Calls
+/// Creates a gossip machine and runs its event loop until the agent is stopped or suspended. Calls
 /// `ready` once the first status is published. Fails if the machine or its sockets cannot be
 /// set up.
 fn run_once(
     runtime: &Runtime,
     agent: &Agent,
-    commands: &mut Receiver<AgentCommand>,
-    requests: &mut Receiver<QueuedRequest>,
-    address_guessed: bool,
+    (commands, requests): (&mut Receiver<AgentCommand>, &mut Receiver<QueuedRequest>),
+    (address_guessed, usage): (bool, Option<Vec<u8>>),
     ready: &mut dyn FnMut(),
-) -> io::Result<()> {
-    let machine = agent.new_machine(address_guessed)?;
+) -> io::Result<LoopExit> {
+    let is_resumed = usage.is_some();
+    let machine = agent.new_machine(address_guessed, usage)?;
     runtime.block_on(async {
         let mut agent_loop = AgentLoop::open(agent, machine, address_guessed)?;
+        if is_resumed {
+            agent_loop.mark_usage_unsaved();
+        }
         agent_loop.publish_initial_status();
         ready();
-        agent_loop.run(commands, requests).await;
-        Ok(())
+        Ok(agent_loop.run(commands, requests).await)
     })
 }
 
 impl Agent {
     /// Creates the gossip state machine with a new random boot ID, and restores the saved cluster
     /// state and rate limit usage. `address_guessed` lets the first peer correct the advertised
-    /// address.
-    fn new_machine(&self, address_guessed: bool) -> io::Result<GossipMachine> {
+    /// address. The `usage` of a suspended agent is more recent than the file, and replaces it.
+    fn new_machine(
+        &self,
+        address_guessed: bool,
+        usage: Option<Vec<u8>>,
+    ) -> io::Result<GossipMachine> {
         let actor = Actor { node: self.node, boot: BootId::new(random_u64()?) };
         let setup = Setup {
             label: self.plan.label.clone(),
@@ -212,8 +239,14 @@ impl Agent {
             route_lookup: Arc::new(local_address_for_remote),
         };
         let mut machine = GossipMachine::new(setup, deps, time::now());
-        if let Some(store) = &self.usage_store {
-            store.load(|bytes| machine.restore_usage(time::now(), bytes));
+        match (usage.filter(|usage| !usage.is_empty()), &self.usage_store) {
+            (Some(usage), _) => {
+                if let Err(error) = machine.restore_usage(time::now(), &usage) {
+                    tracing::warn!(target: LOG, %error, "cannot restore rate limit usage");
+                }
+            }
+            (None, Some(store)) => store.load(|bytes| machine.restore_usage(time::now(), bytes)),
+            (None, None) => {}
         }
         Ok(machine)
     }

@@ -2,13 +2,16 @@
 
 mod error;
 mod start;
+mod upgrade;
 mod votes;
 
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
@@ -39,6 +42,9 @@ pub struct Cluster {
     /// Limits the number of concurrent calls to peers.
     call_slots: Semaphore,
     thread: Option<JoinHandle<()>>,
+    node: NodeId,
+    /// A duplicate of the lock of `state_dir`, for a successor process.
+    state_lock: Mutex<Option<File>>,
 }
 
 /// The agent normally runs every 100 ms. After this long without running, its published votes are
@@ -231,6 +237,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        self.state_lock.lock().take();
         // The agent ends when its channel of commands closes.
         self.commands = None;
         if let Some(thread) = self.thread.take() {

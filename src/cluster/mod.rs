@@ -45,7 +45,7 @@ pub mod transport;
 mod verdicts;
 pub mod wire;
 
-pub use agent::RECEIVE_BUFFER_SIZE;
+pub use agent::{InheritedIdentity, RECEIVE_BUFFER_SIZE, SuspendedState};
 pub use calls::{CallError, PeerRequest, PeerRequestSender, PeerResponse};
 pub use deps::ClusterDeps;
 pub use handle::{Cluster, ClusterError};

@@ -26,6 +26,8 @@ fn canonical(file: &File) -> Value {
     // The file contains only values that JSON can represent.
     let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
     remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin"]);
+    // Released versions lack this key, and must compute the same digest.
+    remove_keys(&mut json, &["upgrade_timeout"]);
     if let Some(cluster) = json.get_mut("cluster") {
         let addresses = ["bind_addr", "sync_addr", "cache_addr", "advertise_addr", "peers"];
         remove_keys(cluster, &addresses);

@@ -135,6 +135,7 @@ section! {
         workers: Option<u64> => optional(Int(1, 1024));
         shutdown_timeout: Scalar<Duration> = seconds(30) => optional(DURATION);
         drain_delay: Scalar<Duration> = seconds(0) => optional(DURATION);
+        upgrade_timeout: Scalar<Duration> = seconds(3600) => optional(DURATION);
         max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto) => optional(Text(any::<MaxMemory>));
         log: Log => optional(Section(Log::KEYS));
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS));

@@ -28,6 +28,8 @@ pub struct Plan {
     pub shutdown_timeout: Duration,
     /// How long connections are still accepted after SIGTERM.
     pub drain_delay: Duration,
+    /// How long the old process keeps its connections after a binary upgrade.
+    pub upgrade_timeout: Duration,
     /// Log settings.
     pub log: LogPlan,
     /// Access log settings; `None` if disabled.

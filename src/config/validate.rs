@@ -158,6 +158,7 @@ pub(super) fn plan(
         max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
         drain_delay: file.drain_delay.0,
+        upgrade_timeout: file.upgrade_timeout.0,
         log: LogPlan {
             level: file.log.level.clone(),
             format: match file.log.format {

@@ -7,6 +7,8 @@ pub mod client_hello;
 pub(crate) mod client_watch;
 pub mod connect;
 pub mod descriptors;
+#[cfg(feature = "node")]
+pub(crate) mod fd_passing;
 pub(crate) mod h2;
 #[cfg(feature = "node")]
 mod host;

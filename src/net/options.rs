@@ -54,6 +54,19 @@ impl TcpOptions {
         self.keepalive.apply(&socket)
     }
 
+    /// Replaces the options of a listener that another process has configured.
+    #[cfg(feature = "node")]
+    pub(super) fn reapply(&self, listener: &SockRef<'_>) -> io::Result<()> {
+        listener.set_reuse_port(true)?;
+        listener.set_tcp_nodelay(self.nodelay)?;
+        match self.keepalive.idle.is_zero() {
+            true => listener.set_keepalive(false)?,
+            false => self.keepalive.apply(listener)?,
+        }
+        // On a listening socket, listen(2) only changes the backlog.
+        listener.listen(i32::try_from(self.backlog).unwrap_or(i32::MAX))
+    }
+
     pub(crate) fn apply_nodelay(&self, socket: &SockRef<'_>) -> io::Result<()> {
         if self.nodelay { socket.set_tcp_nodelay(true) } else { Ok(()) }
     }

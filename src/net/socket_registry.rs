@@ -3,22 +3,30 @@
 //! The caller serves the socket, and the registry keeps a duplicate descriptor, so that all sockets
 //! can be handed to another process from one place. A socket therefore closes only after both the
 //! socket and its [`Registration`] are dropped.
+//!
+//! After a binary upgrade, binding an address returns the previous process's sockets for it.
+
+mod inherited;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
+use self::inherited::InheritedSockets;
+pub use self::inherited::{SocketDescription, SocketGroup};
 use super::options::{TcpOptions, bind_listener, bind_listeners, bind_udp};
 
 /// The listening sockets of one node. Clones share the same registry.
 #[derive(Clone, Debug, Default)]
 pub struct SocketRegistry {
-    sockets: Arc<Mutex<BTreeMap<SocketKey, Vec<OwnedFd>>>>,
+    /// In the order of binding.
+    sockets: Arc<Mutex<Vec<SocketGroup>>>,
+    inherited: Arc<Mutex<InheritedSockets>>,
 }
 
 /// Identifies a listening socket, or a `SO_REUSEPORT` group of them.
@@ -31,7 +39,8 @@ pub struct SocketKey {
 }
 
 /// The transport protocol of a listening socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Transport {
     /// A TCP listener.
     Tcp,
@@ -54,9 +63,11 @@ impl SocketRegistry {
     /// # Errors
     /// The address cannot be bound.
     pub fn bind_tcp(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
-        let listener = TcpListener::bind(address)?;
+        let inherited = self.inherited.lock().take_single(Transport::Tcp, address)?;
+        let listener = inherited.map_or_else(|| TcpListener::bind(address), |fd| Ok(fd.into()))?;
         listener.set_nonblocking(true)?;
-        let registration = self.register(Transport::Tcp, listener.local_addr()?, &[&listener])?;
+        let bound = listener.local_addr()?;
+        let registration = self.register(Transport::Tcp, (address, bound), &[&listener])?;
         Ok((listener, registration))
     }
 
@@ -73,7 +84,8 @@ impl SocketRegistry {
         Ok((group.pop().ok_or(io::ErrorKind::NotFound)?, registration))
     }
 
-    /// Binds a `SO_REUSEPORT` group of `count` non-blocking TCP listeners, with `IP_FREEBIND`.
+    /// Binds a `SO_REUSEPORT` group of `count` non-blocking TCP listeners, with `IP_FREEBIND`. An
+    /// inherited group keeps its size and options until [`Registration::reconfigure`].
     ///
     /// # Errors
     /// The address cannot be bound, or another socket already listens on it.
@@ -83,7 +95,9 @@ impl SocketRegistry {
         count: usize,
         options: &TcpOptions,
     ) -> io::Result<(Vec<TcpListener>, Registration)> {
-        self.register_group(bind_listeners(address, count, options)?)
+        let inherited = self.inherited.lock().take_group(address, count, options)?;
+        let group = inherited.map_or_else(|| bind_listeners(address, count, options), Ok)?;
+        self.register_group(address, group)
     }
 
     /// Like [`SocketRegistry::bind_tcp_group`], but allows an overlap with another group. A reload
@@ -99,7 +113,7 @@ impl SocketRegistry {
         options: &TcpOptions,
     ) -> io::Result<(Vec<TcpListener>, Registration)> {
         let group = (0..count).map(|_| bind_listener(address, options));
-        self.register_group(group.collect::<io::Result<_>>()?)
+        self.register_group(address, group.collect::<io::Result<_>>()?)
     }
 
     /// Binds a non-blocking UDP socket.
@@ -107,9 +121,33 @@ impl SocketRegistry {
     /// # Errors
     /// The address cannot be bound.
     pub fn bind_udp(&self, address: SocketAddr) -> io::Result<(UdpSocket, Registration)> {
-        let socket = bind_udp(address)?;
-        let registration = self.register(Transport::Udp, socket.local_addr()?, &[&socket])?;
+        let inherited = self.inherited.lock().take_single(Transport::Udp, address)?;
+        let socket = inherited.map_or_else(|| bind_udp(address), |fd| Ok(fd.into()))?;
+        let bound = socket.local_addr()?;
+        let registration = self.register(Transport::Udp, (address, bound), &[&socket])?;
         Ok((socket, registration))
+    }
+
+    /// Creates a registry that reuses the sockets of a previous process.
+    pub fn with_inherited(groups: Vec<SocketGroup>) -> Self {
+        let inherited = Arc::new(Mutex::new(InheritedSockets::new(groups)));
+        SocketRegistry { sockets: Arc::default(), inherited }
+    }
+
+    /// Closes the inherited sockets whose addresses have not been bound.
+    pub fn close_unused_inherited(&self) {
+        *self.inherited.lock() = InheritedSockets::default();
+    }
+
+    /// Like [`SocketRegistry::export`], in the form that [`SocketRegistry::with_inherited`] takes.
+    ///
+    /// # Errors
+    /// The process has run out of file descriptors.
+    pub fn export_groups(&self) -> io::Result<Vec<SocketGroup>> {
+        let copy = |group: &SocketGroup| {
+            Ok(SocketGroup { description: group.description, sockets: duplicate(&group.sockets)? })
+        };
+        self.sockets.lock().iter().map(copy).collect()
     }
 
     /// Duplicates the descriptors of all registered sockets. The sockets keep their addresses and
@@ -118,38 +156,39 @@ impl SocketRegistry {
     /// # Errors
     /// The process has run out of file descriptors.
     pub fn export(&self) -> io::Result<BTreeMap<SocketKey, Vec<OwnedFd>>> {
-        self.sockets.lock().iter().map(|(key, group)| Ok((*key, duplicate(group)?))).collect()
+        let groups = self.export_groups()?.into_iter();
+        Ok(groups.map(|group| (group.description.key(), group.sockets)).collect())
     }
 
     fn register_group(
         &self,
+        requested: SocketAddr,
         group: Vec<TcpListener>,
     ) -> io::Result<(Vec<TcpListener>, Registration)> {
-        let address = group.first().ok_or(io::ErrorKind::InvalidInput)?.local_addr()?;
-        let registration = self.register(Transport::Tcp, address, &group)?;
+        let bound = group.first().ok_or(io::ErrorKind::InvalidInput)?.local_addr()?;
+        let registration = self.register(Transport::Tcp, (requested, bound), &group)?;
         Ok((group, registration))
     }
 
     fn register(
         &self,
         transport: Transport,
-        address: SocketAddr,
+        (requested, bound): (SocketAddr, SocketAddr),
         sockets: &[impl AsFd],
     ) -> io::Result<Registration> {
-        let key = SocketKey { transport, address };
-        match self.sockets.lock().entry(key) {
-            Entry::Occupied(_) => Err(io::ErrorKind::AddrInUse.into()),
-            Entry::Vacant(entry) => {
-                entry.insert(duplicate(sockets)?);
-                Ok(Registration { registry: self.clone(), key })
-            }
+        let description = SocketDescription { transport, requested, bound };
+        let (key, mut groups) = (description.key(), self.sockets.lock());
+        if groups.iter().any(|group| group.description.key() == key) {
+            return Err(io::ErrorKind::AddrInUse.into());
         }
+        groups.push(SocketGroup { description, sockets: duplicate(sockets)? });
+        Ok(Registration { registry: self.clone(), key })
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.sockets.lock().remove(&self.key);
+        self.registry.sockets.lock().retain(|group| group.description.key() != self.key);
     }
 }
 

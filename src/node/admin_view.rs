@@ -10,6 +10,7 @@ mod rules;
 mod status;
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use serde_json::value::RawValue;
 use tokio::sync::watch;
@@ -192,6 +193,17 @@ impl NodeApi for AdminView {
             Some(node) => node.request_reload(),
             None => Err(NODE_STOPPED.to_owned()),
         }
+    }
+
+    fn upgrade(
+        &self,
+        timeout: Duration,
+    ) -> ApiFuture<'_, Result<api_types::Upgraded, CommandError>> {
+        Box::pin(async move {
+            let node =
+                self.0.upgrade().ok_or_else(|| CommandError::Conflict(NODE_STOPPED.to_owned()))?;
+            node.request_upgrade(timeout).await.map_err(CommandError::Conflict)
+        })
     }
 
     fn admin_certificate(&self) -> Option<Arc<Certificate>> {

@@ -16,7 +16,7 @@ use super::disk_writes::DiskWriteStats;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
 use super::instance::Node;
-use super::listeners::{ControlListener, ListenError};
+use super::listeners::{ControlListener, ListenError, Listeners, PendingListeners};
 use super::memory::{MemoryMonitor, MemorySource, SystemMemory};
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
@@ -25,12 +25,13 @@ use super::reload_status::ReloadStatus;
 use super::round_robin::round_robin_start;
 use super::startup_wait::wait_for_peers;
 use super::tickets::rotate_tickets;
+use super::upgrade::{Takeover, UpgradeState};
 use crate::admin::{self, ServerPlan};
 use crate::balance::LoadTable;
 use crate::base::events::EventKind;
 use crate::base::{
-    Actor, BootId, DrainWatch, Draining, NodeId, drain_signal, publish_and_view, spawn_supervised,
-    stable_hash, time,
+    Actor, BootId, Draining, NodeId, drain_signal, publish_and_view, spawn_supervised, stable_hash,
+    time,
 };
 use crate::cache::Caches;
 use crate::cluster::overrides::Overrides;
@@ -81,6 +82,9 @@ pub enum BootError {
     /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),
+    /// Taking over from the running process in a binary upgrade.
+    #[error("{0}")]
+    Takeover(String),
 }
 
 impl Node {
@@ -91,7 +95,15 @@ impl Node {
     /// # Errors
     /// A resource that the plan needs is unavailable. Nothing keeps running in that case.
     pub async fn start(plan: Plan) -> Result<Arc<Node>, BootError> {
-        Node::start_with_memory_source(plan, Box::new(SystemMemory::open(Path::new("/")))).await
+        Node::start_as(plan, None).await
+    }
+
+    /// [`Node::start`] for a process that may be the successor of a running one.
+    pub(super) async fn start_as(
+        plan: Plan,
+        takeover: Option<Arc<Takeover>>,
+    ) -> Result<Arc<Node>, BootError> {
+        Node::boot(plan, Box::new(SystemMemory::open(Path::new("/"))), takeover).await
     }
 
     /// [`Node::start`] for a node whose memory usage is measured by `memory_source`.
@@ -103,6 +115,14 @@ impl Node {
         plan: Plan,
         memory_source: Box<dyn MemorySource>,
     ) -> Result<Arc<Node>, BootError> {
+        Node::boot(plan, memory_source, None).await
+    }
+
+    async fn boot(
+        plan: Plan,
+        memory_source: Box<dyn MemorySource>,
+        takeover: Option<Arc<Takeover>>,
+    ) -> Result<Arc<Node>, BootError> {
         let started = time::now();
         let resolver = Resolver::from_system()?;
         let verdicts = Arc::new(LocalVerdicts::default());
@@ -113,7 +133,7 @@ impl Node {
         let pacers = Arc::new(SharedPacers::default());
         let tickets = TicketKeys::new();
         let caches = Arc::new(Caches::default());
-        let sockets = SocketRegistry::default();
+        let sockets = takeover.as_deref().map_or_else(SocketRegistry::default, Takeover::sockets);
         let (digest, digest_view) = publish_and_view(plan.digest.clone());
 
         // Bind the admin address first, so that probes get a response during startup.
@@ -132,12 +152,14 @@ impl Node {
             None => "local".into(),
         };
         let overrides = Overrides::new(new_writer_id(), &name);
+        let inherited = takeover.as_ref().map(|takeover| takeover.inherit(&overrides, &tickets));
+        let inherited = inherited.transpose().map_err(BootError::Takeover)?;
         let purges = Purges::new(rand::random(), LogLimits::default());
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
         let (query_sender, queries) = PeerRequestSender::channel();
         let cluster = match &plan.cluster {
-            Some(cluster) => Some(Cluster::start(
+            Some(cluster) => Some(Cluster::start_as(
                 cluster.clone(),
                 ClusterDeps {
                     usage: limiters.clone(),
@@ -158,6 +180,7 @@ impl Node {
                     resolver: resolver.clone(),
                     sockets: sockets.clone(),
                 },
+                inherited,
             )?),
             None => None,
         };
@@ -209,8 +232,7 @@ impl Node {
         for notify in [Arc::clone(&bans_changed), Arc::clone(&backends_changed)] {
             overrides.on_change(move || notify.notify_one());
         }
-        let workers =
-            Workers::start(plan.workers, view, drain.clone()).map_err(BootError::Workers)?;
+        let workers = Workers::start(plan.workers, view, drain).map_err(BootError::Workers)?;
         let memory = MemoryMonitor::start(
             plan.max_memory,
             memory_source,
@@ -222,6 +244,7 @@ impl Node {
         let node = Arc::new(Node {
             name,
             started,
+            is_successor: takeover.is_some(),
             reload_status: ReloadStatus::new(&plan.digest),
             events,
             plan: ArcSwap::from_pointee(plan.clone()),
@@ -244,6 +267,8 @@ impl Node {
             draining: watch::channel(false).0,
             serving: AtomicBool::new(false),
             drain: signal,
+            admin_drain: drain_signal().0,
+            upgrade: UpgradeState::new(takeover),
             leave_request: tokio::sync::Notify::new(),
             reload_request: tokio::sync::Notify::new(),
             accepts_reloads: AtomicBool::new(false),
@@ -258,14 +283,13 @@ impl Node {
             overviews: Mutex::default(),
             admin_tasks: Mutex::default(),
         });
-        if let Some(listener) = health_listener {
-            let api = Arc::new(AdminView(Arc::downgrade(&node)));
-            let serving = listener.serve(drain.clone(), move |listener, drain| {
-                admin::serve_readiness(listener, api, drain)
-            });
-            node.admin_tasks.lock().push(spawn_supervised("health endpoint", serving));
+        let old_processes = Arc::clone(&node.upgrade.old_processes);
+        node.overrides.on_change(move || old_processes.overrides_changed());
+        let mut control_listeners = Some((admin_listener, health_listener));
+        // A successor leaves probes to the running process until it is ready itself.
+        if let Some(listeners) = control_listeners.take_if(|_| !node.is_successor) {
+            node.serve_control_listeners(listeners);
         }
-        node.serve_admin(admin_listener, drain);
         let purging = Arc::clone(&node.purges).apply_continuously(node.rule_deps.caches.clone());
         node.tasks.lock().push(spawn_supervised("purges", purging));
         let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
@@ -281,13 +305,14 @@ impl Node {
         }
         // Enforce persisted bans before the first connection is served.
         node.publish_bans();
-        if let Err(error) = node.apply_plan(node.boot_plan.clone()).await {
+        if let Err(error) = node.start_serving(node.boot_plan.clone()).await {
             // Peers may already know this node, and should see it leave rather than fail.
-            if let Some(cluster) = &node.cluster {
+            if let Some(cluster) = node.cluster.as_ref().filter(|_| !node.is_successor) {
                 cluster.leave().await;
             }
             // Release all addresses before returning, because the caller may try another plan.
             node.drain.advance(Draining::Over);
+            node.admin_drain.advance(Draining::Over);
             let listeners = std::mem::take(&mut *node.admin_tasks.lock());
             for listener in listeners {
                 // The servers stop within about a second.
@@ -298,6 +323,9 @@ impl Node {
         node.listeners.lock().await.cache_peers =
             cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
         node.serving.store(true, Relaxed);
+        if let Some(listeners) = control_listeners {
+            node.serve_control_listeners(listeners);
+        }
         let bans_and_drains = maintain_bans_and_drains(Arc::downgrade(&node), bans_changed);
         let backends = maintain_backends(Arc::downgrade(&node), backends_changed);
         let expiry = watch_expiry(Arc::downgrade(&node));
@@ -317,6 +345,35 @@ impl Node {
     pub(super) async fn apply_plan(&self, plan: Plan) -> Result<(), BootError> {
         // This lock serializes reloads.
         let mut listeners = self.listeners.lock().await;
+        let pending = self.publish_plan(plan, &mut listeners).await?;
+        listeners.open(pending, &self.workers);
+        Ok(())
+    }
+
+    /// Applies the first plan, but accepts connections only once the node has the state of its
+    /// predecessor and its peers. The sockets are already listening, so new connections queue in
+    /// their backlog, or are accepted by the predecessor.
+    async fn start_serving(self: &Arc<Self>, plan: Plan) -> Result<(), BootError> {
+        let mut listeners = self.listeners.lock().await;
+        let mut pending = self.publish_plan(plan, &mut listeners).await?;
+        self.take_over().await.map_err(BootError::Takeover)?;
+        if let Some(cluster) = &self.cluster {
+            wait_for_peers(|| cluster.startup_sync()).await;
+            self.publish_bans();
+        }
+        if self.is_successor {
+            pending.reconfigure(self.boot_plan.workers, &self.boot_plan.tcp);
+        }
+        listeners.open(pending, &self.workers);
+        Ok(())
+    }
+
+    /// Does the work of [`Node::apply_plan`], except for accepting from the new listeners.
+    async fn publish_plan(
+        &self,
+        plan: Plan,
+        listeners: &mut Listeners,
+    ) -> Result<PendingListeners, BootError> {
         let previous = self.snapshot.current();
         let pending = {
             let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
@@ -335,16 +392,22 @@ impl Node {
         self.memory.configure(plan.max_memory);
         self.plan.store(Arc::new(plan));
         self.publish_snapshot(next, &previous);
-        if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.serving.load(Relaxed)) {
-            // The sockets are already listening, so new connections queue in their backlog.
-            wait_for_peers(|| cluster.startup_sync()).await;
-            self.publish_bans();
-        }
-        listeners.open(pending, &self.workers);
-        Ok(())
+        Ok(pending)
     }
 
-    fn serve_admin(self: &Arc<Self>, listener: ControlListener, drain: DrainWatch) {
+    /// Serves the admin API and the health endpoint.
+    fn serve_control_listeners(
+        self: &Arc<Self>,
+        (listener, health_listener): (ControlListener, Option<ControlListener>),
+    ) {
+        let drain = self.admin_drain.watch();
+        if let Some(listener) = health_listener {
+            let api = Arc::new(AdminView(Arc::downgrade(self)));
+            let serving = listener.serve(drain.clone(), move |listener, drain| {
+                admin::serve_readiness(listener, api, drain)
+            });
+            self.admin_tasks.lock().push(spawn_supervised("health endpoint", serving));
+        }
         // A strong reference would let the admin server keep the node alive.
         let api = Arc::new(AdminView(Arc::downgrade(self)));
         let AdminPlan { token, trusted_origins, .. } = self.boot_plan.admin.clone();
@@ -367,10 +430,10 @@ impl Node {
             "started"
         );
         let version = env!("CARGO_PKG_VERSION");
-        self.emit_event(
-            EventKind::NodeStarted,
-            format!("{} started, version {version}", self.name),
-        );
+        if !self.is_successor {
+            let text = format!("{} started, version {version}", self.name);
+            self.emit_event(EventKind::NodeStarted, text);
+        }
         self.emit_expiry_events();
     }
 }

@@ -72,6 +72,12 @@ pub(super) fn resize_stores(snapshot: &Snapshot, memory_limit: Option<u64>) {
     }
 }
 
+/// Removes all stored responses, and stores no new ones.
+pub(super) fn empty_stores(snapshot: &Snapshot) {
+    let stores = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref()?.cache_store());
+    stores.for_each(|store| store.set_max_size(0));
+}
+
 /// Reports the fetches through other nodes.
 pub(super) fn collect_peer_metrics(caches: &Caches, out: &mut dyn Sink) {
     let help = "Cache misses that were sent to the node that owns the URL, by result.";

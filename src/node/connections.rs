@@ -13,7 +13,7 @@ use crate::admin::connections::{
     Connections, KillResult,
 };
 use crate::base::{Endpoint, time};
-use crate::proxy::{self, LiveConnection, SurveyAim};
+use crate::proxy::{self, ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim};
 
 impl Node {
     /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.
@@ -51,20 +51,25 @@ impl Node {
     /// Lists the connections that match `query`.
     async fn list_connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
         let action = SurveyAim::List(query.sort, query.limit);
-        let survey = self.workers.survey(self.to_proxy_filter(&query.filter)?, action).await;
+        let old_processes = &self.upgrade.old_processes;
+        let (survey, old_lists) = tokio::join!(
+            self.workers.survey(self.to_proxy_filter(&query.filter)?, action),
+            old_processes.run_connection_operation(ConnectionOperation::List(query.clone()))
+        );
         let now_ms = time::unix_ms();
         let connections: Vec<_> = survey
             .connections
             .into_iter()
             .map(|connection| api_connection(connection, now_ms))
             .collect();
-        Ok(Connections {
+        let list = Connections {
             live: self.workers.live(),
             total: survey.matched,
             more: survey.matched > connections.len() as u64,
             unasked: survey.unasked,
             connections,
-        })
+        };
+        Ok(old_lists.into_iter().fold(list, |list, old| merge_lists(list, old, query)))
     }
 
     /// Closes the connections that match `filter`. The result also counts, as `unasked`, the
@@ -74,8 +79,16 @@ impl Node {
         filter: &ConnectionFilter,
     ) -> Result<KillResult, CommandError> {
         let proxy_filter = self.to_proxy_filter(filter)?;
-        let survey = self.workers.survey(proxy_filter, SurveyAim::Kill).await;
-        let (killed, unasked) = (survey.matched, survey.unasked);
+        let old_processes = &self.upgrade.old_processes;
+        let (survey, old_results) = tokio::join!(
+            self.workers.survey(proxy_filter, SurveyAim::Kill),
+            old_processes.run_connection_operation(ConnectionOperation::Kill(filter.clone()))
+        );
+        let (mut killed, mut unasked) = (survey.matched, survey.unasked);
+        for result in old_results {
+            let old = result.unwrap_or_else(|unasked| KillResult { killed: 0, unasked });
+            (killed, unasked) = (killed + old.killed, unasked + old.unasked);
+        }
         let filter_json = serde_json::to_string(filter).unwrap_or_default();
         tracing::info!(killed, unasked, filter = filter_json, "connections closed by an operator");
         Ok(KillResult { killed, unasked })
@@ -106,6 +119,32 @@ impl Node {
             .filter_map(|status| Some(status.address?.0))
             .collect()
     }
+}
+
+/// Adds the connections of an old process to `list`. The error is the number of connections in a
+/// process that did not reply.
+fn merge_lists(
+    mut list: Connections,
+    old: Result<Connections, u64>,
+    query: &ConnectionQuery,
+) -> Connections {
+    let old =
+        old.unwrap_or_else(|live| Connections { live, unasked: live, ..Connections::default() });
+    let rank = |connection: &Connection| match query.sort {
+        ConnectionOrder::Bytes => connection.bytes_up as f64 + connection.bytes_down as f64,
+        ConnectionOrder::Upload => connection.bytes_up as f64,
+        ConnectionOrder::Download => connection.bytes_down as f64,
+        ConnectionOrder::Oldest => connection.age_s,
+        ConnectionOrder::Newest => -connection.age_s,
+        ConnectionOrder::Idle => connection.idle_s.unwrap_or(0.0),
+    };
+    list.connections.extend(old.connections);
+    list.connections.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
+    list.connections.truncate(query.limit.min(MOST_ROWS));
+    (list.live, list.total) = (list.live + old.live, list.total + old.total);
+    list.unasked += old.unasked;
+    list.more = list.total > list.connections.len() as u64;
+    list
 }
 
 /// Serializes `view` with as many connections as fit in `max_bytes`.

@@ -11,7 +11,9 @@ use crate::base::Draining;
 use crate::base::events::EventKind;
 
 /// Maximum wait for in-flight admin responses at the end of a shutdown.
-const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum wait for connections to close after they were cut, and for old processes to exit.
+const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +29,7 @@ impl Node {
     /// about 2 s to leave the cluster.
     pub async fn drain(&self) -> DrainOutcome {
         let plan = self.plan();
-        let live = self.workers.live();
+        let live = self.open_connections();
         let text = format!("{} is shutting down and draining {live} connections", self.name);
         self.emit_event(EventKind::NodeStopping, text);
         self.events.lock().stop_holding_back();
@@ -45,6 +47,7 @@ impl Node {
 
         self.listeners.lock().await.close_all(&self.workers).await;
         self.drain.advance(Draining::Started);
+        self.upgrade.old_processes.stop(plan.shutdown_timeout);
         tracing::info!(
             shutdown_timeout_s = plan.shutdown_timeout.as_secs_f64(),
             connections = self.workers.live(),
@@ -56,6 +59,7 @@ impl Node {
             cluster.leave().await;
         }
         self.drain.advance(Draining::Over);
+        self.admin_drain.advance(Draining::Over);
         if has_event_followers {
             self.wait_for_admin_shutdown().await;
         }
@@ -69,8 +73,8 @@ impl Node {
         outcome
     }
 
-    /// Waits until clients that follow events have received their last response.
-    async fn wait_for_admin_shutdown(&self) {
+    /// Waits until the admin servers have sent their last responses.
+    pub(super) async fn wait_for_admin_shutdown(&self) {
         let mut listeners = std::mem::take(&mut *self.admin_tasks.lock());
         let all_stopped = async {
             for listener in &mut listeners {
@@ -84,13 +88,22 @@ impl Node {
 
     /// Waits for open connections to finish, and closes those that remain after `shutdown_timeout`.
     async fn wait_for_connections(&self, shutdown_timeout: Duration) -> DrainOutcome {
-        if timeout(shutdown_timeout, self.workers.idle()).await.is_ok() {
+        let old_processes = &self.upgrade.old_processes;
+        let finished = async { tokio::join!(self.workers.idle(), old_processes.all_exited()) };
+        if timeout(shutdown_timeout, finished).await.is_ok() {
             return DrainOutcome::Complete;
         }
+        let remaining = old_processes.connections() + self.close_remaining_connections().await;
+        let _ = timeout(CUT_TIMEOUT, old_processes.all_exited()).await;
+        DrainOutcome::TimedOut(remaining)
+    }
+
+    /// Closes all connections of this process, and returns their number.
+    pub(super) async fn close_remaining_connections(&self) -> u64 {
         let remaining = self.workers.live();
         self.workers.cut();
         // A stuck worker must not block the shutdown.
-        let _ = timeout(Duration::from_secs(1), self.workers.idle()).await;
-        DrainOutcome::TimedOut(remaining)
+        let _ = timeout(CUT_TIMEOUT, self.workers.idle()).await;
+        remaining
     }
 }

@@ -18,6 +18,7 @@ use super::listeners::Listeners;
 use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
+use super::upgrade::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
 use crate::base::drain::DrainSignal;
@@ -42,6 +43,8 @@ pub(super) type ClosingBans = HashMap<IpNet, u64>;
 pub struct Node {
     pub(super) name: NodeName,
     pub(super) started: Instant,
+    /// Whether this process has replaced another in a binary upgrade.
+    pub(super) is_successor: bool,
     /// The plan at startup. Its `workers`, `admin` and `cluster` settings apply until a restart.
     pub(super) boot_plan: Plan,
     pub(super) plan: ArcSwap<Plan>,
@@ -70,6 +73,9 @@ pub struct Node {
     pub(super) draining: watch::Sender<bool>,
     pub(super) serving: AtomicBool,
     pub(super) drain: DrainSignal,
+    /// Stops the admin and health endpoint servers, which an old process does before it drains.
+    pub(super) admin_drain: DrainSignal,
+    pub(super) upgrade: UpgradeState,
     /// Notified by `tidegate leave`; awaited by the loop that runs the node.
     pub(super) leave_request: tokio::sync::Notify,
     /// Notified by `tidegate reload`; awaited by the loop that runs the node.
@@ -109,6 +115,7 @@ impl Node {
         if let Some(log) = &self.snapshot.current().access_log {
             log.reopen();
         }
+        self.upgrade.old_processes.reopen_access_logs();
     }
 
     /// The registry of this node's listening sockets.
@@ -138,7 +145,8 @@ impl Node {
             );
         }
         if let Some(cluster) = &self.cluster {
-            if !cluster.has_peer_responded() && time::now() - self.started < PEER_CONTACT_TIMEOUT {
+            let is_new = !self.is_successor && time::now() - self.started < PEER_CONTACT_TIMEOUT;
+            if is_new && !cluster.has_peer_responded() {
                 reasons.push("no cluster peer has responded yet".to_owned());
             }
             if cluster.is_impaired() {
@@ -158,7 +166,9 @@ impl Node {
         let plan = self.plan();
         self.sync_pool_overrides(&plan, &next);
         build::install_certificates(&next);
-        super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
+        if !self.is_superseded() {
+            super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
+        }
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
         build::close_replaced_pools(&next, previous);

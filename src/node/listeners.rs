@@ -94,6 +94,24 @@ impl Listeners {
         self.cache_peers = None;
         workers.unlisten_all().await;
     }
+
+    /// Closes this process's descriptors of all listeners, which a new process has taken over.
+    pub(super) async fn hand_over(&mut self, workers: &Workers) {
+        self.open.clear();
+        self.cache_peers = None;
+        workers.hand_over().await;
+    }
+}
+
+impl PendingListeners {
+    /// Adapts inherited sockets to the number of `workers` and to the `tcp` section.
+    pub(super) fn reconfigure(&mut self, workers: usize, tcp: &TcpOptions) {
+        for (address, group, registration) in &mut self.sockets {
+            if let Err(error) = registration.reconfigure(group, workers, tcp) {
+                tracing::warn!(listen = %address, %error, "cannot reconfigure an inherited listener");
+            }
+        }
+    }
 }
 
 impl ControlListener {

@@ -19,8 +19,9 @@ impl Node {
 
         self.purges.collect(out);
         self.memory.collect(out);
-        self.workers.collect(out);
-        self.snapshot.current().collect(out);
+        let help = "Processes that were replaced by an upgrade and are still draining.";
+        out.gauge("tidegate_old_processes", help, &[], self.upgrade.old_processes.count() as f64);
+        self.collect_traffic_metrics(out);
         match &self.cluster {
             Some(cluster) => {
                 cluster.collect(out);

@@ -47,6 +47,7 @@ mod running_config;
 mod service_manager;
 mod startup_wait;
 mod tickets;
+mod upgrade;
 
 pub use boot::BootError;
 pub use instance::Node;

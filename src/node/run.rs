@@ -13,6 +13,7 @@ use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
 use super::service_manager;
+use super::upgrade::{Role, Takeover, UpgradeRequest, run_launcher};
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
 use crate::cluster::transport::keyring;
@@ -23,6 +24,14 @@ use crate::net::{connections_for, raise_descriptor_limit};
 /// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
 /// graceful shutdown, and 1 if startup fails.
 pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
+    let predecessor = match Role::detect() {
+        Ok(Role::Node) => None,
+        Ok(Role::Successor(socket)) => Some(socket),
+        Ok(Role::Launcher(binary)) => return run_launcher(&binary),
+        Err(error) => {
+            return print_failure(&format_args!("cannot inspect standard input: {error}"));
+        }
+    };
     // Handle reload signals before loading, so that log rotation cannot kill a starting node. Stop
     // signals keep their default action until later, so that they can interrupt a load from a
     // terminal.
@@ -36,27 +45,47 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
             return print_failure(&format_args!("cannot start the control runtime: {error}"));
         }
     };
+    // The limit must be raised before the sockets of a predecessor arrive.
+    let descriptor_limit = raise_descriptor_limit();
+    let takeover =
+        match predecessor.map(|socket| runtime.block_on(Takeover::accept(socket))).transpose() {
+            Ok(takeover) => takeover,
+            Err(error) => return print_failure(&error),
+        };
     // Start watching before loading, so that no change is missed.
     let watcher = (!config::is_pipe(path)).then(|| FileWatcher::new(path));
     let last_good = last_good.map(LastGoodStore::new);
-    let (loaded, fallback) = match (config::load(path), &last_good) {
-        (Ok(loaded), _) => (loaded, None),
-        (Err(errors), None) => return print_failure(&errors),
-        (Err(errors), Some(last_good)) => match last_good.load(path) {
-            Ok((loaded, saved_at)) => {
-                let (reason, files) = (errors.to_string(), errors.fingerprints().clone());
-                (loaded, Some(Fallback { reason, files, saved_at }))
+    // An upgrade must fail instead of falling back, because the running process is still serving.
+    let (loaded, fallback) =
+        match (config::load(path), last_good.as_ref().filter(|_| takeover.is_none())) {
+            (Ok(loaded), _) => (loaded, None),
+            (Err(errors), None) => {
+                return runtime.block_on(fail_startup(takeover, errors.to_string()));
             }
-            Err(fallback_error) => {
-                return print_failure(&format_args!("{errors}\ntidegate: {fallback_error}"));
-            }
-        },
-    };
+            (Err(errors), Some(last_good)) => match last_good.load(path) {
+                Ok((loaded, saved_at)) => {
+                    let (reason, files) = (errors.to_string(), errors.fingerprints().clone());
+                    (loaded, Some(Fallback { reason, files, saved_at }))
+                }
+                Err(fallback_error) => {
+                    return print_failure(&format_args!("{errors}\ntidegate: {fallback_error}"));
+                }
+            },
+        };
     let log = logging::init(&loaded.plan.log);
     log_warnings(&loaded.warnings, path);
-    log_descriptor_limit();
+    log_descriptor_limit(descriptor_limit);
     let files = ConfigFiles { path, watcher, last_good };
-    runtime.block_on(serve(files, signals, loaded.plan, fallback, &log))
+    runtime.block_on(serve(files, signals, (loaded.plan, fallback), takeover, &log))
+}
+
+/// Prints why the node cannot start, and reports it to the running process in an upgrade.
+async fn fail_startup(takeover: Option<Arc<Takeover>>, reason: String) -> ExitCode {
+    let code = print_failure(&reason);
+    if let Some(takeover) = takeover {
+        takeover.fail(reason).await;
+    }
+    code
 }
 
 /// The configuration file and the last good directory.
@@ -111,9 +140,9 @@ pub(super) fn log_warnings(warnings: &[config::ConfigError], path: &Path) {
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.format_with_file(&file)));
 }
 
-/// Raises the file descriptor limit, which a proxy usually reaches first, and logs it.
-fn log_descriptor_limit() {
-    match raise_descriptor_limit() {
+/// Logs the result of raising the file descriptor limit, which a proxy usually reaches first.
+fn log_descriptor_limit(raised: std::io::Result<u64>) {
+    match raised {
         Ok(limit) => {
             let connections = connections_for(limit);
             tracing::info!(descriptors = limit, connections, "file descriptor limit");
@@ -146,6 +175,7 @@ enum RunEvent {
     CertificatesChanged,
     /// It is time to retry saving the last good configuration.
     RetrySave,
+    Upgrade(UpgradeRequest),
     Stop(&'static str),
 }
 
@@ -280,12 +310,12 @@ async fn reopen_log_on_signal(mut signals: ReloadSignals, node: Weak<Node>) {
     }
 }
 
-/// Starts the node, handles reloads until a stop is requested, and then drains it.
+/// Starts the node, handles reloads until it is stopped or upgraded, and then drains it.
 async fn serve(
     mut config: ConfigFiles<'_>,
     (mut reload_signals, rotation_signals): (ReloadSignals, ReloadSignals),
-    plan: Plan,
-    fallback: Option<Fallback>,
+    (plan, fallback): (Plan, Option<Fallback>),
+    takeover: Option<Arc<Takeover>>,
     log: &LogHandle,
 ) -> ExitCode {
     let mut stop_signals = match StopSignals::new() {
@@ -294,14 +324,24 @@ async fn serve(
             return print_failure(&format_args!("cannot install signal handlers: {error}"));
         }
     };
+    let binary = Takeover::binary(takeover.as_deref());
+    let starting = async {
+        match takeover.clone() {
+            None => start_with_fallback(plan, fallback, &config).await,
+            takeover => Node::start_as(plan, takeover).await.map_err(|error| error.to_string()),
+        }
+    };
     let node = tokio::select! {
-        started = start_with_fallback(plan, fallback, &config) => match started {
+        started = starting => match started {
             Ok(node) => node,
-            Err(error) => return print_failure(&error),
+            Err(error) => return fail_startup(takeover.clone(), error).await,
         },
         // Nothing is served yet, so nothing has to be drained.
         _ = stop_signals.recv() => return ExitCode::SUCCESS,
     };
+    if let Some(takeover) = takeover {
+        takeover.complete(&node).await;
+    }
     let running = node.plan();
     let mut keys =
         running.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()).map(watch_keys);
@@ -338,6 +378,7 @@ async fn serve(
             },
             name = stop_signals.recv() => RunEvent::Stop(name),
             () = node.leave_requested() => RunEvent::Stop("`tidegate leave`"),
+            request = node.upgrade_requested() => RunEvent::Upgrade(request),
             () = wait_until(retry.next_attempt()) => RunEvent::RetrySave,
         };
         match event {
@@ -368,6 +409,22 @@ async fn serve(
             // Errors are logged and shown by `status`.
             RunEvent::KeysChanged => drop(node.reload_keys()),
             RunEvent::RetrySave => {}
+            RunEvent::Upgrade(request) => {
+                let mut stop_reason = None;
+                let stop = async {
+                    stop_reason = Some(tokio::select! {
+                        name = stop_signals.recv() => name,
+                        () = node.leave_requested() => "`tidegate leave`",
+                    });
+                };
+                if let Some(retired) = Box::pin(node.upgrade(request, &binary, stop)).await {
+                    retired.drain(async || _ = stop_signals.recv().await).await;
+                    return ExitCode::SUCCESS;
+                }
+                if let Some(why) = stop_reason {
+                    break tracing::info!(why, "stop");
+                }
+            }
             RunEvent::Stop(why) => break tracing::info!(why, "stop"),
         }
         save_last_good(config.last_good.as_ref(), &node, &mut retry);

@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{LazyLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 pub use self::address::{NotifyAddress, NotifyAddressError};
@@ -35,6 +36,17 @@ static NOTIFIER: LazyLock<Option<Notifier>> = LazyLock::new(|| {
     let notifier = address.and_then(Notifier::start);
     notifier.inspect_err(|error| tracing::warn!(?value, %error, "cannot use NOTIFY_SOCKET")).ok()
 });
+
+/// Cleared when another process becomes the main process of the service.
+static IS_MAIN_PROCESS: Mutex<bool> = Mutex::new(true);
+
+/// Makes `pid` the main process of the service. This process sends nothing afterward.
+pub(super) fn hand_over(pid: u32) {
+    let _flush = FlushOnDrop;
+    let mut is_main_process = IS_MAIN_PROCESS.lock();
+    *is_main_process = false;
+    NOTIFIER.iter().for_each(|notifier| notifier.send(format!("MAINPID={pid}\n")));
+}
 
 /// Reports that the node is serving, after startup or a reload.
 pub(super) fn notify_ready(node: &Node) {
@@ -69,7 +81,7 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
     let keep_alive = if watchdog.is_some() { "WATCHDOG=1\n" } else { "" };
     loop {
         sleep(interval).await;
-        let Some(node) = node.upgrade() else { return };
+        let Some(node) = node.upgrade().filter(|_| *IS_MAIN_PROCESS.lock()) else { return };
         match node.unresponsive_threads(interval).await {
             None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
             Some(threads) => tracing::error!(
@@ -81,7 +93,8 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
 }
 
 fn send(message: String) {
-    if let Some(notifier) = &*NOTIFIER {
+    let is_main_process = IS_MAIN_PROCESS.lock();
+    if let Some(notifier) = NOTIFIER.as_ref().filter(|_| *is_main_process) {
         notifier.send(message);
     }
 }
@@ -109,7 +122,7 @@ fn status_line(node: &Node) -> String {
 
 /// Appends the node's counts and its last configuration error to `line`.
 fn status_line_with(mut line: String, node: &Node) -> String {
-    let (rules, connections) = (node.plan().rules.len(), node.workers.live());
+    let (rules, connections) = (node.plan().rules.len(), node.open_connections());
     let _ = write!(
         line,
         ", {}, {}",
@@ -150,7 +163,8 @@ impl Node {
         if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
             return Some("workers");
         }
-        let is_gossip_running = self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
+        let is_gossip_running = self.is_superseded()
+            || self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
         (!is_gossip_running).then_some("gossip")
     }
 }

@@ -58,6 +58,8 @@ impl Phase {
 pub struct RuleStats {
     shards: [Shard; SHARD_COUNT],
     pub(super) retries: RetryCounts,
+    /// The rule's open connections in old processes, after a binary upgrade.
+    inherited: AtomicU64,
     last_warning_second: AtomicU64,
     suppressed_warnings: AtomicU64,
 }
@@ -129,6 +131,20 @@ impl RuleStats {
         Some(self.suppressed_warnings.swap(0, Relaxed))
     }
 
+    /// Sets the number of open connections in old processes, which [`RuleCounts::active`] includes.
+    #[doc(hidden)]
+    pub fn set_inherited(&self, connections: u64) {
+        self.inherited.store(connections, Relaxed);
+    }
+
+    /// The open connections of this process alone.
+    #[doc(hidden)]
+    pub fn local_active(&self) -> u64 {
+        let closed: u64 = self.shards.iter().map(|shard| shard.closed.load(Relaxed)).sum();
+        let accepted: u64 = self.shards.iter().map(|shard| shard.connections.load(Relaxed)).sum();
+        accepted.saturating_sub(closed)
+    }
+
     /// A snapshot of all counters.
     pub fn counts(&self) -> RuleCounts {
         let sum = |select_counter: fn(&Shard) -> &AtomicU64| -> u64 {
@@ -147,7 +163,7 @@ impl RuleStats {
             .collect();
         RuleCounts {
             connections,
-            active: connections.saturating_sub(closed),
+            active: connections.saturating_sub(closed) + self.inherited.load(Relaxed),
             outcomes,
             bytes_up: sum(|shard| &shard.bytes_up),
             bytes_down: sum(|shard| &shard.bytes_down),

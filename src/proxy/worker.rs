@@ -1,7 +1,6 @@
 //! A worker: a thread with its own runtime, listening sockets and connections. A connection never
 //! moves to another thread.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
@@ -24,8 +23,10 @@ pub(super) enum Command {
     ListenForCachePeers(ListenAddr, std::net::TcpListener, Arc<Caches>),
     /// Drain the backlog and close the listener.
     Unlisten(ListenAddr),
-    /// Drain the backlogs and close all listeners.
+    /// Drain the backlogs, close all listeners and start a graceful shutdown.
     UnlistenAll,
+    /// Close all listeners, which another process also has, and drain the open connections.
+    HandOver,
     /// Reply once all earlier commands have completed.
     Barrier(oneshot::Sender<()>),
     /// Reply immediately, to show that the worker is alive.
@@ -44,7 +45,8 @@ pub(super) async fn run(
     mut commands: mpsc::UnboundedReceiver<Command>,
     mut drain: DrainWatch,
 ) {
-    let mut accept_tasks: HashMap<ListenAddr, AcceptTask> = HashMap::new();
+    // An address has several sockets here if an upgrade has reduced the number of workers.
+    let mut accept_tasks: Vec<(ListenAddr, AcceptTask)> = Vec::new();
     let mut stopping_tasks: Vec<JoinHandle<()>> = Vec::new();
     let mut sessions_closed = false;
     loop {
@@ -61,9 +63,8 @@ pub(super) async fn run(
             Some(Command::Listen(address, socket)) => {
                 let context = Arc::new(ListenerContext::new(Arc::clone(&worker), address));
                 let accept_loop = |listener, stop| accept(listener, context, stop);
-                let previous = spawn_accept_loop(address, socket, accept_loop)
-                    .and_then(|task| accept_tasks.insert(address, task));
-                stopping_tasks.extend(previous.map(AcceptTask::stop));
+                let task = spawn_accept_loop(address, socket, accept_loop);
+                accept_tasks.extend(task.map(|task| (address, task)));
             }
             Some(Command::ListenForCachePeers(address, socket, caches)) => {
                 let context = (Arc::clone(&worker), caches);
@@ -72,11 +73,20 @@ pub(super) async fn run(
                 accept_tasks.extend(task.map(|task| (address, task)));
             }
             Some(Command::Unlisten(address)) => {
-                stopping_tasks.extend(accept_tasks.remove(&address).map(AcceptTask::stop));
+                let removed = accept_tasks.extract_if(.., |(open, _)| *open == address);
+                stopping_tasks.extend(removed.map(|(_, task)| task.stop()));
             }
             Some(Command::UnlistenAll) => {
+                worker.start_stopping();
+                stopping_tasks.extend(accept_tasks.drain(..).map(|(_, task)| task.stop()));
+            }
+            Some(Command::HandOver) => {
+                // The backlogs stay with the other process.
+                for (_, AcceptTask { stop: _stop, task }) in accept_tasks.drain(..) {
+                    task.abort();
+                    stopping_tasks.push(task);
+                }
                 worker.start_draining();
-                stopping_tasks.extend(accept_tasks.drain().map(|(_, removed)| removed.stop()));
             }
             Some(Command::Barrier(reply)) => {
                 for task in stopping_tasks.drain(..) {

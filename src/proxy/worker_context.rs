@@ -32,6 +32,8 @@ pub(super) struct WorkerContext {
     pub(super) http: Mutex<HttpWorker>,
     /// See [`WorkerContext::start_draining`].
     draining: AtomicBool,
+    /// See [`WorkerContext::start_stopping`].
+    stopping: AtomicBool,
 }
 
 /// The number of open connections, with a notification when it reaches zero.
@@ -55,14 +57,25 @@ impl WorkerContext {
             memory: WorkerMemory::default(),
             http: Mutex::default(),
             draining: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
         }
     }
 
-    /// Starts a graceful shutdown: every response closes its connection from now on, and idle
-    /// connections are closed after a short delay.
+    /// Makes every response close its connection from now on. Idle HTTP/1 connections stay open
+    /// until their next request, because a client could lose a request if they were closed.
     pub(super) fn start_draining(&self) {
         self.draining.store(true, Ordering::Relaxed);
         self.registry.wake_all();
+    }
+
+    /// Starts a graceful shutdown, which drains the worker and also closes idle connections.
+    pub(super) fn start_stopping(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+        self.start_draining();
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_draining(&self) -> bool {

@@ -97,6 +97,14 @@ impl Workers {
         self.settled().await;
     }
 
+    /// Stops accepting from all listeners, which another process has taken over. Each HTTP connection
+    /// closes after its next response.
+    #[doc(hidden)]
+    pub async fn hand_over(&self) {
+        self.0.iter().for_each(|handle| handle.send(Command::HandOver));
+        self.settled().await;
+    }
+
     /// Waits until all commands sent so far have completed.
     pub async fn settled(&self) {
         let replies: Vec<_> = self

@@ -6,6 +6,7 @@
 
 pub(in crate::traffic) mod adaptive;
 mod gradient;
+pub(in crate::traffic) mod inherited;
 pub(in crate::traffic) mod permits;
 pub(in crate::traffic) mod queue;
 pub(in crate::traffic) mod window;
@@ -21,10 +22,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::client_key::{client_hash, client_key};
-use super::limiter::owner_client::OwnerFuture;
+use super::limiter::owner_client::{OwnerFuture, OwnerReply};
 use super::plan::CapsPlan;
 use super::refusals::{ClientName, Refusals, RefusedClients, Rejection};
 use crate::base::{KeyHash, LimitId};
+use inherited::Inherited;
 use permits::{CapKey, PermitStore, SharedCap};
 use queue::{CapQueue, CapQueueEntry, CapQueuePlan};
 
@@ -48,6 +50,8 @@ struct OpenConnections {
     clients: Box<[Mutex<HashMap<IpAddr, u32>>]>,
     hasher: RandomState,
     active: AtomicU32,
+    /// Included in `clients` and `active`. Locked before a shard of `clients`.
+    inherited: Mutex<Inherited>,
     queue: Arc<CapQueue>,
     /// Recent rejections, indexed by [`CapReached`].
     refusals: [Refusals; 2],
@@ -114,6 +118,7 @@ impl ConnectionCaps {
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
             active: AtomicU32::new(0),
+            inherited: Mutex::default(),
             queue: Arc::default(),
             refusals: Default::default(),
         };
@@ -224,8 +229,16 @@ impl ConnectionCaps {
     }
 
     /// Requests the missing permits from the node that owns the limit's key, after which the
-    /// caller tries to acquire again. Returns `None` if the limit is local.
+    /// caller tries to acquire again. Returns `None` if the limit is local, unless it also counts
+    /// the connections of old processes after a binary upgrade.
     pub fn request_permits(&self, denial: CapDenial) -> Option<OwnerFuture<'_>> {
+        if self.shared.is_none() {
+            let recounted = self.recount()?.recount();
+            return Some(Box::pin(async {
+                recounted.await;
+                OwnerReply::Nobody
+            }));
+        }
         let (shared, key) = (self.shared.as_ref()?, denial.request?);
         let cap = match denial.cap {
             CapReached::PerClient => self.plan.per_client,

@@ -6,6 +6,7 @@
 
 pub(in crate::traffic) mod counts;
 mod decision;
+mod delegation;
 pub(in crate::traffic) mod dirty_bits;
 mod exact;
 pub mod meter;
@@ -24,7 +25,7 @@ mod usage_sync;
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -104,6 +105,9 @@ pub struct Limiter {
     /// Notified when a report becomes urgent. Not set for limits with node scope.
     wakeup: OnceLock<Arc<CoalescedWakeup>>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
+    /// Decides in place of this limiter while `is_delegating` is set.
+    delegate: OnceLock<Arc<dyn OwnerClient>>,
+    is_delegating: AtomicBool,
     /// The number of live nodes that share the limit, including this one.
     nodes: AtomicU32,
     /// The share of the rate that currently applies, in 1/65,536 units. 0 rejects everything.
@@ -233,6 +237,8 @@ impl Limiter {
             state,
             wakeup: OnceLock::new(),
             owner_client: OnceLock::new(),
+            delegate: OnceLock::new(),
+            is_delegating: AtomicBool::new(false),
             nodes: AtomicU32::new(1),
             rate_share: AtomicU32::new(FULL_RATE),
             exact: OnceLock::new(),
@@ -263,7 +269,8 @@ impl Limiter {
 
     /// The client for querying the owner after [`Decision::Ask`].
     pub fn asker(&self) -> &dyn OwnerClient {
-        self.owner_client.get().map_or(&NoCluster, |owner_client| &**owner_client)
+        let owner_client = || self.owner_client.get().map(|owner_client| &**owner_client);
+        self.active_delegate().or_else(owner_client).unwrap_or(&NoCluster)
     }
 
     /// Completes a `Decision::Ask` with the reply from the node that owns the key. If no node

@@ -39,6 +39,10 @@ pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBack
 pub use bandwidth::pacer::Pacer;
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
 pub use caps::adaptive::AdaptiveCap;
+#[doc(hidden)]
+pub use caps::inherited::{CapUsage, Recount};
+#[doc(hidden)]
+pub use caps::permits::UsedPermits;
 #[cfg(feature = "node")]
 pub(crate) use caps::permits::spare_permits;
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};

@@ -58,6 +58,9 @@ pub(super) struct BackendCounters {
     /// Open and opening connections, local and on peers. A connection is counted before the
     /// connect, so that concurrent dials cannot exceed the limit together.
     pub(super) load: Arc<BackendLoad>,
+    /// The part of the local count in `load` that belongs to old processes.
+    #[cfg(feature = "node")]
+    pub(super) inherited: AtomicU32,
     /// Successful connects since startup.
     pub(super) connections: AtomicU64,
     /// Failed connects since startup.
@@ -98,6 +101,8 @@ impl BackendCounters {
         BackendCounters {
             address,
             load,
+            #[cfg(feature = "node")]
+            inherited: AtomicU32::new(0),
             connections: AtomicU64::new(0),
             connect_failures: AtomicU64::new(0),
             consecutive_failures: AtomicU32::new(0),

@@ -36,6 +36,8 @@ mod dial;
 mod error;
 mod feedback;
 mod idle;
+#[cfg(feature = "node")]
+mod inherited;
 mod inner;
 mod maintenance;
 mod metrics;
@@ -64,6 +66,8 @@ pub use deps::PoolDeps;
 pub(crate) use dial::AcquiredConnection;
 pub use dial::Dialed;
 pub use error::DialError;
+#[cfg(feature = "node")]
+pub(crate) use inherited::InheritedLoad;
 pub use plan::{BackendPlan, BackendProtocol, OnDown, PoolPlan, QueuePlan};
 pub use pool::Pool;
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};

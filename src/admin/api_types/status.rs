@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::overrides::BackendOverride;
+use super::upgrade::DrainingProcess;
 
 /// `GET /api/v1/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub struct Status {
     pub not_ready: Vec<String>,
     /// The running configuration, and whether the last one that was read is valid.
     pub config: ConfigStatus,
-    /// Open client connections.
+    /// Open client connections, including those of old processes.
     pub connections: u64,
     /// Worker threads.
     pub workers: usize,
@@ -47,6 +48,9 @@ pub struct Status {
     /// Rules and routes without an available backend.
     #[serde(default)]
     pub unserved: Vec<UnservedRule>,
+    /// Processes that were replaced by an upgrade and are still draining, oldest first.
+    #[serde(default)]
+    pub old_processes: Vec<DrainingProcess>,
 }
 
 /// A rule or route without an available backend.

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use crate::admin::commands::CommandKind;
 use crate::admin::views::View;
-use crate::admin::{assets, connections, manual, purge};
+use crate::admin::{assets, connections, manual, purge, upgrade};
 
 /// An endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +31,7 @@ pub(super) enum Route {
     KillConnections,
     Purge,
     Reload,
+    Upgrade,
     Leave,
     Command(CommandKind),
 }
@@ -74,6 +75,7 @@ impl Route {
             connections::KILL_PATH => Route::KillConnections,
             purge::PATH => Route::Purge,
             "/api/v1/reload" => Route::Reload,
+            upgrade::PATH => Route::Upgrade,
             "/api/v1/leave" => Route::Leave,
             _ => return None,
         })
@@ -89,6 +91,7 @@ impl Route {
         matches!(
             self,
             Route::Reload
+                | Route::Upgrade
                 | Route::Leave
                 | Route::Command(_)
                 | Route::KillConnections

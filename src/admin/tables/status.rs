@@ -2,7 +2,7 @@
 
 use super::layout::{KeyValueLines, short_digest};
 use super::reload::change_lines;
-use crate::admin::api_types::{BackendOverride, Status, UnservedRule};
+use crate::admin::api_types::{BackendOverride, DrainingProcess, Status, UnservedRule};
 use crate::admin::humanize;
 
 /// `tidegate status`: one value per line.
@@ -17,6 +17,13 @@ pub fn render_status(view: &Status) -> String {
     lines.add("connections", &humanize::count(view.connections));
     lines.add("workers", &view.workers.to_string());
     lines.add("pid", &view.pid.to_string());
+    for (index, process) in view.old_processes.iter().enumerate() {
+        let DrainingProcess { pid, version, connections, deadline, .. } = process;
+        let noun = if *connections == 1 { "connection" } else { "connections" };
+        let text =
+            format!("pid {pid}, version {version}: draining {connections} {noun} until {deadline}");
+        lines.add(if index == 0 { "old processes" } else { "" }, &text);
+    }
     let mut config =
         format!("{}, since {}", short_digest(&view.config.digest), view.config.loaded_at);
     if view.config.unchanged && view.config.ok {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::usage_saver::UsageSaver;
-use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG};
+use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG, SuspendedState};
 use crate::base::time;
 use crate::cluster::advertise::source_address_for_peers;
 use crate::cluster::calls::PeerResponse;
@@ -31,6 +31,8 @@ use crate::traffic::{OwnerReply, OwnerRequest};
 
 /// A leaving node abandons its handover after this long without progress.
 const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time for which a suspension waits for replies to workers and for unsent usage reports.
+const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of datagrams or requests read before other events are handled.
 const MAX_BATCH_SIZE: usize = 64;
 /// Interval at which metrics are published.
@@ -60,7 +62,15 @@ pub(super) struct AgentLoop<'a> {
     last_request_id: u64,
     /// While this node is leaving: when it started, and where to report completion.
     leaving: Option<(Instant, oneshot::Sender<()>)>,
+    /// While a suspension is pending: its deadline, and where to send the state.
+    suspending: Option<(Instant, oneshot::Sender<SuspendedState>)>,
     next_metrics_at: Instant,
+}
+
+/// Why the event loop ended.
+pub(super) enum LoopExit {
+    Stopped,
+    Suspended,
 }
 
 /// The response, if any, to the query on a stream.
@@ -109,6 +119,7 @@ impl<'a> AgentLoop<'a> {
                 .map(|store| UsageSaver::new(store, &*agent.deps.usage, time::now())),
             last_request_id: 0,
             leaving: None,
+            suspending: None,
             next_metrics_at: time::now(),
         })
     }
@@ -121,16 +132,24 @@ impl<'a> AgentLoop<'a> {
         self.publish_status();
     }
 
-    /// Runs until the command channel closes.
+    /// See [`UsageSaver::mark_unsaved`].
+    pub(super) fn mark_usage_unsaved(&mut self) {
+        self.usage_saver.iter_mut().for_each(UsageSaver::mark_unsaved);
+    }
+
+    /// Runs until the agent is stopped or suspended.
     pub(super) async fn run(
         &mut self,
         commands: &mut Receiver<AgentCommand>,
         requests: &mut Receiver<QueuedRequest>,
-    ) {
+    ) -> LoopExit {
         loop {
             self.apply_outputs();
             self.publish_status();
             self.poll_leave();
+            if self.poll_suspend() {
+                return LoopExit::Suspended;
+            }
             let mut deadline = self.machine.poll_timeout();
             if let Some(saver) = &mut self.usage_saver {
                 saver.poll(time::now(), &self.machine);
@@ -157,7 +176,14 @@ impl<'a> AgentLoop<'a> {
                 }
                 LoopEvent::Request(first) => self.handle_requests(first, requests),
                 LoopEvent::Stream(stream, event) => self.handle_stream_event(stream, event),
-                LoopEvent::Command(None) => return,
+                LoopEvent::Command(None | Some(AgentCommand::Exit)) => return LoopExit::Stopped,
+                LoopEvent::Command(Some(AgentCommand::Suspend(sender))) => {
+                    self.suspending = Some((time::now() + SUSPEND_TIMEOUT, sender));
+                }
+                LoopEvent::Command(Some(AgentCommand::Resume(_, resumed))) => {
+                    self.suspending = None;
+                    let _ = resumed.send(());
+                }
                 LoopEvent::Command(Some(AgentCommand::Leaving)) => {
                     self.machine.handle(time::now(), Input::Leaving);
                 }
@@ -183,6 +209,17 @@ impl<'a> AgentLoop<'a> {
                 }
             }
         }
+    }
+
+    /// Completes a pending suspension once no request is in flight, and returns whether it did.
+    fn poll_suspend(&mut self) -> bool {
+        let is_ready = |(deadline, _): &mut (Instant, _)| {
+            self.pending_requests.is_empty() && self.machine.limits_synced()
+                || time::now() >= *deadline
+        };
+        let Some((_, sender)) = self.suspending.take_if(is_ready) else { return false };
+        let _ = sender.send(self.agent.suspend(&self.machine));
+        true
     }
 
     /// Completes a pending leave once copying this node's rate limit usage to its peers has

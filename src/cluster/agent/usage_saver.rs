@@ -22,6 +22,8 @@ pub(super) struct UsageSaver<'a> {
     pending_snapshot: Option<(Snapshot, Instant)>,
     /// The change counters at the start of the last save.
     saved_changes: (u64, u64),
+    /// The tables contain usage from a suspended agent, which the counters do not reflect.
+    has_inherited_usage: bool,
 }
 
 impl<'a> UsageSaver<'a> {
@@ -32,7 +34,14 @@ impl<'a> UsageSaver<'a> {
             next_save: now + SAVE_INTERVAL,
             pending_snapshot: None,
             saved_changes: (0, 0),
+            has_inherited_usage: false,
         }
+    }
+
+    /// Makes the next periodic save and the final save happen even if no request is admitted.
+    pub(super) fn mark_unsaved(&mut self) {
+        self.saved_changes = (u64::MAX, u64::MAX);
+        self.has_inherited_usage = true;
     }
 
     /// Returns when to continue the pending snapshot or, if there is none, when to start the next.
@@ -62,7 +71,8 @@ impl<'a> UsageSaver<'a> {
 
     /// Saves everything immediately, and notifies `done` when the file is written.
     pub(super) fn finish(self, now: Instant, machine: &GossipMachine, done: oneshot::Sender<()>) {
-        if (machine.limit_sync().change_count(), self.usage.admissions()) == (0, 0) {
+        let changes = (machine.limit_sync().change_count(), self.usage.admissions());
+        if changes == (0, 0) && !self.has_inherited_usage {
             // No limit has been used, so there is nothing to add to the file.
             return;
         }

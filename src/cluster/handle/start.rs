@@ -1,6 +1,7 @@
 //! Cluster startup: validates the plan, binds the sockets, loads the state and starts the agent.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -12,7 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::{Cluster, ClusterError};
 use crate::base::{NodeId, publish_and_view, time};
-use crate::cluster::agent::{Agent, AgentCommand, random_u64, run};
+use crate::cluster::agent::{Agent, AgentCommand, InheritedIdentity, random_u64, run};
 use crate::cluster::calls::MAX_CONCURRENT_CALLS;
 use crate::cluster::deps::ClusterDeps;
 use crate::cluster::limits::owner_client::RequestQueue;
@@ -36,6 +37,19 @@ impl Cluster {
     /// # Errors
     /// The socket cannot be bound, or a public address is used although gossip is plaintext.
     pub fn start(plan: ClusterPlan, deps: ClusterDeps) -> Result<Cluster, ClusterError> {
+        Cluster::start_as(plan, deps, None)
+    }
+
+    /// Like [`Cluster::start`]. With an `inherited` identity, the agent is suspended until
+    /// [`Cluster::resume`].
+    ///
+    /// # Errors
+    /// As [`Cluster::start`].
+    pub fn start_as(
+        plan: ClusterPlan,
+        deps: ClusterDeps,
+        inherited: Option<InheritedIdentity>,
+    ) -> Result<Cluster, ClusterError> {
         validate_plan(&plan)?;
         let bind_error = |error| ClusterError::Bind { address: plan.bind, error };
         let (socket, udp_registration) = deps.sockets.bind_udp(plan.bind).map_err(bind_error)?;
@@ -45,7 +59,9 @@ impl Cluster {
             bind_sync_listener(&deps.sockets, &plan, bound)?;
         let sync = SyncAddress::new(sync_bound, bound);
 
-        let (node, state, state_writer) = load_state(&plan, &deps.overrides)?;
+        let starts_suspended = inherited.is_some();
+        let LoadedState { node, state, state_writer, state_lock } =
+            load_state(&plan, &deps.overrides, inherited)?;
         let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
         let usage_store =
             plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
@@ -104,6 +120,7 @@ impl Cluster {
             state: Mutex::new(state),
             state_writer,
             usage_store,
+            starts_suspended,
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
@@ -116,8 +133,18 @@ impl Cluster {
         let (commands, thread) = (Some(commands), Some(thread));
         let requests = Arc::new(requests);
         let call_slots = Semaphore::new(MAX_CONCURRENT_CALLS);
-        let mut cluster =
-            Cluster { status, requests, clock, probe_all_below, commands, call_slots, thread };
+        let state_lock = Mutex::new(state_lock);
+        let mut cluster = Cluster {
+            status,
+            requests,
+            clock,
+            probe_all_below,
+            commands,
+            call_slots,
+            thread,
+            node,
+            state_lock,
+        };
         match started.recv() {
             Ok(Ok(address)) => {
                 if !insecure && !encrypted && is_public(address.ip()) {
@@ -161,11 +188,22 @@ fn bind_sync_listener(
     bind(plan.sync_bind).map_err(|error| ClusterError::BindSync { address: plan.sync_bind, error })
 }
 
-/// Returns this node's ID, its saved state and the state writer.
+/// This node's ID, its saved state, and its access to `state_dir`.
+struct LoadedState {
+    node: NodeId,
+    state: State,
+    state_writer: Option<StateWriter>,
+    state_lock: Option<File>,
+}
+
+/// Opens `state_dir`, if there is one. An `inherited` node ID takes precedence over the saved ID.
 fn load_state(
     plan: &ClusterPlan,
     overrides: &Arc<Overrides>,
-) -> Result<(NodeId, State, Option<StateWriter>), ClusterError> {
+    inherited: Option<InheritedIdentity>,
+) -> Result<LoadedState, ClusterError> {
+    let (inherited_node, inherited_lock) =
+        inherited.map_or((None, None), |identity| (identity.node, identity.state_lock));
     let new_node_id = || -> Result<NodeId, ClusterError> {
         Ok(NodeId((random_u64().map_err(ClusterError::Thread)? | 1).rotate_left(17)))
     };
@@ -176,23 +214,38 @@ fn load_state(
              finds the cluster only through its seeds, and bans and other overrides are \
              lost if all nodes are down at the same time"
         );
-        return Ok((new_node_id()?, State::default(), None));
+        let node = inherited_node.map_or_else(new_node_id, Ok)?;
+        return Ok(LoadedState {
+            node,
+            state: State::default(),
+            state_writer: None,
+            state_lock: None,
+        });
     };
-    let dir = StateDir::open(path)?;
-    let (node, state) = match dir.read() {
-        Some(saved) => {
-            overrides.merge(time::now(), &saved.overrides);
-            (saved.node, saved.state)
-        }
-        None => (new_node_id()?, State::default()),
+    let dir = match inherited_lock {
+        Some(lock) => StateDir::open_with_lock(path, lock)?,
+        None => StateDir::open(path)?,
+    };
+    let (node, state) = match inherited_node {
+        // The running process hands over a more recent state than the file has.
+        Some(node) => (node, State::default()),
+        None => match dir.read() {
+            Some(saved) => {
+                overrides.merge(time::now(), &saved.overrides);
+                (saved.node, saved.state)
+            }
+            None => (new_node_id()?, State::default()),
+        },
     };
     tracing::info!(
         target: LOG,
         %node, peers = state.peers.len(), path = %dir.path().display(),
         "state persistence enabled"
     );
+    let state_lock = dir.duplicate_lock();
     let writer = StateWriter::start(dir, node, Arc::clone(overrides));
-    Ok((node, state, Some(writer.map_err(ClusterError::Thread)?)))
+    let state_writer = Some(writer.map_err(ClusterError::Thread)?);
+    Ok(LoadedState { node, state, state_writer, state_lock })
 }
 
 /// Logs whether gossip can be forged, and how to prevent that.

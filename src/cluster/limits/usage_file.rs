@@ -7,9 +7,10 @@
 //!
 //! Numbers are big-endian. A reader skips blocks of an unknown table.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::base::id::stable_hash;
+use crate::base::{KeyHash, LimitId};
 use crate::cluster::wire::encoding::{decode, encode};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::{LimitInfo, UsageRecords, UsageRow};
@@ -123,6 +124,18 @@ pub fn read(
         }
     }
     Ok(())
+}
+
+/// Converts a block of [`Table::Local`] to buckets that are current at `now`. Returns `None` if the
+/// block has an invalid algorithm.
+pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBuckets> {
+    Some(SavedBuckets {
+        limit: LimitId(records.limit.id),
+        algorithm: records.limit.algorithm.to_algorithm()?,
+        at: now,
+        window_left: Duration::from_millis(records.limit.window_left_ms),
+        used: records.rows.iter().map(|row| (KeyHash::from_be_bytes(row.key), row.used)).collect(),
+    })
 }
 
 /// Subtracts the refill during `elapsed`. Returns `None` if the records' window has ended.

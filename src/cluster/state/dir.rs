@@ -7,7 +7,7 @@
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ pub struct DirLockedError(PathBuf);
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
-    _lock: Option<File>,
+    lock: Option<File>,
 }
 
 /// The contents of the state file.
@@ -118,7 +118,26 @@ impl StateDir {
                 None
             }
         };
-        Ok(StateDir { path: path.to_owned(), _lock: lock })
+        Ok(StateDir { path: path.to_owned(), lock })
+    }
+
+    /// Opens the directory with the `lock` of the previous process, or normally if that is the lock
+    /// of another directory.
+    ///
+    /// # Errors
+    /// Another process holds the lock.
+    pub fn open_with_lock(path: &Path, lock: File) -> Result<StateDir, DirLockedError> {
+        let file_id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let expected = fs::metadata(path.join(LOCK_FILE)).map(file_id).ok();
+        if expected.is_some() && expected == lock.metadata().map(file_id).ok() {
+            return Ok(StateDir { path: path.to_owned(), lock: Some(lock) });
+        }
+        StateDir::open(path)
+    }
+
+    /// Duplicates the lock. The directory stays locked until every duplicate is closed.
+    pub fn duplicate_lock(&self) -> Option<File> {
+        self.lock.as_ref()?.try_clone().ok()
     }
 
     /// Returns the directory's path.
@@ -210,6 +229,14 @@ fn encode(saved: &SavedState) -> io::Result<Vec<u8>> {
 }
 
 impl SavedState {
+    /// Encodes the state as the text of the file.
+    ///
+    /// # Errors
+    /// Serialization failed, which does not happen for these types.
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        encode(self)
+    }
+
     /// Decodes a file.
     ///
     /// # Errors

@@ -58,6 +58,9 @@ struct Pending {
     newest: Option<State>,
     stopping: bool,
     stopped: bool,
+    /// Another process may write the file, so this one must not.
+    suspended: bool,
+    is_writing: bool,
 }
 
 #[derive(Debug, Default)]
@@ -107,6 +110,19 @@ impl StateWriter {
         self.shared.changed.notify_all();
     }
 
+    /// Stops writing until [`StateWriter::resume`], and waits briefly for a write in progress.
+    pub fn suspend(&self) {
+        let mut pending = self.shared.pending.lock();
+        pending.suspended = true;
+        let is_writing = |pending: &mut Pending| pending.is_writing;
+        self.shared.changed.wait_while_for(&mut pending, is_writing, FINAL_WRITE_TIMEOUT);
+    }
+
+    /// Allows writes again. States that were saved in the meantime have been discarded.
+    pub fn resume(&self) {
+        self.shared.pending.lock().suspended = false;
+    }
+
     /// Counts of writes, and the last error.
     pub fn status(&self) -> Arc<WriterStatus> {
         Arc::clone(&self.shared.status)
@@ -150,11 +166,15 @@ fn run_write_loop(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
             if newest.is_none() && pending.stopping {
                 return;
             }
-            last_state = newest.or(last_state);
+            last_state = newest.or(last_state).filter(|_| !pending.suspended);
+            pending.is_writing = last_state.is_some();
             pending.stopping
         };
         let Some(state) = &last_state else { continue };
-        let delay = match write(state) {
+        let result = write(state);
+        shared.pending.lock().is_writing = false;
+        shared.changed.notify_all();
+        let delay = match result {
             Ok(()) => {
                 shared.status.written.fetch_add(1, Relaxed);
                 if shared.status.last_error.lock().take().is_some() {
@@ -224,6 +244,20 @@ mod tests {
             SavedState { node: NodeId(7), state: state(1000), overrides: Vec::new() }
         );
         assert!(status.written() <= 4, "{} writes", status.written());
+    }
+
+    #[test]
+    fn suspended_writer_leaves_the_file_and_its_lock_to_the_successor() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(temp_dir.path()).unwrap();
+        let lock = dir.duplicate_lock().unwrap();
+        let writer = StateWriter::start(dir, NodeId(7), Overrides::empty()).unwrap();
+        writer.suspend();
+        writer.save(state(1));
+        drop(writer);
+        let successor = StateDir::open_with_lock(temp_dir.path(), lock).unwrap();
+        assert_eq!(successor.read(), None);
+        assert!(StateDir::open(temp_dir.path()).is_err(), "the directory must stay locked");
     }
 
     #[test]

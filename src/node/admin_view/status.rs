@@ -38,13 +38,14 @@ pub(super) fn view(node: &Node) -> api_types::Status {
         },
         certificates_fault: node.certificates_error.lock().clone(),
         certificates: certificate_statuses(node),
-        connections: node.workers.live(),
+        connections: node.open_connections(),
         bans: node.ban_count(),
         overlay: node.backend_overrides().into_iter().map(api_backend_override).collect(),
         workers: node.boot_plan.workers,
         pid: std::process::id(),
         tickets: ticket_status(node),
         unserved: unserved_rules(node),
+        old_processes: node.upgrade.old_processes.status(),
         gossip: node.cluster.as_ref().map(|cluster| gossip_status(node, cluster)),
     }
 }

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use crate::base::time;
 use crate::http::partial::read_partial;
@@ -24,6 +25,10 @@ use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, find_replacement, follow_
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
 use crate::base::timer::Timer;
+
+/// At shutdown, a connection is closed once it has been idle for this long since its last response.
+/// A busy client sends its next request sooner.
+const BUSY_PERIOD: Duration = Duration::from_millis(250);
 
 /// The next message from a client.
 enum NextMessage {
@@ -68,10 +73,11 @@ impl HttpClient {
                 return Box::pin(h2::serve(self.stream, self.info, session, http)).await;
             }
             let mut timer = Timer::new(time::now() + http.options.header_timeout);
-            let mut accepts_http2 = self.protocol == ClientProtocol::Detect;
+            let mut is_first_request = true;
             loop {
-                let next = self.next_request(session, &mut http, &mut timer, accepts_http2).await;
-                accepts_http2 = false;
+                let next =
+                    self.next_request(session, &mut http, &mut timer, is_first_request).await;
+                is_first_request = false;
                 let mut request = match next {
                     Ok(NextMessage::Request(request)) => request,
                     // Boxed, because HTTP/1 connections should not pay for its size.
@@ -131,7 +137,7 @@ impl HttpClient {
         }
     }
 
-    /// Waits for the next request head, or for the HTTP/2 preface if `accepts_http2`. After a reload,
+    /// Waits for the next request head, or on a new connection, for the HTTP/2 preface. After a reload,
     /// `session.rule` and `http` are updated to the current configuration. A head that times out
     /// becomes a request that is rejected with 408. `Err` is the outcome of a connection that closes
     /// or stays idle instead.
@@ -140,8 +146,9 @@ impl HttpClient {
         session: &mut SessionRecord,
         http: &mut Arc<HttpRule>,
         timer: &mut Timer,
-        accepts_http2: bool,
+        is_first_request: bool,
     ) -> impl Future<Output = Result<NextMessage, Outcome>> {
+        let accepts_http2 = is_first_request && self.protocol == ClientProtocol::Detect;
         let (stream, info) = (&mut self.stream, &self.info);
         let (mut bytes_seen, mut is_last_request, mut has_rule, mut was_polled) =
             (0, false, true, false);
@@ -218,12 +225,16 @@ impl HttpClient {
                     (session.listener.worker.snapshot.load(), session.listener.address);
                 has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
             }
-            let should_close = !has_rule || session.listener.worker.is_draining();
-            if bytes_seen == 0 && !is_last_request && should_close {
+            let is_stopping = session.listener.worker.is_stopping();
+            if bytes_seen == 0 && !is_last_request && (!has_rule || is_stopping) {
                 // The next request may already be in transit. Closing now would lose it, and a
                 // client cannot safely repeat a POST.
                 is_last_request = true;
-                timer.set(time::now() + LAST_REQUEST_TIMEOUT);
+                let idle_since = timer.deadline().checked_sub(http.options.keep_alive);
+                timer.set(match idle_since.filter(|_| is_stopping && !is_first_request) {
+                    Some(idle_since) => idle_since.min(time::now()) + BUSY_PERIOD,
+                    None => time::now() + LAST_REQUEST_TIMEOUT,
+                });
             }
             timer.poll(cx).map(|()| match bytes_seen {
                 0 => Err(Outcome::new(Reason::Ok, Side::Proxy)),

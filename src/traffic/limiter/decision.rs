@@ -126,6 +126,9 @@ impl Limiter {
     /// Whether each token must be granted by the node that owns the key, instead of being taken
     /// from the local table. A shadow limit never waits for that node.
     fn is_exact(&self) -> bool {
+        if self.active_delegate().is_some() {
+            return true;
+        }
         let nodes = match self.nodes() {
             // A peer that is leaving no longer counts as a node, but it still admits requests.
             1 if self.exact.get().is_some_and(|exact| exact.has_peers()) => 2,
@@ -231,7 +234,18 @@ impl LockedKey<'_> {
             }
             None => self.record_untracked(TokenUse::Taken),
         }
-        self.finish(Decision::Admit)
+        match limiter.active_delegate() {
+            // The delegate has already counted the admission.
+            Some(_) => Decision::Admit,
+            None => self.finish(Decision::Admit),
+        }
+    }
+
+    /// The tokens that the key has left according to the local table.
+    pub(super) fn level(mut self) -> f64 {
+        let Some(meter) = self.meter() else { return 0.0 };
+        let entry = self.shard.find(self.location, self.key);
+        meter.level(entry.map_or(meter.full(self.now), |entry| entry.slot.used), self.now)
     }
 
     /// Returns a reserved token to the owner, because the request was rejected or canceled.

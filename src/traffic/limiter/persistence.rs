@@ -8,15 +8,21 @@ use crate::base::KeyHash;
 use crate::traffic::cluster_api::SavedBuckets;
 
 /// Buckets that refill sooner than this are not saved, because a restart takes longer.
-const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
+pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
 
 impl Limiter {
-    /// Passes the buckets in use to `save`, one shard at a time. No lock is held during `save`.
-    pub(super) fn save(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+    /// Passes the buckets that need more than `min_refill` to refill to `save`, one shard at a time.
+    /// No lock is held during `save`.
+    pub(super) fn save(
+        &self,
+        now: Instant,
+        min_refill: Duration,
+        save: &mut dyn FnMut(SavedBuckets),
+    ) {
         let ticks = self.ticks(now);
         for mut shard in self.state.table.shards() {
             let meter = *shard.meter();
-            let refilled = meter.full(ticks + ticks_of(MIN_REFILL_TIME));
+            let refilled = meter.full(ticks + ticks_of(min_refill));
             let in_use = shard.entries().filter(|(_, entry)| entry.slot.used > refilled);
             let used: Vec<_> = in_use
                 .map(|(key, entry)| {

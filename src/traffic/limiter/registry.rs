@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::Limiter;
 use super::exact::ExactChannel;
 use super::owner_client::OwnerClient;
+use super::persistence::MIN_REFILL_TIME;
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, SavedBuckets, TokenOutcome,
@@ -44,13 +45,14 @@ impl fmt::Debug for LimiterRegistry {
 }
 
 /// The state that newly registered limiters start with.
-#[derive(Debug)]
 struct InitialState {
     /// Higher than every total that a removed limiter has reported.
     total_floor: u64,
     cluster_size: ClusterSize,
     /// Buckets that were restored before the limits were loaded.
     saved: Vec<SavedBuckets>,
+    /// Set while another process decides for all limiters.
+    delegate: Option<Arc<dyn OwnerClient>>,
 }
 
 impl Default for LimiterRegistry {
@@ -73,6 +75,7 @@ impl LimiterRegistry {
                 total_floor: 0,
                 cluster_size: ClusterSize::ALONE,
                 saved: Vec::new(),
+                delegate: None,
             }),
             wakeup: Arc::default(),
             owner_client: OnceLock::new(),
@@ -117,6 +120,9 @@ impl LimiterRegistry {
             }
         }
         limiters.iter().for_each(|limiter| limiter.activate());
+        if let Some(delegate) = &initial.delegate {
+            limiters.iter().for_each(|limiter| limiter.start_delegating(delegate));
+        }
         for saved in std::mem::take(&mut initial.saved) {
             restore(&limiters, &saved);
         }
@@ -135,6 +141,33 @@ impl LimiterRegistry {
     /// The current limiters with cluster scope.
     pub fn limiters(&self) -> Vec<Arc<Limiter>> {
         self.shared.current().values().cloned().collect()
+    }
+
+    /// The current limiter with this ID, of either scope.
+    #[doc(hidden)]
+    pub fn find(&self, limit: LimitId) -> Option<Arc<Limiter>> {
+        self.all_limiters.lock().iter().find(|limiter| limiter.plan().id == limit).cloned()
+    }
+
+    /// Makes all current and future limiters request their tokens from `delegate`, or with `None`,
+    /// decide locally again. Every call must pass the same delegate.
+    #[doc(hidden)]
+    pub fn set_delegate(&self, delegate: Option<Arc<dyn OwnerClient>>) {
+        let mut initial = self.initial.lock();
+        for limiter in self.all_limiters.lock().iter() {
+            match &delegate {
+                Some(delegate) => limiter.start_delegating(delegate),
+                None => limiter.stop_delegating(),
+            }
+        }
+        initial.delegate = delegate;
+    }
+
+    /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second.
+    #[doc(hidden)]
+    pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        let limiters = self.all_limiters.lock().clone();
+        limiters.iter().for_each(|limiter| limiter.save(now, Duration::ZERO, save));
     }
 }
 
@@ -185,7 +218,7 @@ impl UsageSource for LimiterRegistry {
 
     fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
         let limiters = self.all_limiters.lock().clone();
-        limiters.iter().for_each(|limiter| limiter.save(now, save));
+        limiters.iter().for_each(|limiter| limiter.save(now, MIN_REFILL_TIME, save));
         let pending = self.initial.lock().saved.clone();
         pending.into_iter().for_each(save);
     }

@@ -11,7 +11,6 @@ use crate::cluster::wire::usage::{
     FetchedRow, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
 };
 use crate::traffic::LevelSink;
-use crate::traffic::cluster_api::SavedBuckets;
 use crate::traffic::limiter::meter::Meter;
 
 /// A usage file that is built in small steps, so that a large table does not delay gossip.
@@ -72,21 +71,12 @@ impl LimitSync {
         bytes: &[u8],
         levels: &dyn LevelSink,
     ) -> Result<(), UsageFileError> {
-        usage_file::read(bytes, unix_ms, |table, records| {
-            match (table, records.limit.algorithm.to_algorithm()) {
-                (Table::Owned, _) => self.merge_records(now, &records, None, levels),
-                (Table::Local, Some(algorithm)) => levels.restore_buckets(SavedBuckets {
-                    limit: LimitId(records.limit.id),
-                    algorithm,
-                    at: now,
-                    window_left: Duration::from_millis(records.limit.window_left_ms),
-                    used: records
-                        .rows
-                        .iter()
-                        .map(|row| (KeyHash::from_be_bytes(row.key), row.used))
-                        .collect(),
-                }),
-                (Table::Local, None) => {}
+        usage_file::read(bytes, unix_ms, |table, records| match table {
+            Table::Owned => self.merge_records(now, &records, None, levels),
+            Table::Local => {
+                if let Some(buckets) = usage_file::local_buckets(now, &records) {
+                    levels.restore_buckets(buckets);
+                }
             }
         })
     }

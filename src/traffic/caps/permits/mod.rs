@@ -14,6 +14,7 @@
 //! counter. Per-client keys are stored in a table that contains only current and very recent
 //! clients.
 
+mod inherited;
 mod permit_count;
 
 use std::collections::HashMap;
@@ -31,6 +32,9 @@ use crate::traffic::wakeup::CoalescedWakeup;
 #[cfg(feature = "node")]
 pub(crate) use permit_count::spare_permits;
 
+pub use inherited::UsedPermits;
+
+use inherited::InheritedPermits;
 use permit_count::PermitCount;
 
 const SHARDS: usize = 64;
@@ -153,6 +157,7 @@ pub struct PermitStore {
     agent: Arc<AgentLink>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
     unconfirmed: AtomicU64,
+    inherited: Mutex<InheritedPermits>,
 }
 
 impl Default for PermitStore {
@@ -167,6 +172,7 @@ impl Default for PermitStore {
             }),
             owner_client: OnceLock::new(),
             unconfirmed: AtomicU64::new(0),
+            inherited: Mutex::default(),
         }
     }
 }
@@ -180,10 +186,23 @@ impl PermitStore {
 
     /// Requests permits from the owner of `key`.
     pub fn request(&self, key: CapKey, cap: u32) -> OwnerFuture<'_> {
-        match self.owner_client.get() {
+        let ask_owner = move || match self.owner_client.get() {
             Some(owner_client) => owner_client.ask(key.ask(cap)),
             None => Box::pin(std::future::ready(OwnerReply::Nobody)),
-        }
+        };
+        let Some(recount) = self.recount_for(key) else { return ask_owner() };
+        Box::pin(async move {
+            let reply = ask_owner().await;
+            if !matches!(reply, OwnerReply::Refused { .. }) {
+                return reply;
+            }
+            // An old process may have released a permit since its last report.
+            recount.recount().await;
+            match self.usage(key) {
+                Some(usage) if usage.held > usage.used => OwnerReply::Granted { level: 0.0 },
+                _ => ask_owner().await,
+            }
+        })
     }
 
     /// Returns the shared cap for `key`, reusing the existing one if it is still referenced.

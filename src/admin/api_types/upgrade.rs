@@ -1,0 +1,38 @@
+//! Binary upgrades, and the old processes that they leave behind.
+
+use serde::{Deserialize, Serialize};
+
+/// `POST /api/v1/upgrade`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgraded {
+    /// The process that was replaced.
+    pub previous: NodeProcess,
+    /// The process that now runs the node.
+    pub current: NodeProcess,
+    /// The connections that the previous process is still serving.
+    pub connections: u64,
+}
+
+/// One process of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeProcess {
+    /// Process ID.
+    pub pid: u32,
+    /// Version of the binary.
+    pub version: String,
+}
+
+/// A process that was replaced by an upgrade and still has open connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainingProcess {
+    /// Process ID.
+    pub pid: u32,
+    /// Version of the binary.
+    pub version: String,
+    /// Open client connections.
+    pub connections: u64,
+    /// When it was replaced, RFC 3339 UTC.
+    pub replaced_at: String,
+    /// When it closes its remaining connections, RFC 3339 UTC.
+    pub deadline: String,
+}

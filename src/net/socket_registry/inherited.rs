@@ -1,0 +1,216 @@
+//! The listening sockets that a process has received from its predecessor in a binary upgrade.
+//!
+//! The sockets are reused rather than bound again, because closing a listener resets the connections
+//! in its accept queue. The predecessor keeps using them until the upgrade is complete.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, SockRef, Socket, Type};
+
+use super::{Registration, SocketKey, Transport};
+use crate::base::ListenAddr;
+use crate::net::options::{TcpOptions, bind_listener};
+
+/// The accept queue length of a listener that takes no [`TcpOptions`].
+const DEFAULT_BACKLOG: i32 = 1024;
+
+/// Identifies a group of listening sockets to another process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SocketDescription {
+    /// The transport protocol.
+    pub transport: Transport,
+    /// The configured address, whose port may be 0.
+    pub requested: SocketAddr,
+    /// The address that the sockets are bound to.
+    pub bound: SocketAddr,
+}
+
+/// A listening socket, or a `SO_REUSEPORT` group of them.
+#[derive(Debug)]
+pub struct SocketGroup {
+    /// The protocol and address.
+    pub description: SocketDescription,
+    /// The sockets.
+    pub sockets: Vec<OwnedFd>,
+}
+
+/// The inherited sockets that have not been claimed, in the order in which they were bound. The order
+/// distinguishes several requests for port 0.
+#[derive(Debug, Default)]
+pub(super) struct InheritedSockets(Vec<SocketGroup>);
+
+impl SocketDescription {
+    pub(super) fn key(&self) -> SocketKey {
+        SocketKey { transport: self.transport, address: self.bound }
+    }
+}
+
+impl InheritedSockets {
+    pub(super) fn new(groups: Vec<SocketGroup>) -> Self {
+        InheritedSockets(groups)
+    }
+
+    /// Returns one socket for `address`, or `None` if the caller can bind it normally.
+    pub(super) fn take_single(
+        &mut self,
+        transport: Transport,
+        address: SocketAddr,
+    ) -> io::Result<Option<OwnedFd>> {
+        if let Some(mut sockets) = self.take(transport, address) {
+            if sockets.len() > 1 {
+                // The other sockets of the group would receive connections that nothing accepts.
+                return Err(io::ErrorKind::AddrInUse.into());
+            }
+            return Ok(sockets.pop());
+        }
+        match self.allow_overlap(transport, address)? {
+            true => bind_overlapping(transport, address).map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Returns the inherited listeners for `address` unchanged, or `count` new ones if the address
+    /// overlaps an inherited one. Returns `None` if the caller can bind it normally.
+    pub(super) fn take_group(
+        &mut self,
+        address: SocketAddr,
+        count: usize,
+        options: &TcpOptions,
+    ) -> io::Result<Option<Vec<TcpListener>>> {
+        if let Some(sockets) = self.take(Transport::Tcp, address) {
+            return Ok(Some(sockets.into_iter().map(TcpListener::from).collect()));
+        }
+        let bind_group = || (0..count).map(|_| bind_listener(address, options)).collect();
+        self.allow_overlap(Transport::Tcp, address)?.then(bind_group).transpose()
+    }
+
+    fn take(&mut self, transport: Transport, address: SocketAddr) -> Option<Vec<OwnedFd>> {
+        let index = self.0.iter().position(|SocketGroup { description, .. }| {
+            description.transport == transport
+                && (description.requested == address || description.bound == address)
+        })?;
+        Some(self.0.remove(index).sockets)
+    }
+
+    /// Handles a change between a wildcard and a specific address on one port. Sets `SO_REUSEPORT` on
+    /// the sockets that would conflict with `address`, and returns whether there are any.
+    fn allow_overlap(&self, transport: Transport, address: SocketAddr) -> io::Result<bool> {
+        let conflicting = self.0.iter().filter(|SocketGroup { description, .. }| {
+            description.transport == transport
+                && ListenAddr(description.bound).overlaps(ListenAddr(address))
+        });
+        let mut has_overlap = false;
+        for socket in conflicting.flat_map(|group| &group.sockets) {
+            SockRef::from(socket).set_reuse_port(true)?;
+            has_overlap = true;
+        }
+        Ok(has_overlap)
+    }
+}
+
+impl Registration {
+    /// Applies `options` to an inherited `group`, and adds listeners until it has `count`. Call this
+    /// only when the upgrade can no longer fail, because the kernel immediately assigns connections
+    /// to the new listeners, and the predecessor shares the options.
+    ///
+    /// # Errors
+    /// An option cannot be set or a socket cannot be bound. The group remains usable.
+    pub fn reconfigure(
+        &self,
+        group: &mut Vec<TcpListener>,
+        count: usize,
+        options: &TcpOptions,
+    ) -> io::Result<()> {
+        group.iter().try_for_each(|listener| options.reapply(&SockRef::from(listener)))?;
+        let mut groups = self.registry.sockets.lock();
+        let registered = groups.iter_mut().find(|group| group.description.key() == self.key);
+        let registered = registered.ok_or(io::ErrorKind::NotFound)?;
+        while group.len() < count {
+            let listener = bind_listener(self.key.address, options)?;
+            registered.sockets.push(listener.try_clone()?.into());
+            group.push(listener);
+        }
+        Ok(())
+    }
+}
+
+fn bind_overlapping(transport: Transport, address: SocketAddr) -> io::Result<OwnedFd> {
+    let kind = match transport {
+        Transport::Tcp => Type::STREAM,
+        Transport::Udp => Type::DGRAM,
+    };
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(transport == Transport::Tcp)?;
+    socket.set_reuse_port(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    if transport == Transport::Tcp {
+        socket.listen(DEFAULT_BACKLOG)?;
+    }
+    Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpStream};
+
+    use super::super::SocketRegistry;
+    use super::*;
+
+    const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+    fn successor(registry: &SocketRegistry) -> SocketRegistry {
+        SocketRegistry::with_inherited(registry.export_groups().unwrap())
+    }
+
+    #[test]
+    fn requests_for_port_zero_get_their_previous_ports_in_order() {
+        let bind =
+            |registry: &SocketRegistry| [(); 3].map(|()| registry.bind_tcp(ANY_PORT).unwrap());
+        let old = SocketRegistry::default();
+        let before = bind(&old);
+        for ((old, _), (new, _)) in before.iter().zip(bind(&successor(&old))) {
+            assert_eq!(old.local_addr().unwrap(), new.local_addr().unwrap());
+        }
+    }
+
+    #[test]
+    fn group_grows_but_never_shrinks_and_takes_new_options() {
+        let (old, options) = (SocketRegistry::default(), TcpOptions::default());
+        let (group, _registration) = old.bind_tcp_group(ANY_PORT, 2, &options).unwrap();
+        let address = group[0].local_addr().unwrap();
+        let options = TcpOptions { nodelay: false, ..options };
+        for (workers, sockets) in [(1, 2), (3, 3)] {
+            let new = successor(&old);
+            let (mut group, registration) = new.bind_tcp_group(address, workers, &options).unwrap();
+            assert_eq!(group.len(), 2, "the predecessor must still receive every connection");
+            registration.reconfigure(&mut group, workers, &options).unwrap();
+            assert_eq!(new.export_groups().unwrap()[0].sockets.len(), sockets);
+            assert_eq!(group.len(), sockets);
+            assert!(group.iter().all(|socket| !SockRef::from(socket).tcp_nodelay().unwrap()));
+        }
+    }
+
+    #[test]
+    fn wildcard_address_replaces_a_specific_one_on_the_same_port() {
+        let old = SocketRegistry::default();
+        let (tcp, udp) = (old.bind_tcp(ANY_PORT).unwrap(), old.bind_udp(ANY_PORT).unwrap());
+        let wildcard = |bound: SocketAddr| SocketAddr::from((Ipv4Addr::UNSPECIFIED, bound.port()));
+        let address = tcp.0.local_addr().unwrap();
+        let new = successor(&old);
+        let (listener, _registration) = new.bind_tcp(wildcard(address)).unwrap();
+        let _gossip = new.bind_udp(wildcard(udp.0.local_addr().unwrap())).unwrap();
+        drop((tcp, udp));
+        new.close_unused_inherited();
+
+        let client = TcpStream::connect(address).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
+    }
+}

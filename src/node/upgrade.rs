@@ -1,0 +1,132 @@
+//! `tidegate upgrade`: replaces the running binary without refusing or resetting a connection.
+//!
+//! ```text
+//!   running process                          new process
+//!     starts the binary ──────────────────▶
+//!     Hello ──────────────────────────────▶
+//!     Prepare: sockets, lock, tickets ────▶    loads the configuration, runs health checks
+//!     suspends gossip
+//!     TakeOver: overrides, usage, counts ─▶    resumes gossip, starts accepting
+//!     stops accepting, sends MAINPID=
+//!     Commit ─────────────────────────────▶
+//!     drains as an old process ◀── Report ─    enforces bans and limits for both
+//! ```
+//!
+//! Until the reply to `TakeOver`, any failure kills the new process and leaves the node unchanged.
+
+mod connection_counts;
+mod delegate;
+mod frame;
+mod handover;
+mod launch;
+mod link;
+mod metrics;
+mod old_process;
+mod old_processes;
+mod protocol;
+mod retired;
+mod state;
+mod supervisor;
+mod takeover;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+
+use self::delegate::TokenDelegate;
+pub(super) use self::launch::{Role, run_launcher};
+use self::old_processes::OldProcesses;
+pub(super) use self::takeover::Takeover;
+use super::instance::Node;
+use crate::admin::api_types::Upgraded;
+
+/// A node's part in binary upgrades.
+#[derive(Default)]
+pub(super) struct UpgradeState {
+    /// The connection to the previous process, until this process has taken over.
+    takeover: Mutex<Option<Arc<Takeover>>>,
+    /// Set while a new process is taking over or has done so.
+    is_superseded: watch::Sender<bool>,
+    /// Whether a loop is waiting for upgrade requests.
+    accepts_requests: AtomicBool,
+    in_progress: AtomicBool,
+    request: Mutex<Option<UpgradeRequest>>,
+    requested: Notify,
+    delegate: Arc<TokenDelegate>,
+    pub(super) old_processes: Arc<OldProcesses>,
+}
+
+/// A request from the admin API to the loop that runs the node.
+pub(super) struct UpgradeRequest {
+    /// Time allowed for the new process to load its configuration and check the backends.
+    timeout: Duration,
+    result: oneshot::Sender<Result<Upgraded, String>>,
+}
+
+impl UpgradeState {
+    pub(super) fn new(takeover: Option<Arc<Takeover>>) -> Self {
+        UpgradeState { takeover: Mutex::new(takeover), ..UpgradeState::default() }
+    }
+}
+
+impl Node {
+    /// Whether this process is starting as the successor of a running one. Until it has taken over,
+    /// it must not accept connections, gossip or write to `state_dir`.
+    pub(super) fn is_taking_over(&self) -> bool {
+        self.upgrade.takeover.lock().is_some()
+    }
+
+    /// Whether a new process is taking over or has done so. This process must then not write to
+    /// `state_dir`.
+    pub(super) fn is_superseded(&self) -> bool {
+        *self.upgrade.is_superseded.borrow()
+    }
+
+    /// Requests an upgrade from the loop that runs the node, and waits for the result.
+    ///
+    /// # Errors
+    /// The reason why the running process stays in use.
+    pub(super) async fn request_upgrade(&self, timeout: Duration) -> Result<Upgraded, String> {
+        const STOPPING: &str = "this node is shutting down";
+        if *self.draining.borrow() {
+            return Err(STOPPING.to_owned());
+        }
+        if !self.upgrade.accepts_requests.load(SeqCst) {
+            return Err(
+                "this node is still starting, or was not started by `tidegate run`".to_owned()
+            );
+        }
+        if self.config_from_pipe.load(SeqCst) {
+            return Err("the configuration came from standard input or a pipe, so a new process \
+                        cannot read it; restart the node instead"
+                .to_owned());
+        }
+        supervisor::check_environment()?;
+        if self.upgrade.in_progress.swap(true, SeqCst) {
+            return Err("another upgrade is in progress; wait for it to finish".to_owned());
+        }
+        let (sender, result) = oneshot::channel();
+        *self.upgrade.request.lock() = Some(UpgradeRequest { timeout, result: sender });
+        self.upgrade.requested.notify_one();
+        let mut draining = self.draining.subscribe();
+        tokio::select! {
+            biased;
+            Ok(result) = result => result,
+            _ = draining.wait_for(|draining| *draining) => Err(STOPPING.to_owned()),
+        }
+    }
+
+    /// Resolves when an upgrade is requested.
+    pub(super) async fn upgrade_requested(&self) -> UpgradeRequest {
+        self.upgrade.accepts_requests.store(true, SeqCst);
+        loop {
+            if let Some(request) = self.upgrade.request.lock().take() {
+                return request;
+            }
+            self.upgrade.requested.notified().await;
+        }
+    }
+}

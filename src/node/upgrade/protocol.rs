@@ -1,0 +1,146 @@
+//! The messages between the processes of a node.
+//!
+//! The processes run different versions, so names must not change, and a new field needs a default.
+//! An incompatible change requires a new [`PROTOCOL_VERSION`].
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::connection_counts::ConnectionCounts;
+use super::metrics::MetricTotals;
+use crate::admin::connections::ConnectionOperation;
+use crate::base::{KeyHash, LimitId, NodeId};
+use crate::net::socket_registry::SocketDescription;
+
+pub(super) const PROTOCOL_VERSION: u32 = 1;
+
+/// A request. Its documentation names the reply, if there is one.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    /// To the new process: confirm that it speaks this protocol. Returns a [`HelloReply`].
+    Hello { protocol: u32 },
+    /// To the new process: start, but do not serve yet. Returns [`Prepared`]. The descriptors are the
+    /// sockets, followed by the lock of `state_dir`, if any.
+    Prepare(Box<Offer>),
+    /// To the new process: start serving. Returns nothing. The data is the local buckets followed by
+    /// the owner tables, and the descriptors are the links to the earlier processes.
+    TakeOver(Box<Handover>),
+    /// To the new process: the sender has stopped accepting.
+    Commit,
+
+    /// To an old process: merge these overrides. Returns a [`Report`].
+    Report { overrides: Option<String>, with_metrics: bool },
+    /// To an old process: list or close connections. Returns the result of the admin API.
+    Connections(ConnectionOperation),
+    /// To an old process: reopen the access log.
+    ReopenLog,
+    /// To an old process: close idle connections now, and all others after this time.
+    Stop { timeout_ms: u64 },
+    /// To an old process: the attached descriptor is the link to the new current process.
+    Switch,
+
+    /// From an old process: take a token of a rate limit. Returns a [`TokenReply`].
+    Token { limit: LimitId, key: KeyHash },
+    /// From an old process: these are the final metrics. Returns nothing.
+    Exit(MetricTotals),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct HelloReply {
+    pub(super) version: String,
+}
+
+/// The state that the new process needs before it can load its configuration.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    /// The path to start at the next upgrade.
+    pub(super) binary: PathBuf,
+    /// Each group of sockets, with its size.
+    pub(super) sockets: Vec<(SocketDescription, usize)>,
+    /// `None` for a standalone node.
+    pub(super) node: Option<NodeId>,
+    /// The overrides, in the format of `state.json`.
+    pub(super) overrides: String,
+    pub(super) tickets: Tickets,
+}
+
+/// The TLS session ticket secrets.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Tickets {
+    /// The epoch and key material of each secret.
+    pub(super) secrets: Vec<(u64, [u8; 32])>,
+    /// The ID of the secret that encrypts new tickets.
+    pub(super) active: Option<[u8; 16]>,
+    pub(super) active_since_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Prepared {
+    /// `None` for a standalone node.
+    pub(super) membership: Option<Membership>,
+}
+
+/// The settings that must stay the same for peers to regard two processes as one member.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Membership {
+    pub(super) label: String,
+    pub(super) address: SocketAddr,
+}
+
+/// The state at the moment when the running process stopped changing it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Handover {
+    /// The generation, peers and overrides, in the format of `state.json`.
+    pub(super) state: String,
+    /// The length of the local buckets in the attached data.
+    pub(super) buckets_length: usize,
+    /// The sender, which becomes an old process.
+    pub(super) sender: ProcessState,
+    /// The earlier processes, oldest first.
+    pub(super) earlier: Vec<ProcessState>,
+}
+
+/// An old process and its latest counts.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ProcessState {
+    pub(super) pid: u32,
+    pub(super) version: String,
+    /// When it was replaced, in Unix milliseconds.
+    pub(super) replaced_at_ms: u64,
+    /// When it closes its remaining connections, in Unix milliseconds.
+    pub(super) deadline_ms: u64,
+    pub(super) counts: ConnectionCounts,
+    pub(super) metrics: MetricTotals,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) counts: ConnectionCounts,
+    pub(super) metrics: Option<MetricTotals>,
+    /// Set if the overrides have changed, since a command can arrive during the handover.
+    pub(super) overrides: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct TokenReply {
+    pub(super) granted: bool,
+    /// The tokens that the key has left.
+    pub(super) level: f64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every later version must still read these requests.
+    #[test]
+    fn requests_of_protocol_version_1_decode_and_encode_unchanged() {
+        for text in include_str!("protocol_v1.jsonl").lines() {
+            let request: Request = serde_json::from_str(text).unwrap();
+            assert_eq!(serde_json::to_string(&request).unwrap(), text);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Runs a process that has been replaced, until its connections have finished.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep_until, timeout};
+
+use super::link::{Incoming, Link, Requests};
+use super::protocol::{Report, Request};
+use super::state;
+use crate::base::time;
+use crate::node::instance::Node;
+
+/// Maximum wait for the current process to accept the final metrics.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An old process.
+pub(in crate::node) struct Retired {
+    node: Arc<Node>,
+    /// The link to the current process, or `None` if that has exited.
+    link: Option<Arc<Link>>,
+    requests: Requests,
+    /// When the remaining connections are closed.
+    deadline: Instant,
+    /// The revision of the overrides that the current process has.
+    reported_revision: Option<u64>,
+}
+
+impl Retired {
+    pub(super) fn new(node: Arc<Node>, link: Arc<Link>, requests: Requests) -> Self {
+        let deadline = time::now() + node.plan().upgrade_timeout;
+        Retired { node, link: Some(link), requests, deadline, reported_revision: None }
+    }
+
+    /// Serves the current process until all connections have finished or the deadline has passed.
+    /// `stop_signal` resolves at each signal to stop. The first shortens the deadline as for a
+    /// graceful shutdown, and the second ends the process.
+    pub(in crate::node) async fn drain(mut self, mut stop_signal: impl AsyncFnMut()) {
+        let (node, mut was_signaled) = (Arc::clone(&self.node), false);
+        let plan = node.plan();
+        // The response to the upgrade request is still in flight.
+        let finished = async { tokio::join!(node.wait_for_admin_shutdown(), node.workers.idle()) };
+        let mut finished = std::pin::pin!(finished);
+        loop {
+            tokio::select! {
+                _ = &mut finished => break,
+                incoming = self.requests.recv(), if self.link.is_some() => match incoming {
+                    Some(incoming) => self.handle(incoming).await,
+                    None => {
+                        // Bans and limits can no longer be enforced here.
+                        tracing::warn!("the current process has exited; shutting down");
+                        self.set_link(None);
+                        self.stop_within(plan.shutdown_timeout).await;
+                    }
+                },
+                () = stop_signal() => match std::mem::replace(&mut was_signaled, true) {
+                    false => self.stop_within(plan.drain_delay + plan.shutdown_timeout).await,
+                    true => return,
+                },
+                () = sleep_until(self.deadline.into()) => {
+                    let cut = node.close_remaining_connections().await;
+                    if cut > 0 {
+                        tracing::warn!(cut, "old process: timeout reached, remaining connections closed");
+                    }
+                    let _ = timeout(EXIT_TIMEOUT, &mut finished).await;
+                    break;
+                }
+            }
+        }
+        let _ = timeout(EXIT_TIMEOUT, self.send_final_metrics()).await;
+    }
+
+    async fn handle(&mut self, Incoming { request, mut attachments, responder }: Incoming) {
+        let node = Arc::clone(&self.node);
+        match request {
+            Request::Report { overrides, with_metrics } => {
+                let has_changes = self.reported_revision != Some(node.overrides.revision());
+                state::merge_overrides(overrides.as_deref(), &node.overrides);
+                self.reported_revision = Some(node.overrides.revision());
+                tokio::spawn(responder.reply(Report {
+                    counts: node.connection_counts(),
+                    metrics: with_metrics.then(|| node.metric_totals()),
+                    overrides: has_changes.then(|| state::export_overrides(&node.overrides)),
+                }));
+            }
+            Request::Connections(operation) => {
+                tokio::spawn(async move {
+                    match node.run_connection_operation(&operation, usize::MAX).await {
+                        Ok(result) => responder.reply(result).await,
+                        Err(error) => responder.fail(error.message().into_owned()).await,
+                    }
+                });
+            }
+            Request::ReopenLog => node.reopen_access_log(),
+            Request::Stop { timeout_ms } => {
+                self.stop_within(Duration::from_millis(timeout_ms)).await
+            }
+            Request::Switch => match attachments.descriptors.pop().map(Link::open) {
+                Some(Ok((link, requests))) => {
+                    self.requests = requests;
+                    self.set_link(Some(link));
+                }
+                _ => tracing::error!("cannot connect to the new current process"),
+            },
+            _ => _ = tokio::spawn(responder.fail("unexpected request".to_owned())),
+        }
+    }
+
+    fn set_link(&mut self, link: Option<Arc<Link>>) {
+        self.node.upgrade.delegate.set_link(link.clone());
+        self.link = link;
+    }
+
+    async fn stop_within(&mut self, limit: Duration) {
+        self.deadline = self.deadline.min(time::now() + limit);
+        // The listeners are already closed, so this only closes the idle connections.
+        let _ = timeout(EXIT_TIMEOUT, self.node.workers.unlisten_all()).await;
+    }
+
+    async fn send_final_metrics(&self) {
+        if let Some(link) = &self.link {
+            let _ = link.call::<()>(&Request::Exit(self.node.metric_totals())).await;
+        }
+    }
+}
