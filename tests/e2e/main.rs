@@ -23,6 +23,8 @@ mod databases;
 mod doc_commands;
 mod drain;
 mod gossip;
+#[path = "../support/grpc.rs"]
+mod grpc;
 mod harness;
 mod http;
 mod http_peers;
@@ -48,3 +50,4 @@ mod schemas;
 mod service;
 mod tls;
 mod top;
+mod upgrade;

@@ -139,7 +139,8 @@ fn packages_work_from_install_to_purge() {
     check_config_errors(&container);
     check_manual_commands(&container);
     check_restart_and_drain(&container);
-    check_upgrade_and_purge(&container);
+    check_package_upgrade(&container);
+    check_removal_and_purge(&container);
     let tarball = build_package("tar");
     container.copy(&tarball, "/root/");
     container.copy(&tarball.with_added_extension("sha256"), "/root/");
@@ -244,17 +245,57 @@ fn check_restart_and_drain(container: &SystemdContainer) {
     container.exec("rm -r /etc/systemd/system/tidegate.service.d; systemctl daemon-reload; systemctl start tidegate");
 }
 
-/// Checks that an upgrade restarts the node and keeps its configuration, that removal keeps its
-/// data, and that a purge deletes its user, state and logs.
-fn check_upgrade_and_purge(container: &SystemdContainer) {
-    let previous_pid = container.property("MainPID");
-    container.exec(
+/// Installing a later package replaces the process without a restart, and systemd supervises the new
+/// process while the old one drains. A node that cannot be upgraded is restarted instead.
+fn check_package_upgrade(container: &SystemdContainer) {
+    let drop_in = "/etc/systemd/system/tidegate.service.d";
+    container.exec(&format!(
         "cd /root; dpkg-deb -R tidegate.deb new; sed -i 's/^Version: .*/&+later/' new/DEBIAN/control
-         dpkg-deb -Znone -b new later.deb; dpkg -i later.deb",
+         dpkg-deb -Znone -b new later.deb
+         mkdir -p {drop_in}; printf '[Service]\\nWatchdogSec=5s\\n' > {drop_in}/test.conf
+         sed -i 's/^rules:/&\\n  - {{ name: held, listen: \"127.0.0.1:8099\", protocol: http, routes: [{{ respond: {{ status: 204 }} }}], http: {{ header_timeout: 10m }} }}/' {CONFIG}
+         cp {CONFIG} good; systemctl daemon-reload; systemctl restart tidegate
+         systemd-run --unit client bash -c 'exec 3<>/dev/tcp/127.0.0.1/8099; sleep infinity'"
+    ));
+    container.wait_until("the client is connected", "tidegate connections | grep -q held");
+    let (old_pid, invocation) = (container.property("MainPID"), container.property("InvocationID"));
+    assert!(container.exec("dpkg -i /root/later.deb").contains("upgraded from "));
+    container.wait_for_restart(&old_pid);
+    let new_pid = container.property("MainPID");
+    container.wait_until(
+        "the new process has run for longer than the watchdog interval",
+        "tidegate status --json | grep -qE '\"uptime_s\": ?([6-9]|[1-9][0-9]+)\\.'",
     );
-    container.wait_for_restart(&previous_pid);
-    container.exec(&format!("cmp {CONFIG} /root/good"));
+    assert_eq!(container.property("MainPID"), new_pid);
+    assert_eq!(container.property("InvocationID"), invocation, "the service was restarted");
+    assert!(container.property("StatusText").starts_with("ready, "));
+    assert!(container.exec("tidegate status").contains(&format!("pid {old_pid}, version ")));
+    container.exec(&format!("systemctl reload tidegate; cmp {CONFIG} /root/good"));
 
+    container.exec(&format!("echo 'workers: many' >> {CONFIG}"));
+    assert!(
+        container.exec("dpkg -i /root/later.deb").contains("previous version is still running")
+    );
+    assert_eq!(container.property("MainPID"), new_pid);
+
+    // systemd must notice the crash itself, although the process that started the new one still runs.
+    container.exec(&format!(
+        "cp /root/good {CONFIG}; test $(cut -d ' ' -f 4 /proc/{new_pid}/stat) = 1; kill -KILL {new_pid}"
+    ));
+    container.wait_for_restart(&new_pid);
+
+    let invocation = container.property("InvocationID");
+    container.exec(&format!(
+        "systemctl stop client
+         printf '[Service]\\nEnvironment=TIDEGATE_ADMIN=http://127.0.0.1:1\\n' > {drop_in}/test.conf"
+    ));
+    assert!(container.exec("dpkg -i /root/later.deb").contains("restarting, because"));
+    assert_ne!(container.property("InvocationID"), invocation);
+    container.exec(&format!("rm -r {drop_in}; systemctl daemon-reload; tidegate health"));
+}
+
+/// Checks that removal keeps the node's data, and that a purge deletes its user, state and logs.
+fn check_removal_and_purge(container: &SystemdContainer) {
     container.exec("dpkg -r tidegate");
     assert_ne!(container.property("ActiveState"), "active");
     container

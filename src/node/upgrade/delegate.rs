@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::link::{Link, Responder};
+use super::link::{CallError, Link, Responder};
 use super::protocol::{Request, TokenReply};
 use crate::base::{KeyHash, LimitId, time};
 use crate::traffic::{LimiterRegistry, OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
@@ -17,26 +17,37 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The limiters' client for the current process.
 #[derive(Default)]
-pub(super) struct TokenDelegate(Mutex<Option<Arc<Link>>>);
+pub(super) struct TokenDelegate(watch::Sender<Option<Arc<Link>>>);
 
 impl TokenDelegate {
     pub(super) fn set_link(&self, link: Option<Arc<Link>>) {
-        *self.0.lock() = link;
+        self.0.send_replace(link);
+    }
+
+    /// Returns `None` if the local table must decide.
+    async fn request_token(&self, request: Request) -> Option<TokenReply> {
+        let mut links = self.0.subscribe();
+        loop {
+            let link = links.borrow_and_update().clone()?;
+            match link.call(&request).await {
+                // The link is about to be replaced or removed. After a failed upgrade, that happens
+                // once this process has rejoined its peers and can decide correctly.
+                Err(CallError::Closed) => links.changed().await.ok()?,
+                result => return result.ok(),
+            }
+        }
     }
 }
 
 impl OwnerClient for TokenDelegate {
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
-        let link = self.0.lock().clone();
         Box::pin(async move {
-            let (Some(link), OwnerRequest::Token(report)) = (link, request) else {
-                return OwnerReply::Nobody;
-            };
+            let OwnerRequest::Token(report) = request else { return OwnerReply::Nobody };
             let request = Request::Token { limit: report.limit, key: report.key };
-            match timeout(TOKEN_TIMEOUT, link.call(&request)).await {
-                Ok(Ok(TokenReply { granted: true, level })) => OwnerReply::Granted { level },
-                Ok(Ok(TokenReply { granted: false, level })) => OwnerReply::Refused { level },
-                Ok(Err(_)) | Err(_) => OwnerReply::Nobody,
+            match timeout(TOKEN_TIMEOUT, self.request_token(request)).await {
+                Ok(Some(TokenReply { granted: true, level })) => OwnerReply::Granted { level },
+                Ok(Some(TokenReply { granted: false, level })) => OwnerReply::Refused { level },
+                Ok(None) | Err(_) => OwnerReply::Nobody,
             }
         })
     }

@@ -21,6 +21,7 @@ use super::protocol::{
     Handover, HelloReply, Offer, PROTOCOL_VERSION, Prepared, ProcessState, Request,
 };
 use super::retired::Retired;
+use super::takeover::wait_for_first_peer;
 use super::{UpgradeRequest, state};
 use crate::admin::api_types::{NodeProcess, Upgraded};
 use crate::base::events::EventKind;
@@ -256,10 +257,11 @@ impl Attempt<'_> {
     async fn roll_back(self) {
         let Attempt { node, process, suspended, .. } = self;
         process.kill().await;
-        if let (Some(cluster), Some(suspended)) = (&node.cluster, suspended)
-            && !cluster.resume(suspended).await
-        {
-            tracing::error!("cannot resume the gossip agent");
+        if let (Some(cluster), Some(suspended)) = (&node.cluster, suspended) {
+            match cluster.resume(suspended).await {
+                true => wait_for_first_peer(cluster).await,
+                false => tracing::error!("cannot resume the gossip agent"),
+            }
         }
         node.rule_deps.limiters.set_delegate(None);
         node.upgrade.delegate.set_link(None);

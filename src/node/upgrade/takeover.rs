@@ -181,7 +181,7 @@ impl Node {
 }
 
 /// Waits until the node no longer counts as isolated, since that could reject limited requests.
-async fn wait_for_first_peer(cluster: &Cluster) {
+pub(super) async fn wait_for_first_peer(cluster: &Cluster) {
     let has_peer =
         || cluster.members().iter().any(|member| !member.is_local && member.state.is_active());
     let rejoined = async {

@@ -26,9 +26,11 @@ use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
 use crate::base::timer::Timer;
 
-/// At shutdown, a connection is closed once it has been idle for this long since its last response.
-/// A busy client sends its next request sooner.
-const BUSY_PERIOD: Duration = Duration::from_millis(250);
+/// At shutdown, a connection that has been idle for this long is closed immediately.
+const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
+/// At shutdown, a connection with a more recent response stays open for this long, because its client
+/// is likely to be sending another request.
+const BUSY_GRACE: Duration = Duration::from_millis(250);
 
 /// The next message from a client.
 enum NextMessage {
@@ -230,11 +232,14 @@ impl HttpClient {
                 // The next request may already be in transit. Closing now would lose it, and a
                 // client cannot safely repeat a POST.
                 is_last_request = true;
-                let idle_since = timer.deadline().checked_sub(http.options.keep_alive);
-                timer.set(match idle_since.filter(|_| is_stopping && !is_first_request) {
-                    Some(idle_since) => idle_since.min(time::now()) + BUSY_PERIOD,
-                    None => time::now() + LAST_REQUEST_TIMEOUT,
-                });
+                let now = time::now();
+                let idle_time = (now + http.options.keep_alive) - timer.deadline();
+                let grace = match is_stopping && !is_first_request {
+                    true if idle_time >= IDLE_THRESHOLD => Duration::ZERO,
+                    true => BUSY_GRACE,
+                    false => LAST_REQUEST_TIMEOUT,
+                };
+                timer.set(now + grace);
             }
             timer.poll(cx).map(|()| match bytes_seen {
                 0 => Err(Outcome::new(Reason::Ok, Side::Proxy)),

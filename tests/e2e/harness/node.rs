@@ -106,6 +106,14 @@ impl Node {
         self.child = spawn_with(shell, &self.host, &self.directory);
     }
 
+    /// Like [`Node::relaunch`]. `command` runs the binary with the arguments that are appended to it.
+    /// Returns the process ID.
+    pub(crate) fn relaunch_with(&mut self, command: Command) -> u32 {
+        self.kill();
+        self.child = spawn_with(command, &self.host, &self.directory);
+        self.child.id()
+    }
+
     /// Waits for the process to exit. Returns its status and the time taken.
     #[track_caller]
     pub(crate) fn wait_exit(&mut self, timeout: Duration) -> (ExitStatus, Duration) {

@@ -89,8 +89,10 @@ async fn idle_connection_may_send_one_request_during_drain() {
     assert!(!reused.request(GET).await.contains("Connection: close\r\n"));
     wait_until("both are accepted", || proxy.counts().active == 2).await;
     proxy.workers.unlisten_all().await;
-    for client in [&mut new, &mut reused] {
+    for client in [&mut reused, &mut new] {
         client.send(&GET.repeat(2)).await;
+    }
+    for client in [&mut reused, &mut new] {
         let response = client.read_to_close().await;
         assert_eq!(response.matches("HTTP/1.1 200 ").count(), 1, "{response}");
         assert!(response.contains("Connection: close\r\n"), "{response}");

@@ -1,0 +1,169 @@
+//! Upgrades of the nodes of a cluster.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tidegate::cli::keys;
+
+use super::traffic::{SetOnDrop, run_client};
+use super::{HttpConnection, TIMEOUT, UpgradableNode, get, wait_for_exit};
+use crate::harness::backend::Backend;
+use crate::harness::server::free_loopback_addr;
+use crate::harness::test_cluster::NODE_NAMES;
+use crate::harness::{Requirement, acquire_permit, binary, repo_root, wait_until};
+
+const QUOTA: usize = 30;
+
+/// Three nodes with keys and state directories. `/quota` has an exact daily limit, and all other
+/// paths have a high limit that rejects every request on an isolated node.
+struct Cluster {
+    nodes: [UpgradableNode; 3],
+    web: [SocketAddr; 3],
+    gossip: [SocketAddr; 3],
+    _resources: (Backend, TempDir),
+}
+
+impl Cluster {
+    fn start() -> Cluster {
+        let (backend, dir) = (Backend::http("b"), tempfile::tempdir().unwrap());
+        let keys_file = dir.path().join("cluster.keys");
+        keys::generate(&keys_file).unwrap();
+        let [web, gossip] = [(); 2].map(|()| [(); 3].map(|()| free_loopback_addr()));
+        let nodes = [0, 1, 2].map(|index| {
+            let config = format!(
+                "workers: 1
+cluster: {{ node_name: {}, bind_addr: '{}', peers: ['{}'], keys_file: {keys_file:?}, state_dir: state }}
+rules:
+  - name: web
+    listen: '{}'
+    protocol: http
+    routes:
+      - {{ match: {{ path: /quota }}, backends: ['{backend}'], rate_limit: {{ limit: {QUOTA}, window: 1d, consistency: strict }} }}
+      - {{ backends: ['{backend}'], rate_limit: {{ requests_per_second: 100000, on_isolated: deny }} }}",
+                NODE_NAMES[index],
+                gossip[index],
+                gossip[0],
+                web[index],
+                backend = backend.address()
+            );
+            UpgradableNode::start(NODE_NAMES[index], &config)
+        });
+        let cluster = Cluster { nodes, web, gossip, _resources: (backend, dir) };
+        cluster.wait_converged();
+        cluster
+    }
+
+    /// Waits until all nodes see the same three processes alive, and returns their node IDs.
+    #[track_caller]
+    fn wait_converged(&self) -> Vec<Value> {
+        let processes = |node: &UpgradableNode| {
+            let mut members = node.api_view("members")["members"].as_array()?.clone();
+            members.sort_by_key(|member| member["name"].to_string());
+            let ids =
+                members.iter().map(|member| (member["node_id"].clone(), member["boot_id"].clone()));
+            (members.len() == 3 && node.sees_alive(&NODE_NAMES)).then(|| ids.collect::<Vec<_>>())
+        };
+        let (processes, _) = wait_until("all nodes see the same members", TIMEOUT, || {
+            let [first, second, third] = self.nodes.each_ref().map(processes);
+            (first == second && second == third).then_some(first?)
+        });
+        assert!(processes.iter().all(|(node, boot)| node.is_string() && boot.is_string()));
+        processes.into_iter().map(|(node, _)| node).collect()
+    }
+
+    /// Sends requests to the nodes in turn until one is rejected, and returns the number admitted.
+    fn remaining_quota(&self) -> usize {
+        let requests = self.web.iter().cycle().take(QUOTA + 1);
+        requests.take_while(|web| get(**web, "/quota") == 200).count()
+    }
+
+    #[track_caller]
+    fn assert_no_departures(&self) {
+        for node in &self.nodes {
+            let log = node.log();
+            for message in ["member failed", "member left", "share a node ID", "this node's ID"] {
+                assert!(!log.contains(message), "{} logged `{message}`", node.name);
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn rolling_upgrade_keeps_identity_and_exact_quota_without_any_departure() {
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let cluster = Cluster::start();
+    let node_ids = cluster.wait_converged();
+    let (stop, requests) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(&stop);
+        for web in cluster.web {
+            let shared = (&stop, &requests);
+            scope.spawn(move || run_client((web, "/"), true, shared));
+        }
+        for (node, web) in cluster.nodes.iter().zip(cluster.web).cycle().take(6) {
+            let mut held = HttpConnection::open(web).unwrap();
+            assert_eq!(held.get("/quota").unwrap().status, 200);
+            node.upgrade();
+            assert_eq!([held.get("/quota").unwrap().status, get(web, "/quota")], [200; 2]);
+            assert_eq!(cluster.wait_converged(), node_ids);
+        }
+    });
+    assert_eq!(cluster.remaining_quota(), QUOTA - 18);
+    cluster.assert_no_departures();
+
+    // The new process owns the state directory, and keeps it locked.
+    let node = &cluster.nodes[0];
+    node.wait_for_old_processes(&[]);
+    assert!(fs::File::open(node.path("state/lock")).unwrap().try_lock().is_err());
+    cluster.nodes[1].command("ban 192.0.2.7").unwrap();
+    wait_until("the ban is saved", TIMEOUT, || {
+        fs::read_to_string(node.path("state/state.json")).ok()?.contains("192.0.2.7").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn crash_during_the_handover_resumes_gossip_in_the_running_process() {
+    let requirements = [Requirement::Tool("python3", "python3"), Requirement::IdleHost];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let cluster = Cluster::start();
+    let (node, node_ids) = (&cluster.nodes[1], cluster.wait_converged());
+    let pid = node.pid();
+    assert_eq!(get(cluster.web[1], "/quota"), 200);
+    let script = repo_root().join("tests/e2e/upgrade/crashing_successor.py");
+    node.install_script(&format!("exec python3 {script:?} {}", cluster.gossip[1]));
+    let (stop, requests) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(&stop);
+        scope.spawn(|| run_client((cluster.web[1], "/"), true, (&stop, &requests)));
+        let error = node.command("upgrade").unwrap_err();
+        assert!(error.contains("exited with status 7"), "{error}");
+        assert_eq!((node.pid(), cluster.wait_converged()), (pid, node_ids));
+    });
+    assert_eq!(cluster.remaining_quota(), QUOTA - 1);
+    cluster.assert_no_departures();
+
+    node.install(&binary());
+    wait_for_exit(node.upgrade());
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn node_leaves_the_cluster_if_the_new_configuration_has_none() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let mut cluster = Cluster::start();
+    let node = &mut cluster.nodes[2];
+    let lines = node.config_text().lines().filter(|line| !line.starts_with("cluster:"));
+    let standalone = lines.collect::<Vec<_>>().join("\n");
+    node.replace_config(&standalone);
+    node.upgrade();
+    assert_eq!(get(cluster.web[2], "/"), 200);
+    wait_until("n3 has left", TIMEOUT, || {
+        (cluster.nodes[0].member_state("n3") == "left").then_some(())
+    });
+}

@@ -1,0 +1,197 @@
+//! `tidegate upgrade` with real processes.
+
+mod cluster;
+mod failures;
+mod old_processes;
+mod state;
+mod traffic;
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::harness::host::Host;
+use crate::harness::node::Node;
+use crate::harness::{binary, try_run, wait_until};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A node that was started through a symbolic link, which tests can point at another program. All of
+/// its processes share a process group, and are killed on drop.
+struct UpgradableNode {
+    node: Node,
+    process_group: u32,
+}
+
+impl UpgradableNode {
+    fn start(name: &str, config_text: &str) -> UpgradableNode {
+        // This configuration is invalid, so only the relaunch below starts a node.
+        let mut node = Node::launch(Host::local(), name, "rules: none");
+        node.kill();
+        node.rewrite_config(config_text);
+        let link = node.config_path().with_file_name("tidegate");
+        symlink(binary(), &link).unwrap();
+        let mut command = Command::new(link);
+        command.process_group(0);
+        let node = UpgradableNode { process_group: node.relaunch_with(command), node };
+        wait_until("the node is ready", TIMEOUT, || (node.get("/readyz")?.0 == 200).then_some(()));
+        node
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.config_path().with_file_name(name)
+    }
+
+    /// Makes `program` the binary that the next upgrade starts.
+    fn install(&self, program: &Path) {
+        fs::remove_file(self.path("tidegate")).unwrap();
+        symlink(program, self.path("tidegate")).unwrap();
+    }
+
+    /// Installs a shell script as the binary.
+    fn install_script(&self, commands: &str) {
+        // A child process writes the script. In this process, a concurrent fork could inherit the
+        // descriptor, and executing the script would fail with ETXTBSY.
+        let script = self.path("script");
+        let mut writer = Command::new("sh");
+        writer.args(["-c", r#"rm -f "$1"; printf '#!/bin/sh\n%s\n' "$0" > "$1""#, commands]);
+        assert!(writer.arg(&script).status().unwrap().success());
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        self.install(&script);
+    }
+
+    /// Runs a command against the node. Returns its output, or its error message if it exits 1.
+    #[track_caller]
+    fn command(&self, arguments: &str) -> Result<String, String> {
+        let mut command = Command::new(binary());
+        command.args(arguments.split(' ')).env("TIDEGATE_ADMIN", format!("http://{}", self.admin));
+        let output = try_run(&mut command, TIMEOUT * 2).expect("the command finishes");
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        match output.status.code() {
+            Some(0) => Ok(text(&output.stdout)),
+            Some(1) => Err(text(&output.stderr)),
+            _ => panic!("{arguments}: {}\n{}", output.status, text(&output.stderr)),
+        }
+    }
+
+    /// Upgrades the node, and returns the ID of the process that was replaced.
+    #[track_caller]
+    fn upgrade(&self) -> u32 {
+        let previous = self.pid();
+        let output = self.command("upgrade").unwrap();
+        let (version, current) = (env!("CARGO_PKG_VERSION"), self.pid());
+        let expected =
+            format!("upgraded from {version} (pid {previous}) to {version} (pid {current})\n");
+        assert!(output.starts_with(&expected) && current != previous, "{output}");
+        previous
+    }
+
+    #[track_caller]
+    fn status(&self) -> Value {
+        let status = || Some(self.api_view("status")).filter(|status| !status.is_null());
+        wait_until("the node responds", TIMEOUT, status).0
+    }
+
+    /// The ID of the current process.
+    fn pid(&self) -> u32 {
+        self.status()["pid"].as_u64().unwrap() as u32
+    }
+
+    /// Waits until `status` lists exactly these old processes.
+    #[track_caller]
+    fn wait_for_old_processes(&self, expected: &[u32]) {
+        wait_until(&format!("the old processes are {expected:?}"), TIMEOUT, || {
+            let status = self.status();
+            let pids = status["old_processes"].as_array()?.iter().map(|old| old["pid"].as_u64());
+            pids.eq(expected.iter().map(|pid| Some(u64::from(*pid)))).then_some(())
+        });
+    }
+
+    #[track_caller]
+    fn wait_for_metric(&self, name: &str, labels: &[&str], expected: f64) {
+        let description = format!("{name}{labels:?} is {expected}");
+        wait_until(&description, TIMEOUT, || {
+            (self.metric(name, labels)? == expected).then_some(())
+        });
+    }
+}
+
+impl Deref for UpgradableNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl DerefMut for UpgradableNode {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.node
+    }
+}
+
+impl Drop for UpgradableNode {
+    fn drop(&mut self) {
+        // SAFETY: killpg takes no pointers. The group's leader has not been reaped, so its ID is valid.
+        unsafe { libc::killpg(self.process_group as libc::pid_t, libc::SIGKILL) };
+    }
+}
+
+#[track_caller]
+fn wait_for_exit(pid: u32) {
+    wait_until(&format!("process {pid} exits"), TIMEOUT, || {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('Z')).then_some(())
+    });
+}
+
+/// An HTTP/1.1 connection that stays open between requests.
+struct HttpConnection(BufReader<TcpStream>);
+
+/// The parts of a response that the tests inspect.
+#[derive(Debug, PartialEq)]
+struct Response {
+    status: u16,
+    closes: bool,
+}
+
+impl HttpConnection {
+    fn open(address: SocketAddr) -> io::Result<HttpConnection> {
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Ok(HttpConnection(BufReader::new(stream)))
+    }
+
+    fn get(&mut self, path: &str) -> io::Result<Response> {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
+        self.0.get_ref().write_all(request.as_bytes())?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            if self.0.read_line(&mut head)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let head = head.to_ascii_lowercase();
+        let length =
+            head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        self.0.read_exact(&mut vec![0; length.unwrap_or(0)])?;
+        Ok(Response {
+            status: head[9..12].parse().unwrap(),
+            closes: head.contains("connection: close"),
+        })
+    }
+}
+
+/// Sends one request on a new connection, and returns the status.
+#[track_caller]
+fn get(address: SocketAddr, path: &str) -> u16 {
+    HttpConnection::open(address).unwrap().get(path).unwrap().status
+}

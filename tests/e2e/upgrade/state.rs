@@ -1,0 +1,67 @@
+//! The state of a standalone node carries over to the new process.
+
+use super::{HttpConnection, UpgradableNode, get};
+use crate::harness::backend::Backend;
+use crate::harness::certs::Certs;
+use crate::harness::echo_connection::EchoConnection;
+use crate::harness::openssl::run_handshake;
+use crate::harness::server::free_loopback_addr;
+use crate::harness::{Requirement, acquire_permit};
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn old_and_new_processes_share_one_quota() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (backend, web) = (Backend::http("b"), free_loopback_addr());
+    let config = format!(
+        "rules: [{{ listen: '{web}', protocol: http, backends: ['{}'], rate_limit: {{ limit: 10, window: 1d }} }}]",
+        backend.address()
+    );
+    let node = UpgradableNode::start("n", &config);
+    let mut held = [(); 4].map(|()| HttpConnection::open(web).unwrap());
+    held.iter_mut().for_each(|connection| assert_eq!(connection.get("/").unwrap().status, 200));
+    node.upgrade();
+    assert_eq!([get(web, "/"), held[0].get("/").unwrap().status], [200; 2]);
+    node.upgrade();
+    assert_eq!([get(web, "/"), held[1].get("/").unwrap().status], [200; 2]);
+    assert_eq!([get(web, "/"), held[2].get("/").unwrap().status], [200; 2]);
+    assert_eq!([get(web, "/"), held[3].get("/").unwrap().status], [429; 2]);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn bans_drains_and_added_backends_carry_over() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let ([configured, added], web) =
+        (["configured", "added"].map(Backend::echo), free_loopback_addr());
+    let config = format!("rules: [{{ listen: '{web}', backends: ['{}'] }}]", configured.address());
+    let node = UpgradableNode::start("n", &config);
+    node.command(&format!("backend add {}", added.address())).unwrap();
+    node.command(&format!("drain {} --force", configured.address())).unwrap();
+    node.upgrade();
+    for _ in 0..4 {
+        assert_eq!(EchoConnection::open(web).unwrap().backend, "added");
+    }
+    node.command("ban 127.0.0.1 --for 1h").unwrap();
+    node.upgrade();
+    assert!(EchoConnection::open(web).is_err());
+    node.command("unban 127.0.0.1").unwrap();
+    assert!(EchoConnection::open(web).is_ok());
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn tls_sessions_resume_in_the_new_process() {
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("openssl", "openssl")]) else { return };
+    let (certs, backend, web) = (Certs::generate(), Backend::http("b"), free_loopback_addr());
+    let config = format!(
+        "rules: [{{ listen: '{web}', backends: ['{}'], tls: {{ {} }} }}]",
+        backend.address(),
+        certs.yaml_pair("server")
+    );
+    let node = UpgradableNode::start("n", &config);
+    let session = certs.path("session");
+    assert!(!run_handshake(&certs, web, &["-sess_out", &session]).is_resumed());
+    node.upgrade();
+    assert!(run_handshake(&certs, web, &["-sess_in", &session]).is_resumed());
+}
