@@ -654,6 +654,28 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/upgrade:
+    post:
+      operationId: upgrade
+      tags: [Lifecycle]
+      summary: Replace the running binary of this node
+      description: Responds when the upgrade has succeeded or failed. After a 409, the node is unchanged.
+      parameters:
+        - name: timeout
+          in: query
+          description: Time for the new process to load its configuration and check the backends, at most `90s`.
+          schema: {type: string, default: 60s}
+      responses:
+        '200':
+          description: The new process is serving.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Upgraded'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/members/forget:
     post:
       operationId: forgetNode
@@ -932,7 +954,7 @@ components:
 
     Status:
       type: object
-      required: [node, version, uptime_s, ready, not_ready, config, connections, workers, pid, gossip, bans, overlay, certificates_fault, certificates, tickets, unserved]
+      required: [node, version, uptime_s, ready, not_ready, config, connections, workers, pid, gossip, bans, overlay, certificates_fault, certificates, tickets, unserved, old_processes]
       properties:
         node: {type: string, description: Node name.}
         version: {type: string}
@@ -950,6 +972,7 @@ components:
         certificates: {type: array, items: {$ref: '#/components/schemas/Certificate'}}
         tickets: {$ref: '#/components/schemas/TicketStatus'}
         unserved: {type: array, items: {$ref: '#/components/schemas/Unserved'}}
+        old_processes: {type: array, items: {$ref: '#/components/schemas/DrainingProcess'}, description: 'Processes that an upgrade has replaced, oldest first.'}
 
     ConfigStatus:
       type: object
@@ -1622,6 +1645,31 @@ components:
       required: [reload]
       properties:
         reload: {type: integer, description: The reload is complete when `config.reloads` in the status reaches this number.}
+
+    Upgraded:
+      type: object
+      required: [previous, current, connections]
+      properties:
+        previous: {$ref: '#/components/schemas/NodeProcess'}
+        current: {$ref: '#/components/schemas/NodeProcess'}
+        connections: {type: integer, description: Connections that the previous process is still serving.}
+
+    NodeProcess:
+      type: object
+      required: [pid, version]
+      properties:
+        pid: {type: integer}
+        version: {type: string}
+
+    DrainingProcess:
+      type: object
+      required: [pid, version, connections, replaced_at, deadline]
+      properties:
+        pid: {type: integer}
+        version: {type: string}
+        connections: {type: integer, description: Open client connections.}
+        replaced_at: {type: string, format: date-time}
+        deadline: {type: string, format: date-time, description: When the process closes its remaining connections.}
 
     Leaving:
       type: object

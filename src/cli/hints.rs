@@ -94,7 +94,8 @@ const OPTION_HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["-sf", "-st", "-x"],
-        "use `tidegate reload` to apply a configuration change without dropping connections",
+        "use `tidegate reload` to apply a configuration change, or `tidegate upgrade` to replace the \
+         binary, without dropping connections",
     ),
     (&["-T", "-q"], "use `tidegate -t` to validate and summarize a configuration"),
 ];

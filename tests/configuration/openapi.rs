@@ -9,12 +9,13 @@ use serde_json::Value;
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING_FILES: [&str; 7] = [
+const ROUTING_FILES: [&str; 8] = [
     "routes/route.rs",
     "views.rs",
     "commands.rs",
     "connections.rs",
     "purge.rs",
+    "upgrade.rs",
     "assets.rs",
     "manual.rs",
 ];

@@ -56,6 +56,7 @@ pub(super) static ALL: &[Document] = documents![
     "tls",
     "troubleshooting",
     "tuning",
+    "upgrades",
 ];
 
 /// The table of contents.

@@ -246,6 +246,10 @@ rules:
         (api.get("/api/v1/status")["gossip"]["failed"] == 1).then_some(())
     });
     api.post("members/forget", &json!({ "node": "lb2" }), 200);
+    api.post("upgrade?timeout=1h", &Value::Null, 400);
+    let _held = TcpStream::connect(cached).unwrap();
+    api.post("upgrade?timeout=9s", &Value::Null, 200);
+    assert!(api.get("/api/v1/status")["old_processes"][0].is_object());
     api.post("leave", &Value::Null, 202);
 
     assert_eq!(api.succeeded, operations, "every operation must be called");

@@ -1,8 +1,10 @@
 //! Clients notice nothing of an upgrade.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tungstenite::Message;
@@ -12,7 +14,7 @@ use crate::grpc::{self, GrpcClient};
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{acquire_permit, report, wait_until};
+use crate::harness::{acquire_permit, binary, report, run, wait_until};
 
 /// Sets the flag on drop, so that a failing test does not wait for its clients forever.
 pub(super) struct SetOnDrop<'a>(pub(super) &'a AtomicBool);
@@ -37,8 +39,28 @@ pub(super) fn run_client(
         assert_eq!(response.status, 200, "{path}");
         connection = Some(open).filter(|_| keep_alive && !response.closes);
         count.fetch_add(1, Relaxed);
-        thread::sleep(std::time::Duration::from_millis(2));
+        thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Sends `rate` requests per second for longer than the upgrades take, and panics if any fails.
+fn run_benchmark_load(address: SocketAddr, rate: &str) {
+    let mut command = Command::new(binary());
+    command.args([
+        "bench",
+        "http",
+        "--json",
+        "--duration",
+        "30s",
+        "--threads",
+        "1",
+        "--rate",
+        rate,
+    ]);
+    let output = run(command.arg(format!("http://{address}/")), TIMEOUT);
+    report(output.trim());
+    let result: serde_json::Value = serde_json::from_str(&output).unwrap();
+    assert_eq!(result["errors"], serde_json::json!({}));
 }
 
 fn start_websocket_server() -> SocketAddr {
@@ -59,16 +81,17 @@ fn ten_upgrades_fail_no_request_probe_or_open_stream() {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (http_backend, tcp_backend) = (Backend::http("h"), Backend::echo("t"));
     let grpc_backend = runtime.block_on(grpc::Server::start());
-    let [web, tcp, websocket, rpc] = [(); 4].map(|()| free_loopback_addr());
+    let [web, tcp, websocket, rpc, bench] = [(); 5].map(|()| free_loopback_addr());
     let websocket_backend = start_websocket_server();
     let config = |workers: usize| {
         format!(
             "workers: {workers}
 rules:
-  - {{ name: web, listen: '{web}', protocol: http, backends: ['{}'], rate_limit: {{ requests_per_second: 100000 }} }}
-  - {{ name: tcp, listen: '{tcp}', backends: ['{}'] }}
+  - {{ name: web, listen: '{web}', protocol: http, backends: ['{0}'], rate_limit: {{ requests_per_second: 100000 }} }}
+  - {{ name: bench, listen: '{bench}', protocol: http, backends: ['{0}'], rate_limit: {{ requests_per_second: 100000 }} }}
+  - {{ name: tcp, listen: '{tcp}', backends: ['{1}'] }}
   - {{ name: ws, listen: '{websocket}', protocol: http, backends: ['{websocket_backend}'], health_check: {{ type: none }} }}
-  - {{ name: rpc, listen: '{rpc}', protocol: http, backend_protocol: h2, backends: ['{}'] }}",
+  - {{ name: rpc, listen: '{rpc}', protocol: http, http: {{ backend_protocol: h2 }}, backends: ['{2}'] }}",
             http_backend.address(),
             tcp_backend.address(),
             grpc_backend.address
@@ -92,7 +115,11 @@ rules:
             scope.spawn(move || run_client((web, "/"), keep_alive, shared));
         }
         scope.spawn(|| run_client((admin, "/readyz"), false, (&stop, &probes)));
+        let rate = std::env::var("UPGRADE_LOAD").ok();
+        let pause = Duration::from_secs(if rate.is_some() { 2 } else { 0 });
+        rate.map(|rate| scope.spawn(move || run_benchmark_load(bench, &rate)));
         for workers in [4, 1, 3].into_iter().cycle().take(10) {
+            thread::sleep(pause);
             node.replace_config(&config(workers));
             node.upgrade();
             assert_eq!(node.status()["workers"], workers);
@@ -159,4 +186,36 @@ fn admin_listener_moves_to_a_new_address() {
     wait_until("the old process releases the address", TIMEOUT, || {
         TcpStream::connect(previous).err()
     });
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn hundreds_of_sockets_move_without_leaking_descriptors() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let backend = Backend::echo("b");
+    // The addresses differ only in their IP. With two workers, they need more than one batch of
+    // descriptors.
+    let port = free_loopback_addr().port();
+    let addresses: Vec<_> =
+        (1..=150).map(|host| SocketAddr::from(([127, 0, 33, host], port))).collect();
+    let listen: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let config = format!(
+        "workers: 2\nrules: [{{ listen: {listen:?}, backends: ['{}'], health_check: {{ type: none }} }}]",
+        backend.address()
+    );
+    let node = UpgradableNode::start("n", &config);
+    let descriptors = |pid: u32| std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+    let initial = descriptors(node.pid());
+    let mut held = EchoConnection::open(addresses[0]).unwrap();
+    let old = [(); 5].map(|()| node.upgrade());
+    for address in addresses {
+        EchoConnection::open(address).unwrap();
+    }
+    node.wait_for_old_processes(&old[..1]);
+    let current = node.pid();
+    wait_until("only the link to the old process is added", TIMEOUT, || {
+        (descriptors(current) <= initial + 1).then_some(())
+    });
+    assert!(descriptors(old[0]) < 100, "the old process must close its listeners");
+    assert_eq!(held.check_alive(), Ok(()));
 }
