@@ -14,63 +14,35 @@
 //!
 //! Until the reply to `TakeOver`, any failure kills the new process and leaves the node unchanged.
 
+mod accounting;
 mod connection_counts;
+pub(super) mod context;
 mod delegate;
 mod frame;
 mod handover;
 mod launch;
 mod link;
 mod metrics;
+mod monitor;
 mod old_process;
 mod old_processes;
 mod protocol;
 mod retired;
 mod state;
+mod successor;
 mod supervisor;
 mod takeover;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::oneshot;
 
-use self::delegate::TokenDelegate;
+pub(super) use self::context::{UpgradeRequest, UpgradeState};
 pub(super) use self::launch::{Role, run_launcher};
-use self::old_processes::OldProcesses;
 pub(super) use self::takeover::Takeover;
 use super::instance::Node;
 use crate::admin::api_types::Upgraded;
-
-/// A node's part in binary upgrades.
-#[derive(Default)]
-pub(super) struct UpgradeState {
-    /// The connection to the previous process, until this process has taken over.
-    takeover: Mutex<Option<Arc<Takeover>>>,
-    /// Set while a new process is taking over or has done so.
-    is_superseded: watch::Sender<bool>,
-    /// Whether a loop is waiting for upgrade requests.
-    accepts_requests: AtomicBool,
-    in_progress: AtomicBool,
-    request: Mutex<Option<UpgradeRequest>>,
-    requested: Notify,
-    delegate: Arc<TokenDelegate>,
-    pub(super) old_processes: Arc<OldProcesses>,
-}
-
-/// A request from the admin API to the loop that runs the node.
-pub(super) struct UpgradeRequest {
-    /// Time allowed for the new process to load its configuration and check the backends.
-    timeout: Duration,
-    result: oneshot::Sender<Result<Upgraded, String>>,
-}
-
-impl UpgradeState {
-    pub(super) fn new(takeover: Option<Arc<Takeover>>) -> Self {
-        UpgradeState { takeover: Mutex::new(takeover), ..UpgradeState::default() }
-    }
-}
 
 impl Node {
     /// Whether this process is starting as the successor of a running one. Until it has taken over,

@@ -21,7 +21,7 @@ use super::protocol::{
     Handover, HelloReply, Offer, PROTOCOL_VERSION, Prepared, ProcessState, Request,
 };
 use super::retired::Retired;
-use super::takeover::wait_for_first_peer;
+use super::successor::wait_for_first_peer;
 use super::{UpgradeRequest, state};
 use crate::admin::api_types::{NodeProcess, Upgraded};
 use crate::base::events::EventKind;

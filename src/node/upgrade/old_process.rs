@@ -1,44 +1,28 @@
-//! The current process's view of one old process: it polls the counts, sends the overrides, and
-//! decides rate limit requests.
+//! The current process's record of one old process.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::process::Signal;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
 
-use super::delegate::grant_token;
 use super::frame::Attachments;
-use super::launch::send_signal;
-use super::link::{Incoming, Link, Requests};
-use super::protocol::{ProcessState, Report, Request};
-use super::state;
-use crate::base::{spawn_supervised, time};
-use crate::node::instance::Node;
-
-/// The usual time between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time between two reports, however expensive they are.
-const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// Minimum time between two reports that include the metrics.
-const METRICS_INTERVAL: Duration = Duration::from_secs(1);
-/// A process that is still running this long after its deadline is killed.
-const KILL_DELAY: Duration = Duration::from_secs(5);
+use super::link::Link;
+use super::protocol::{ProcessState, Request};
+use crate::base::time;
 
 /// A process that was replaced and is still draining.
 pub(super) struct OldProcess {
     pub(super) link: Arc<Link>,
     pub(super) state: Mutex<ProcessState>,
     /// When the process must have closed its connections.
-    deadline: watch::Sender<Instant>,
+    pub(super) deadline: watch::Sender<Instant>,
     /// Requests a report before the next regular one.
     pub(super) wake: Notify,
     /// The number of recounts that have been requested, and that reports have satisfied.
-    recounts_requested: AtomicU64,
-    recounts_done: watch::Sender<u64>,
+    pub(super) recounts_requested: AtomicU64,
+    pub(super) recounts_done: watch::Sender<u64>,
 }
 
 impl OldProcess {
@@ -73,139 +57,5 @@ impl OldProcess {
         self.wake.notify_one();
         // `self` owns the sender, so this cannot fail.
         let _ = self.recounts_done.subscribe().wait_for(|done| *done >= number).await;
-    }
-
-    /// Handles the requests of the process until it exits or switches to another process.
-    async fn serve(
-        &self,
-        node: &Weak<Node>,
-        (early, mut requests): (Vec<Incoming>, Requests),
-        committed: &Notify,
-    ) {
-        let mut early = early.into_iter();
-        loop {
-            let incoming = match early.next() {
-                Some(incoming) => Some(incoming),
-                None => requests.recv().await,
-            };
-            let (Some(Incoming { request, responder, .. }), Some(node)) =
-                (incoming, node.upgrade())
-            else {
-                return;
-            };
-            match request {
-                Request::Token { limit, key } => {
-                    let limiters = Arc::clone(&node.rule_deps.limiters);
-                    tokio::spawn(grant_token(limiters, (limit, key), responder));
-                }
-                Request::Commit => {
-                    node.enforce_old_process_limit();
-                    committed.notify_one();
-                }
-                Request::Exit(metrics) => {
-                    self.state.lock().metrics = metrics;
-                    return responder.reply(()).await;
-                }
-                _ => responder.fail("unexpected request".to_owned()).await,
-            }
-        }
-    }
-
-    /// Exchanges overrides and counts with the process. Never returns.
-    async fn poll_reports(&self, node: &Weak<Node>) {
-        let (mut sent_revision, mut next_metrics) = (None, time::now());
-        while let Some(node) = node.upgrade() {
-            let (started, recounts) = (time::now(), self.recounts_requested.load(SeqCst));
-            let revision = Some(node.overrides.revision());
-            let overrides =
-                (revision != sent_revision).then(|| state::export_overrides(&node.overrides));
-            let with_metrics = started >= next_metrics;
-            if let Ok(report) = self.link.call(&Request::Report { overrides, with_metrics }).await {
-                sent_revision = revision;
-                self.apply_report(&node, report);
-            }
-            self.recounts_done.send_replace(recounts);
-            if with_metrics {
-                next_metrics = started + METRICS_INTERVAL;
-            }
-            // Reports grow with the number of clients. The pauses keep all of them together below a
-            // tenth of the control thread's time, or a third while recounts are requested.
-            let cost = (time::now() - started) * node.upgrade.old_processes.count() as u32;
-            drop(node);
-            sleep((cost * 2).min(REPORT_INTERVAL)).await;
-            let _ = timeout(
-                (cost * 10).clamp(REPORT_INTERVAL, MAX_REPORT_INTERVAL),
-                self.wake.notified(),
-            )
-            .await;
-        }
-        std::future::pending().await
-    }
-
-    fn apply_report(&self, node: &Node, Report { counts, metrics, overrides }: Report) {
-        state::merge_overrides(overrides.as_deref(), &node.overrides);
-        let mut state = self.state.lock();
-        // The periodic case covers limits and backends that a reload has added.
-        let should_apply = state.counts != counts || metrics.is_some();
-        state.counts = counts;
-        if let Some(metrics) = metrics {
-            state.metrics = metrics;
-        }
-        drop(state);
-        if should_apply {
-            node.apply_inherited_counts();
-        }
-    }
-
-    /// Kills the process if it overruns its deadline, for example because it is frozen. Never returns.
-    async fn enforce_deadline(&self, node: &Weak<Node>) {
-        let mut deadline = self.deadline.subscribe();
-        loop {
-            let kill_at = *deadline.borrow_and_update() + KILL_DELAY;
-            if tokio::time::timeout_at(kill_at.into(), deadline.changed()).await.is_err() {
-                break;
-            }
-        }
-        // The link is still open, so the ID has not been reused.
-        if node.upgrade().is_some_and(|node| !node.is_superseded()) {
-            let pid = self.state.lock().pid;
-            tracing::warn!(pid, "killing an old process that did not stop");
-            send_signal(pid, Signal::KILL);
-        }
-        std::future::pending().await
-    }
-}
-
-impl Node {
-    /// Serves `process` until it exits or a newer process takes it over. `requests` are those that
-    /// have already been received, and the channel for the rest. `committed` is notified when the
-    /// process has stopped accepting.
-    pub(super) fn supervise(
-        self: &Arc<Self>,
-        process: Arc<OldProcess>,
-        requests: (Vec<Incoming>, Requests),
-        committed: Arc<Notify>,
-    ) {
-        let node = Arc::downgrade(self);
-        let task = async move {
-            tokio::select! {
-                biased;
-                () = process.serve(&node, requests, &committed) => {}
-                () = process.poll_reports(&node) => {}
-                () = process.enforce_deadline(&node) => {}
-            }
-            committed.notify_one();
-            process.recounts_done.send_replace(u64::MAX);
-            let Some(node) = node.upgrade() else { return };
-            // During a handover, the new process has a copy of these metrics and adds them itself.
-            let _ = node
-                .upgrade
-                .is_superseded
-                .subscribe()
-                .wait_for(|is_superseded| !is_superseded)
-                .await;
-            node.remove_old_process(&process);
-        };
-        self.tasks.lock().push(spawn_supervised("old process", task));
     }
 }

@@ -1,4 +1,4 @@
-//! The old processes of a node, and their share of its connections and metrics.
+//! The old processes of a node, and the operations that apply to all of them.
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,22 +11,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::connection_counts::ConnectionCounts;
 use super::frame::Attachments;
-use super::link::Link;
 use super::metrics::MetricTotals;
 use super::old_process::OldProcess;
-use super::protocol::{ProcessState, Request};
+use super::protocol::Request;
 use crate::admin::api_types::DrainingProcess;
 use crate::admin::connections::ConnectionOperation;
-use crate::base::metrics::Sink;
 use crate::base::time;
-use crate::node::instance::Node;
 use crate::traffic::Recount;
 use crate::upstream::InheritedLoad;
 
-/// Maximum number of old processes. Beyond it, the oldest close their connections and exit.
-const MAX_OLD_PROCESSES: usize = 16;
 /// Maximum time for which a connection at a limit waits for current counts.
 const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum wait for an old process to list or close connections. A peer waits 2 s for this node.
@@ -35,11 +29,11 @@ const OPERATION_TIMEOUT: Duration = Duration::from_millis(1700);
 #[derive(Default)]
 pub(in crate::node) struct OldProcesses {
     /// Oldest first.
-    processes: watch::Sender<Vec<Arc<OldProcess>>>,
+    pub(super) processes: watch::Sender<Vec<Arc<OldProcess>>>,
     /// The counters of processes that have exited.
-    exited: Mutex<MetricTotals>,
+    pub(super) exited: Mutex<MetricTotals>,
     /// This lock also serializes updates of the inherited counts.
-    backends: Mutex<InheritedLoad>,
+    pub(super) backends: Mutex<InheritedLoad>,
 }
 
 impl OldProcesses {
@@ -125,83 +119,5 @@ impl Recount for OldProcesses {
 impl fmt::Debug for OldProcesses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OldProcesses").field("count", &self.count()).finish_non_exhaustive()
-    }
-}
-
-impl Node {
-    /// The open client connections of this process and of all old processes.
-    pub(in crate::node) fn open_connections(&self) -> u64 {
-        self.workers.live() + self.upgrade.old_processes.connections()
-    }
-
-    /// Reports the metrics of the data plane, summed over this process and all of its predecessors.
-    pub(in crate::node) fn collect_traffic_metrics(&self, out: &mut dyn Sink) {
-        let old_processes = &self.upgrade.old_processes;
-        // Held so that an exiting process is counted exactly once.
-        let exited = old_processes.exited.lock();
-        let mut totals = exited.clone();
-        old_processes.list().iter().for_each(|process| totals.add(&process.state.lock().metrics));
-        drop(exited);
-        totals.merge_into(out, |out| self.collect_local_traffic_metrics(out));
-    }
-
-    /// The traffic metrics that this process reports to its successor. They exclude the processes
-    /// that are still running, because those report to the successor directly.
-    pub(super) fn metric_totals(&self) -> MetricTotals {
-        let (exited, mut totals) =
-            (self.upgrade.old_processes.exited.lock().clone(), MetricTotals::default());
-        exited.merge_into(&mut totals, |out| self.collect_local_traffic_metrics(out));
-        totals
-    }
-
-    fn collect_local_traffic_metrics(&self, out: &mut dyn Sink) {
-        self.workers.collect(out);
-        self.snapshot.current().collect(out);
-    }
-
-    pub(super) fn add_old_process(&self, state: ProcessState, link: Arc<Link>) -> Arc<OldProcess> {
-        let process = Arc::new(OldProcess::new(state, link));
-        self.upgrade.old_processes.processes.send_modify(|list| list.push(Arc::clone(&process)));
-        process
-    }
-
-    pub(super) fn remove_old_process(&self, process: &Arc<OldProcess>) {
-        let (old_processes, state) = (&self.upgrade.old_processes, process.state());
-        let mut exited = old_processes.exited.lock();
-        exited.add_final(state.metrics);
-        old_processes
-            .processes
-            .send_modify(|list| list.retain(|other| !Arc::ptr_eq(other, process)));
-        drop(exited);
-        self.apply_inherited_counts();
-        tracing::info!(pid = state.pid, "old process exited");
-    }
-
-    /// Stops counting the old processes, after a newer process has taken them over.
-    pub(super) fn forget_old_processes(&self) {
-        self.upgrade.old_processes.processes.send_replace(Vec::new());
-        self.apply_inherited_counts();
-    }
-
-    pub(super) fn enforce_old_process_limit(&self) {
-        for process in self.upgrade.old_processes.list().iter().rev().skip(MAX_OLD_PROCESSES) {
-            let pid = process.state.lock().pid;
-            tracing::warn!(
-                pid,
-                limit = MAX_OLD_PROCESSES,
-                "too many old processes; stopping the oldest"
-            );
-            process.stop(Duration::ZERO);
-        }
-    }
-
-    /// Makes this process's counters and limits include the latest reports of the old processes.
-    pub(super) fn apply_inherited_counts(&self) {
-        let old_processes = &self.upgrade.old_processes;
-        let (mut backends, mut counts) =
-            (old_processes.backends.lock(), ConnectionCounts::default());
-        old_processes.list().iter().for_each(|process| counts.add(&process.state.lock().counts));
-        let recount: Arc<dyn Recount> = old_processes.clone();
-        counts.apply((&self.snapshot.current(), &self.rule_deps.permits), &mut backends, &recount);
     }
 }

@@ -133,7 +133,8 @@ rules:
             assert_eq!(held_websocket.read().unwrap(), Message::text("ping"));
             grpc_sender.send(Bytes::from("ping")).unwrap();
             assert_eq!(runtime.block_on(grpc_replies.message()).unwrap().unwrap(), "ping");
-            runtime.block_on(grpc_client.unary("Echo", Bytes::from("call"))).unwrap();
+            let mut new_client = runtime.block_on(GrpcClient::connect(rpc));
+            runtime.block_on(new_client.unary("Echo", Bytes::from("call"))).unwrap();
         }
     });
     node.wait_for_old_processes(&[first]);

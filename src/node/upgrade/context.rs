@@ -1,0 +1,42 @@
+//! The state that a node keeps for binary upgrades.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+
+use super::delegate::TokenDelegate;
+use super::old_processes::OldProcesses;
+use super::takeover::Takeover;
+use crate::admin::api_types::Upgraded;
+
+/// A node's part in binary upgrades.
+#[derive(Default)]
+pub(in crate::node) struct UpgradeState {
+    /// The connection to the previous process, until this process has taken over.
+    pub(super) takeover: Mutex<Option<Arc<Takeover>>>,
+    /// Set while a new process is taking over or has done so.
+    pub(super) is_superseded: watch::Sender<bool>,
+    /// Whether a loop is waiting for upgrade requests.
+    pub(super) accepts_requests: AtomicBool,
+    pub(super) in_progress: AtomicBool,
+    pub(super) request: Mutex<Option<UpgradeRequest>>,
+    pub(super) requested: Notify,
+    pub(super) delegate: Arc<TokenDelegate>,
+    pub(in crate::node) old_processes: Arc<OldProcesses>,
+}
+
+/// A request from the admin API to the loop that runs the node.
+pub(in crate::node) struct UpgradeRequest {
+    /// Time allowed for the new process to load its configuration and check the backends.
+    pub(super) timeout: Duration,
+    pub(super) result: oneshot::Sender<Result<Upgraded, String>>,
+}
+
+impl UpgradeState {
+    pub(in crate::node) fn new(takeover: Option<Arc<Takeover>>) -> Self {
+        UpgradeState { takeover: Mutex::new(takeover), ..UpgradeState::default() }
+    }
+}
