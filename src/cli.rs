@@ -4,6 +4,7 @@
 
 mod admin_api;
 mod all_nodes;
+mod apply;
 pub mod backend_server;
 mod backends;
 pub mod bench;
@@ -95,7 +96,10 @@ enum Command {
     /// Diagnose this host and the cluster. Prints a suggested command for each problem, and exits 1
     /// if it finds any
     Doctor(DoctorArgs),
-    /// Print the effective configuration or its JSON Schema
+    /// Validate rules on every node and activate them everywhere. The certificates and other files
+    /// that they reference are included. Requires `cluster.shared_config` and the admin token
+    Apply(apply::ApplyArgs),
+    /// Show the effective configuration or its JSON Schema, or list and restore shared revisions
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Run a demo cluster of three nodes and three backends on loopback
@@ -210,6 +214,7 @@ pub fn main() -> ExitCode {
             Ok(code) => return code,
             Err(message) => Err(message),
         },
+        Command::Apply(args) => apply::apply(&args),
         Command::Config(command) => show_config::run(&command),
         Command::Demo => return demo::demo(),
         Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),

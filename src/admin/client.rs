@@ -2,6 +2,7 @@
 
 mod error;
 mod exchange;
+mod shared_config;
 mod target;
 
 use std::time::Duration;

@@ -22,6 +22,7 @@ use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, SeriesByName};
 use super::purge::PurgeResult;
 use super::running_config::{ConfigQuery, RunningConfig};
+use super::shared_config::{ApplyReport, ChangeOptions, ConfigChange, ConfigHistory};
 use super::views::View;
 use crate::base::metrics::Sink;
 use crate::cache::Purge;
@@ -56,6 +57,8 @@ impl FakeNode {
                 uptime_s: 3_725.0,
                 ready: true,
                 not_ready: vec![],
+                shared_config: None,
+                old_processes: vec![],
                 config: ConfigStatus {
                     ok: true,
                     digest: "ab12cd34ef56ab12cd34ef56".into(),
@@ -357,6 +360,18 @@ impl NodeApi for FakeNode {
         let answer = PurgeResult { removed: purges.len() as u64, has_cache: true };
         let nodes = vec![NodeResponse { node: "n1".to_owned(), answer }];
         Box::pin(async { Ok(NodeResponses { nodes, missing: Vec::new() }) })
+    }
+
+    fn change_config(
+        &self,
+        _: ConfigChange,
+        _: ChangeOptions,
+    ) -> ApiFuture<'_, Result<ApplyReport, CommandError>> {
+        Box::pin(async { Err(CommandError::Conflict("shared configuration is disabled".into())) })
+    }
+
+    fn config_history(&self) -> Result<ConfigHistory, CommandError> {
+        Err(CommandError::Conflict("shared configuration is disabled".into()))
     }
 
     fn collect_metrics(&self, out: &mut dyn Sink) {

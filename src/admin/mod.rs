@@ -27,6 +27,7 @@ pub mod routes;
 pub mod running_config;
 pub mod server;
 pub mod session;
+pub mod shared_config;
 pub mod tables;
 pub mod upgrade;
 pub mod views;

@@ -16,6 +16,7 @@ use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, SeriesByName};
 use super::purge::PurgeResult;
 use super::running_config::{ConfigQuery, RunningConfig};
+use super::shared_config::{ApplyReport, ChangeOptions, ConfigChange, ConfigHistory};
 use super::views::View;
 use crate::base::metrics::Sink;
 use crate::cache::Purge;
@@ -109,6 +110,20 @@ pub trait NodeApi: Send + Sync {
         &self,
         purges: Vec<Purge>,
     ) -> ApiFuture<'_, Result<api_types::NodeResponses<PurgeResult>, CommandError>>;
+    /// Changes the shared configuration of all nodes.
+    ///
+    /// # Errors
+    /// The change was rejected before any peer saw it.
+    fn change_config(
+        &self,
+        change: ConfigChange,
+        options: ChangeOptions,
+    ) -> ApiFuture<'_, Result<ApplyReport, CommandError>>;
+    /// `/api/v1/config/history`.
+    ///
+    /// # Errors
+    /// The node does not use shared configuration.
+    fn config_history(&self) -> Result<ConfigHistory, CommandError>;
     /// Reports all metrics of the node.
     fn collect_metrics(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.

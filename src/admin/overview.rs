@@ -203,6 +203,9 @@ pub struct NodeRow {
     pub drift: bool,
     /// When the configuration drift began, if known.
     pub drift_since: Option<f64>,
+    /// Its revision; `None` if it does not use shared configuration or did not respond.
+    #[serde(default)]
+    pub shared_config: Option<super::shared_config::SharedConfigStatus>,
     /// Version.
     pub version: String,
     /// HTTP requests per second. Like the fields below, `None` if the node did not respond.
@@ -250,6 +253,8 @@ pub type SeriesByName = BTreeMap<String, TimeSeries>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
+    /// The node's revision, if it uses shared configuration.
+    pub shared_config: Option<super::shared_config::SharedConfigStatus>,
     /// Why the node is not ready; empty if it is.
     pub not_ready: Vec<String>,
     /// Problems that need an operator's attention.

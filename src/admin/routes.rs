@@ -4,6 +4,7 @@
 mod cache_explain;
 mod response;
 mod route;
+mod shared_config;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +63,7 @@ impl AuthorizedRequest {
     pub fn max_body_bytes(&self) -> Option<usize> {
         match self.route {
             Route::Command(_) | Route::KillConnections => Some(commands::MAX_BODY_BYTES),
+            Route::Apply => Some(super::shared_config::MAX_BODY_BYTES),
             Route::Purge => Some(purge::MAX_BODY_BYTES),
             _ => None,
         }
@@ -113,6 +115,9 @@ pub fn authorize(
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, &message);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allowed_methods()));
         return Err(Box::new(response));
+    }
+    if matches!(route, Route::Apply | Route::Rollback) {
+        shared_config::authorize(conn, guard, uses_session)?;
     }
     if route.is_mutating() {
         let authorized = match uses_session {
@@ -199,6 +204,9 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
         },
         Route::CacheExplain => cache_explain::respond(&query, api).await,
         Route::Config => config_response(&query, api),
+        Route::Apply => shared_config::change(&query, Some(body), api).await,
+        Route::Rollback => shared_config::change(&query, None, api).await,
+        Route::ConfigHistory => shared_config::history(api),
         Route::Reload => match api.reload() {
             Ok(number) => json(StatusCode::ACCEPTED, &json!({ "reload": number })),
             Err(reason) => error(StatusCode::CONFLICT, &reason),

@@ -17,6 +17,7 @@ mod purge;
 mod reload;
 mod requests;
 mod rules;
+mod shared_config;
 mod status;
 
 pub use backends::render_backends;
@@ -30,4 +31,5 @@ pub use members::render_members;
 pub use purge::render_purge_result;
 pub use reload::render_reload_result;
 pub use rules::{render_rules, render_rules_all_nodes};
+pub use shared_config::{render_apply_report, render_config_history};
 pub use status::render_status;

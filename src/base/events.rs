@@ -64,6 +64,12 @@ kinds! {
     ConfigReloaded = "config_reloaded",
     /// A node rejected a new configuration.
     ConfigRefused = "config_refused",
+    /// A revision of the shared configuration was committed.
+    ConfigApplied = "config_applied",
+    /// A node discarded an uncommitted revision that it had activated.
+    ConfigRolledBack = "config_rolled_back",
+    /// A committed revision lost a race against another one.
+    ConfigConflict = "config_conflict",
     /// A certificate or CRL expires soon or has expired.
     CertificateExpiring = "certificate_expiring",
     /// A node loaded new certificates.

@@ -10,6 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "run",
             "check",
             "reload",
+            "apply",
             "top",
             "status",
             "events",

@@ -1,4 +1,5 @@
-//! `tidegate config`: the effective configuration of a node or a file, and the JSON Schema.
+//! `tidegate config`: the effective configuration of a node or a file, the JSON Schema, and the
+//! revisions of the shared configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +8,8 @@ use crate::config;
 use crate::config::effective::{ShowOptions, show};
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::admin_api::{JsonArgs, NodeArgs, admin_client, with_query};
+use super::admin_api::{JsonArgs, NodeArgs, ViewArgs, admin_client, with_query};
+use super::apply::{self, RollbackArgs};
 use super::console::{CliError, block_on, failed, print};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -17,6 +19,10 @@ pub(super) enum ConfigCommand {
     Show(ShowArgs),
     /// Print a JSON Schema of the configuration file, for completion and validation in editors
     Schema,
+    /// List the recent revisions of the shared configuration
+    History(ViewArgs),
+    /// Restore an earlier revision of the shared configuration on every node, as a new revision
+    Rollback(RollbackArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -48,6 +54,8 @@ enum Format {
 pub(super) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let args = match command {
         ConfigCommand::Show(args) => args,
+        ConfigCommand::History(args) => return apply::history(args),
+        ConfigCommand::Rollback(args) => return apply::rollback(args),
         ConfigCommand::Schema => return print(&format!("{:#}\n", config::json_schema())),
     };
     match &args.file {

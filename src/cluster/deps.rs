@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::calls::PeerRequestSender;
 use super::overrides::Overrides;
 use super::purges::Purges;
+use super::transport::streams::TlsStreamSender;
 use crate::balance::LoadTable;
 use crate::base::View;
 use crate::base::events::EventSink;
@@ -45,6 +46,8 @@ pub struct ClusterDeps {
     pub cache_addr: Option<SocketAddr>,
     /// Receives queries from peers.
     pub queries: PeerRequestSender,
+    /// Receives the TLS connections to the push/pull port. Without it, they are rejected.
+    pub tls_streams: Option<TlsStreamSender>,
     /// Receives membership events.
     pub events: EventSink,
     /// Digest of the running configuration.
@@ -72,6 +75,7 @@ impl ClusterDeps {
             purges: Purges::empty(),
             cache_addr: None,
             queries: PeerRequestSender::closed(),
+            tls_streams: None,
             events: EventSink::default(),
             config_digest,
             resolver,

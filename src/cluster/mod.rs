@@ -37,6 +37,7 @@ pub mod plan;
 pub mod profile;
 mod protocol;
 pub mod purges;
+pub mod replication;
 mod seeds;
 pub mod state;
 mod status;

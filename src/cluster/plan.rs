@@ -34,6 +34,8 @@ pub struct ClusterPlan {
     pub insecure: bool,
     /// Directory for state that persists across restarts.
     pub state_dir: Option<PathBuf>,
+    /// Whether the rules come from `tidegate apply`. Requires `keys` and `state_dir`.
+    pub shared_config: bool,
     /// Up to this many nodes, every node checks every backend. Larger clusters divide the checks.
     pub probe_all_below: usize,
     /// Gossip encryption keys. Without them, gossip is plaintext.
@@ -109,6 +111,7 @@ impl ClusterPlan {
             traffic_cap: 3 << 20,
             insecure: false,
             state_dir: None,
+            shared_config: false,
             probe_all_below: ALL_BELOW,
             keys: None,
             plaintext_until: None,

@@ -10,6 +10,7 @@
 //! A value that the schema rejects is removed and checking continues, so that one run reports every
 //! error. Keys and values reserved for a later release are rejected by name, never ignored.
 
+pub mod bundle;
 mod digest;
 mod documents;
 pub mod effective;
@@ -26,6 +27,7 @@ mod referenced_files;
 mod scalars;
 mod schema;
 mod schema_check;
+mod shared_rules;
 mod source;
 mod summary;
 mod url;
@@ -49,6 +51,7 @@ pub use json_schema::json_schema;
 pub use max_memory::MaxMemory;
 pub use plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
 pub use schema_check::nearest;
+pub use shared_rules::SharedRules;
 pub use source::{FileCopies, Source};
 pub use summary::summary;
 pub use url::Url;
@@ -87,10 +90,15 @@ pub const STANDARD_INPUT: &str = "-";
 /// Returns all errors together. A file produces a single error if it is unreadable, exceeds 16 MiB,
 /// or is neither UTF-8 nor UTF-16 with a byte order mark.
 pub fn load(path: &Path) -> Result<Loaded, ConfigErrors> {
-    load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
+    load_with(path, open_argument)
+}
+
+/// Opens a path from the command line, which may be a pipe or `-`.
+fn open_argument(path: &Path) -> std::io::Result<std::fs::File> {
+    match path == Path::new(STANDARD_INPUT) {
         true => open_typed(Path::new("/dev/stdin")),
         false => open_typed(path),
-    })
+    }
 }
 
 /// Reloads the configuration of a running node.
@@ -115,15 +123,19 @@ pub fn display_name(path: &Path) -> String {
 
 /// Loads the configuration file or directory at `path`, opening its files with `open`.
 fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
-    let name = display_name(path);
+    let texts = read_texts(path, open)?;
+    parse_texts(texts, &display_name(path), base_dir(path), &process_env, &FileCopies::new())
+}
+
+/// Reads the file at `path`, or the configuration files in that directory.
+fn read_texts(path: &Path, open: OpenFn) -> Result<FileTexts, ConfigErrors> {
     let texts = if path.is_dir() {
         documents::read_dir(path, open)
     } else {
         let text = documents::read(path, open, &mut { yaml::MAX_BYTES });
         text.map(|text| vec![(String::new(), text)]).map_err(|error| vec![error])
     };
-    let texts = texts.map_err(|errors| ConfigErrors::new(&name, errors))?;
-    parse_texts(texts, &name, base_dir(path), &process_env, &FileCopies::new())
+    texts.map_err(|errors| ConfigErrors::new(display_name(path), errors))
 }
 
 /// The base directory for relative paths. For a pipe, this is the working directory.
@@ -178,7 +190,7 @@ fn parse_texts(
     let (source, draft) = Source::record(texts, environment, |texts, environment| {
         Draft::read(texts, name, environment)
     });
-    let loaded = draft?.into_loaded(name, dir, copies)?;
+    let loaded = draft?.into_loaded(name, dir, copies, None)?;
     let written = PlanSource::new(source.clone(), name, dir, loaded.fingerprints.clone());
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
@@ -203,7 +215,16 @@ impl Draft {
         let (mut tree, files) =
             documents::parse(texts).map_err(|errors| ConfigErrors::new(name, errors))?;
         variables::substitute(&mut tree, environment);
-        let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
+        Draft::check(&tree, files, name)
+    }
+
+    /// Checks and deserializes a tree whose variables are already substituted.
+    fn check(
+        tree: &yaml::SpannedNode,
+        files: Vec<std::sync::Arc<str>>,
+        name: &str,
+    ) -> Result<Draft, ConfigErrors> {
+        let (checked, positions, mut errors) = schema_check::check(tree, File::KEYS, files);
         match File::from_checked(&checked) {
             Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
             Err(message) => {
@@ -214,15 +235,16 @@ impl Draft {
     }
 
     /// Validates the draft and builds the runtime plan. Returns schema and validation errors
-    /// together.
+    /// together. If the rules are `shared`, their paths resolve only inside the bundle.
     fn into_loaded(
         self,
         name: &str,
         dir: &Path,
         copies: &FileCopies,
+        shared: Option<&SharedRules>,
     ) -> Result<Loaded, ConfigErrors> {
         let validate::Validated { plan, errors, mut warnings, fingerprints } =
-            validate::plan(&self.file, &self.written, &self.positions, dir, copies);
+            validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
         let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
         if !all_errors.is_empty() {
             return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));

@@ -13,7 +13,7 @@ use super::error::{ConfigError, Problem, quote};
 use super::file::{Mapping, Yaml};
 use super::guard::{empty_guard_error, has_text, is_disabled};
 use super::positions::Positions;
-use super::scalars::matches_keyword;
+use super::scalars::{matches_keyword, parse_bool};
 use super::schema::walk::join;
 use super::schema::{BYTES, Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
@@ -39,6 +39,17 @@ pub(super) fn check(
     };
     let checked = checker.section(schema, root, "").unwrap_or(Yaml::Mapping(Mapping::new()));
     (checked, checker.positions, checker.errors)
+}
+
+/// Whether the file enables `cluster.shared_config`, in which case it needs no rules of its own.
+fn shares_config(root: &SpannedNode) -> bool {
+    fn child<'a>(node: &'a SpannedNode, name: &str) -> Option<&'a SpannedNode> {
+        let Value::Map(pairs) = &node.value else { return None };
+        pairs.iter().find(|(key, _)| has_text(key, name)).map(|(_, value)| value)
+    }
+    let cluster = child(root, "cluster").filter(|cluster| !is_disabled(cluster));
+    let value = cluster.and_then(|cluster| child(cluster, "shared_config")).map(|node| &node.value);
+    matches!(value, Some(Value::Scalar { text, .. }) if parse_bool(text.trim()) == Some(true))
 }
 
 struct Checker {
@@ -246,6 +257,8 @@ impl Checker {
         self.enclosing_keys.push(keys);
         let was_disabled = self.disabled;
         self.disabled |= is_disabled(node);
+        let is_optional =
+            |key: &Key| field.is_empty() && key.name == "rules" && shares_config(node);
         let mut checked = Mapping::new();
         let mut seen: HashMap<&str, u64> = HashMap::new();
         for (key_node, value) in pairs {
@@ -325,7 +338,9 @@ impl Checker {
                 {
                     checked.insert(key.name.into(), disabled_section(value));
                 }
-                Presence::Required(_) if matches!(&value.value, Value::List(items) if items.is_empty()) =>
+                Presence::Required(_)
+                    if !is_optional(key)
+                        && matches!(&value.value, Value::List(items) if items.is_empty()) =>
                 {
                     self.reject(
                         key_node,
@@ -345,7 +360,7 @@ impl Checker {
         }
         for key in keys {
             let is_required = match &key.presence {
-                Presence::Required(_) => true,
+                Presence::Required(_) => !is_optional(key),
                 Presence::RequiredUnless(_, unless) => !seen.contains_key(unless),
                 _ => false,
             };

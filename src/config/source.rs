@@ -12,8 +12,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::documents::FileTexts;
-use super::variables::Environment;
-use super::{ConfigErrors, Draft, Loaded, parse_texts};
+use super::shared_rules::{SharedRules, is_shared_key};
+use super::variables::{self, Environment};
+use super::yaml::{SpannedNode, Value};
+use super::{ConfigError, ConfigErrors, Draft, Loaded, documents, parse_texts};
 
 pub(super) use redaction::Redactor;
 
@@ -26,6 +28,9 @@ pub struct Source {
     texts: Arc<FileTexts>,
     /// The values of the referenced variables that were set.
     variables: Arc<BTreeMap<String, String>>,
+    /// The rules that replace those in `texts`. The node stores them separately.
+    #[serde(skip)]
+    shared: Option<Arc<SharedRules>>,
 }
 
 impl Source {
@@ -45,20 +50,69 @@ impl Source {
             }
             value
         });
-        let source = Source { texts: texts.into(), variables: variables.into_inner().into() };
-        let redactor = Redactor::new(source.clone());
-        match &mut draft {
+        let source =
+            Source { texts: texts.into(), variables: variables.into_inner().into(), shared: None };
+        source.redact(&mut draft);
+        (source, draft)
+    }
+
+    /// Masks this configuration's secrets in the present and future errors of `draft`.
+    pub(super) fn redact(&self, draft: &mut Result<Draft, ConfigErrors>) {
+        let redactor = Redactor::new(self.clone());
+        match draft {
             Ok(draft) => {
                 draft.errors.iter_mut().for_each(|error| redactor.mask_error(error));
                 draft.positions.redactor = redactor;
             }
             Err(errors) => errors.for_each_mut(|error| redactor.mask_error(error)),
         }
-        (source, draft)
+    }
+
+    /// This source with its `rules` and `trusted_proxies` replaced by `rules`.
+    pub(super) fn with_shared_rules(&self, rules: &Arc<SharedRules>) -> Source {
+        Source { shared: Some(Arc::clone(rules)), ..self.clone() }
+    }
+
+    /// The rules that replace those of the file, if any.
+    pub(super) fn shared_rules(&self) -> Option<&SharedRules> {
+        self.shared.as_deref()
+    }
+
+    /// Parses the text and substitutes the recorded variables. Returns the tree and the file names
+    /// that its positions refer to. The file and the shared rules each have their own variables;
+    /// `inspect` sees each of them before substitution.
+    pub(super) fn expand(
+        &self,
+        mut inspect: impl FnMut(&SpannedNode, Environment<'_>),
+    ) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<ConfigError>> {
+        let mut substitute = |tree: &mut SpannedNode, values: &BTreeMap<String, String>| {
+            let environment = |name: &str| values.get(name).map(Into::into);
+            inspect(tree, &environment);
+            variables::substitute(tree, &environment);
+        };
+        let (mut tree, own_names) = documents::parse(&self.texts)?;
+        let Some(shared) = &self.shared else {
+            substitute(&mut tree, &self.variables);
+            return Ok((tree, own_names));
+        };
+        let (mut shared_tree, mut names) = documents::parse(&shared.texts)?;
+        if names.is_empty() {
+            names.push(shared.name.as_str().into());
+        }
+        shift_file_indexes(&mut tree, names.len());
+        names.extend(own_names);
+        substitute(&mut tree, &self.variables);
+        substitute(&mut shared_tree, &shared.variables);
+        if let (Value::Map(own), Value::Map(shared)) = (&mut tree.value, shared_tree.value) {
+            own.retain(|(key, _)| !is_shared_key(key));
+            own.extend(shared.into_iter().filter(|(key, _)| is_shared_key(key)));
+        }
+        Ok((tree, names))
     }
 
     /// Loads the configuration again with the recorded variables. `name` and `dir` are as for
-    /// [`parse`](super::parse). Files listed in `copies` are read from their copy.
+    /// [`parse`](super::parse). Files listed in `copies` are read from their copy. Shared rules
+    /// are not included.
     ///
     /// # Errors
     ///
@@ -77,9 +131,29 @@ impl Source {
         &self.texts
     }
 
+    /// The recorded variables.
+    pub(super) fn variables(&self) -> &BTreeMap<String, String> {
+        &self.variables
+    }
+
     /// The recorded value of a variable.
     pub(super) fn variable(&self, name: &str) -> Option<OsString> {
         self.variables.get(name).map(Into::into)
+    }
+}
+
+/// Renumbers the files of all positions in `node`, to make room for `offset` files before them.
+fn shift_file_indexes(node: &mut SpannedNode, offset: usize) {
+    node.position.file_index += offset;
+    match &mut node.value {
+        Value::List(items) => items.iter_mut().for_each(|item| shift_file_indexes(item, offset)),
+        Value::Map(pairs) => {
+            for (key, value) in pairs {
+                shift_file_indexes(key, offset);
+                shift_file_indexes(value, offset);
+            }
+        }
+        _ => {}
     }
 }
 

@@ -33,6 +33,10 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         }
         out.push('\n');
     }
+    if plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config) {
+        out += "shared configuration: the rules in this file are used only until the first \
+                `tidegate apply`\n";
+    }
     let listeners = plan.rules.iter().map(|rule| rule.listen.len()).sum();
     let cluster = match &plan.cluster {
         Some(cluster) => {

@@ -35,6 +35,7 @@ use super::plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
 use super::positions::Positions;
 use super::referenced_files::FileCache;
 use super::scalars::{matches_keyword, parse_bool};
+use super::shared_rules::SharedRules;
 use super::source::FileCopies;
 use super::url::Url;
 use super::written::PlanSource;
@@ -52,6 +53,8 @@ pub(super) struct Diagnostics<'a> {
     /// The directory that relative paths are relative to.
     dir: &'a Path,
     copies: &'a FileCopies,
+    /// Set while shared rules are validated. Their paths resolve only inside the bundle.
+    bundle: Option<&'a SharedRules>,
     cache: FileCache,
     /// The result of reading each error page.
     error_pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
@@ -67,6 +70,9 @@ impl Diagnostics<'_> {
 
     /// Resolves `path`, substituting its copy if there is one.
     fn resolve_path(&self, path: &Path) -> PathBuf {
+        if let Some(bundle) = self.bundle {
+            return bundle.resolve(path);
+        }
         let path = resolve(self.dir, path);
         self.copies.get(&path).cloned().unwrap_or(path)
     }
@@ -110,12 +116,14 @@ pub(super) struct Validated {
 
 /// Builds the plan. Relative paths are resolved against `dir`, and files listed in `copies` are
 /// read from their copy. `written` has the values of `file` as they were written, without defaults.
+/// `shared` is the bundle that the rules come from, if any.
 pub(super) fn plan(
     file: &File,
     written: &file::Yaml,
     positions: &Positions,
     dir: &Path,
     copies: &FileCopies,
+    shared: Option<&SharedRules>,
 ) -> Validated {
     let mut diagnostics = Diagnostics {
         positions,
@@ -123,6 +131,7 @@ pub(super) fn plan(
         warnings: Vec::new(),
         dir,
         copies,
+        bundle: None,
         cache: FileCache::default(),
         error_pages: HashMap::new(),
         warned_files: HashSet::new(),
@@ -133,9 +142,18 @@ pub(super) fn plan(
     let cluster =
         file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));
     let trusted = values(&file.trusted_proxies);
+    diagnostics.bundle = shared;
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     let filters = filters::plans(file, &rules, &mut diagnostics);
+    diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
+    if shared.is_some() {
+        // The node has loaded these files already, and their current state must not block an apply.
+        let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file"];
+        diagnostics
+            .errors
+            .retain(|error| !own_files.iter().any(|key| error.field.starts_with(key)));
+    }
     let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync_bind));
     let cache =
         cluster.as_ref().and_then(|cluster| Some(("cluster.cache_addr", cluster.cache_bind?)));
@@ -307,7 +325,8 @@ fn read_token(path: &Path) -> Result<String, Problem> {
     Ok(token.to_owned())
 }
 
-fn resolve(dir: &Path, path: &Path) -> PathBuf {
+/// Resolves a configured path against `dir`.
+pub(super) fn resolve(dir: &Path, path: &Path) -> PathBuf {
     // `join` leaves an absolute path as it is.
     dir.join(path.strip_prefix("./").unwrap_or(path))
 }

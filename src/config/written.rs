@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
+use super::shared_rules::is_shared_field;
 use super::source::{FileCopies, Source};
 use super::{ConfigErrors, FileFingerprints, FileWatcher, Loaded};
 
@@ -59,9 +60,19 @@ impl PlanSource {
         self.source == other.source && self.hashes == other.hashes
     }
 
-    /// The absolute path of a file that the configuration names, and its hash if it was read.
-    pub(super) fn referenced_file(&self, path: &Path) -> (PathBuf, Option<ContentHash>) {
-        let path = absolute(&self.dir.join(path));
+    /// The extracted copy of `path`, if `field` comes from a bundle.
+    pub(super) fn bundled_file(&self, field: &str, path: &Path) -> Option<PathBuf> {
+        let rules = self.source.shared_rules().filter(|_| is_shared_field(field))?;
+        Some(rules.resolve(path))
+    }
+
+    /// The absolute path of the file that `field` names, and its hash if it was read.
+    pub(super) fn referenced_file(
+        &self,
+        field: &str,
+        path: &Path,
+    ) -> (PathBuf, Option<ContentHash>) {
+        let path = self.bundled_file(field, path).unwrap_or_else(|| absolute(&self.dir.join(path)));
         let hash = self.hashes.get(&path).cloned();
         (path, hash)
     }

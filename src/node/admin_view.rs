@@ -25,6 +25,7 @@ use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
 use crate::admin::purge::PurgeResult;
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
+use crate::admin::shared_config::{ApplyReport, ChangeOptions, ConfigChange, ConfigHistory};
 use crate::admin::{View, api_types};
 use crate::base::metrics::Sink;
 use crate::cache::Purge;
@@ -175,6 +176,22 @@ impl NodeApi for AdminView {
                 None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
             }
         })
+    }
+
+    fn change_config(
+        &self,
+        change: ConfigChange,
+        options: ChangeOptions,
+    ) -> ApiFuture<'_, Result<ApplyReport, CommandError>> {
+        Box::pin(async move {
+            let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
+            self.0.upgrade().ok_or_else(stopped)?.change_shared_config(change, options).await
+        })
+    }
+
+    fn config_history(&self) -> Result<ConfigHistory, CommandError> {
+        let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
+        self.0.upgrade().ok_or_else(stopped)?.config_history()
     }
 
     fn collect_metrics(&self, out: &mut dyn Sink) {

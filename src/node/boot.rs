@@ -23,6 +23,7 @@ use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
 use super::reload_status::ReloadStatus;
 use super::round_robin::round_robin_start;
+use super::shared_config::{SharedConfig, SharedConfigError};
 use super::startup_wait::wait_for_peers;
 use super::tickets::rotate_tickets;
 use super::upgrade::{Takeover, UpgradeState};
@@ -76,6 +77,9 @@ pub enum BootError {
     /// The cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// The shared configuration.
+    #[error(transparent)]
+    SharedConfig(#[from] SharedConfigError),
     /// The worker threads.
     #[error("cannot start workers: {0}")]
     Workers(std::io::Error),
@@ -157,6 +161,7 @@ impl Node {
         let purges = Purges::new(rand::random(), LogLimits::default());
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
+        let shared_config = SharedConfig::open(&plan)?;
         let (query_sender, queries) = PeerRequestSender::channel();
         let cluster = match &plan.cluster {
             Some(cluster) => Some(Cluster::start_as(
@@ -175,6 +180,7 @@ impl Node {
                     purges: purges.clone(),
                     cache_addr: cache_listener.as_ref().map(|listener| listener.address),
                     queries: query_sender,
+                    tls_streams: shared_config.as_ref().map(SharedConfig::stream_sender),
                     events: event_sink.clone(),
                     config_digest: digest_view,
                     resolver: resolver.clone(),
@@ -257,6 +263,7 @@ impl Node {
             workers,
             memory,
             cluster,
+            shared_config,
             overrides,
             purges,
             bans,
@@ -305,7 +312,7 @@ impl Node {
         }
         // Enforce persisted bans before the first connection is served.
         node.publish_bans();
-        if let Err(error) = node.start_serving(node.boot_plan.clone()).await {
+        if let Err(error) = node.serve_first_plan().await {
             // Peers may already know this node, and should see it leave rather than fail.
             if let Some(cluster) = node.cluster.as_ref().filter(|_| !node.is_successor) {
                 cluster.leave().await;
@@ -323,6 +330,7 @@ impl Node {
         node.listeners.lock().await.cache_peers =
             cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
         node.serving.store(true, Relaxed);
+        node.follow_shared_config();
         if let Some(listeners) = control_listeners {
             node.serve_control_listeners(listeners);
         }
@@ -338,6 +346,14 @@ impl Node {
         node.tasks.lock().extend(tasks);
         node.log_started();
         Ok(node)
+    }
+
+    /// Starts serving the node's own rules, or the shared configuration that replaces them.
+    async fn serve_first_plan(self: &Arc<Self>) -> Result<(), BootError> {
+        let plan = Box::pin(self.select_first_plan()).await?;
+        let Err(error) = self.start_serving(plan).await else { return Ok(()) };
+        let Some(plan) = self.plan_without_revision(&error.to_string()) else { return Err(error) };
+        self.start_serving(plan).await
     }
 
     /// Builds a snapshot from `plan`, binds new listeners, waits for the first health checks of new

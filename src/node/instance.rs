@@ -18,6 +18,7 @@ use super::listeners::Listeners;
 use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
+use super::shared_config::SharedConfig;
 use super::upgrade::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
@@ -60,6 +61,8 @@ pub struct Node {
     pub(super) workers: Workers,
     pub(super) memory: MemoryMonitor,
     pub(super) cluster: Option<Cluster>,
+    /// Set with `cluster.shared_config`.
+    pub(super) shared_config: Option<SharedConfig>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) purges: Arc<Purges>,
     pub(super) bans: Publisher<Bans>,
@@ -156,6 +159,7 @@ impl Node {
                 );
             }
         }
+        reasons.extend(self.shared_config.as_ref().and_then(|s| s.not_ready_reason(&self.plan())));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 

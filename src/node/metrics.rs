@@ -17,6 +17,7 @@ impl Node {
         collect_override_metrics(self, out);
         collect_tls_metrics(self, out);
 
+        self.shared_config.iter().for_each(|shared| shared.collect(out));
         self.purges.collect(out);
         self.memory.collect(out);
         let help = "Processes that were replaced by an upgrade and are still draining.";

@@ -119,6 +119,7 @@ impl Node {
                 false => BackendReport::default(),
             }),
             not_ready: status.not_ready,
+            shared_config: status.shared_config,
             limited,
             caches,
             connections: status.connections,
@@ -330,6 +331,11 @@ fn problem_causes(node: &Node) -> Vec<ProblemCause> {
         |cause: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(cause);
     vec![
         ("the configuration file was rejected", config, "TidegateConfigRefused"),
+        (
+            "cannot run the newest shared configuration",
+            node.shared_config.as_ref().and_then(|shared| shared.error()),
+            "TidegateConfigRefused",
+        ),
         ("the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
         ("cannot join the cluster", cluster_error(Cluster::join_error), "TidegateNodeAlone"),
         (

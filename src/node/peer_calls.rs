@@ -53,6 +53,8 @@ pub(super) enum PeerQuery {
     Connections(ConnectionOperation),
     /// Confirmation that the node has applied these cache purges.
     Purged(PurgeRange),
+    /// Whether the node uses shared configuration.
+    SharedConfig,
 }
 
 /// The response envelope. The variant names are a wire format.
@@ -101,6 +103,7 @@ impl Node {
             }
             PeerQuery::Events { after } => self.local_events(&after),
             PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
+            PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
             PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),

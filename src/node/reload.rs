@@ -68,6 +68,26 @@ impl Node {
         if let Err(error) = keys_result {
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
+        let Some(shared) = &self.shared_config else {
+            return self.apply_loaded(plan, &warnings, path).await;
+        };
+        let outcome = match shared.with_active_rules(&plan) {
+            Ok(combined) => self.apply_loaded(combined, &warnings, path).await,
+            Err(errors) => self.reject_reload(&errors),
+        };
+        if outcome != ReloadOutcome::Rejected {
+            shared.set_file_plan(plan);
+        }
+        outcome
+    }
+
+    /// Applies the valid `plan` that was read from `path`, if it has changed.
+    async fn apply_loaded(
+        &self,
+        plan: config::Plan,
+        warnings: &[config::ConfigError],
+        path: &Path,
+    ) -> ReloadOutcome {
         if plan == *self.plan() {
             // An invalid file may have been reverted.
             if !self.config_is_valid() {
@@ -90,7 +110,7 @@ impl Node {
             self.plan.store(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }
-        log_warnings(&warnings, path);
+        log_warnings(warnings, path);
         let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
         if !restart_keys.is_empty() {
             tracing::warn!(keys = restart_keys.join(", "), "changed settings require a restart");
@@ -267,13 +287,14 @@ impl Node {
     }
 
     /// Passes new gossip keys to the cluster. If they changed, also updates the keys of sticky
-    /// cookies and of cache peers, which are derived from them.
+    /// cookies, of cache peers and of shared configuration, which are derived from them.
     fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), KeyringError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {
             self.rule_deps.cookie_keys.publish(ring.roots());
             let label = self.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
             super::cache::install_keys(&self.rule_deps.caches, ring, label);
+            self.shared_config.iter().for_each(|shared| shared.rekey(ring));
             tracing::info!(seals = %ring.primary().id, keys = ?ring.ids(), "gossip keys changed");
         }
         Ok(())

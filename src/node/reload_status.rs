@@ -95,6 +95,16 @@ impl ReloadStatus {
         self.applied.fetch_add(1, AcqRel);
     }
 
+    /// Records that a revision of the shared configuration replaced the rules. The result of the
+    /// last reload stays, because it describes the node's own file.
+    pub(super) fn record_activation(&self, digest: &str) {
+        let now_ms = time::unix_ms();
+        self.loaded_ms.store(now_ms, Relaxed);
+        let mut status = ConfigStatus::clone(&self.status.load());
+        (status.digest, status.loaded_at) = (digest.to_owned(), time::rfc3339(now_ms));
+        self.status.store(status.into());
+    }
+
     /// Records a rejected reload.
     pub(super) fn record_rejected(&self, error: String) {
         let mut status = ConfigStatus::clone(&self.status.load());

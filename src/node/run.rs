@@ -285,7 +285,11 @@ fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut Re
     if !node.config_is_valid() && retry.next_attempt().is_none() {
         return;
     }
-    let result = last_good.save(&node.plan());
+    let result = match &node.shared_config {
+        // The revision is stored separately.
+        Some(shared) => last_good.save(&shared.file_plan()),
+        None => last_good.save(&node.plan()),
+    };
     retry.record_result(time::now(), result.is_ok());
     if !node.last_good_writes.record(&result) {
         return;

@@ -30,6 +30,7 @@ mod purges;
 mod push_pull;
 mod quotas;
 mod released;
+mod replication;
 mod scenarios;
 mod shared_checks;
 mod support;

@@ -27,10 +27,12 @@ use crate::targets::stream::{self, encode_piece, framing};
 use crate::targets::usage::RESTART_MS;
 
 mod http;
+mod shared_config;
 
 /// Seeds of a target.
 pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
     match target {
+        "bundle" => shared_config::bundles(),
         "codec" => swim_messages(),
         "config" => config_files(),
         "credentials" => credentials(),
@@ -47,6 +49,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "http_response" => http::responses(),
         "proxy_header" => proxy_headers(),
         "records" => golden_records(),
+        "replication" => shared_config::replication(),
         "state" => saved_states(),
         "stream" => push_pulls(),
         "usage" => usage_files(),

@@ -22,6 +22,9 @@ pub struct Status {
     pub not_ready: Vec<String>,
     /// The running configuration, and whether the last one that was read is valid.
     pub config: ConfigStatus,
+    /// The source of the rules, if `cluster.shared_config` is enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_config: Option<crate::admin::shared_config::SharedConfigStatus>,
     /// Open client connections, including those of old processes.
     pub connections: u64,
     /// Worker threads.

@@ -40,6 +40,16 @@ pub enum ClientError {
     /// The command would remove the last usable backend of these rules and routes.
     #[error("{0} rejected the request: it is the last usable backend of {of}", of = .1.join(", "))]
     LastUsableBackend(Target, Vec<String>),
+    /// A request with secrets would cross the network unencrypted.
+    #[error(
+        "{0} is neither on loopback nor encrypted; use an `https://` URL, or run the command on the node"
+    )]
+    Plaintext(Target),
+    /// The connection ended while the node was running a change.
+    #[error(
+        "{0} did not report the result; check whether the change was committed with `tidegate config history`"
+    )]
+    OutcomeUnknown(Target),
     /// The node is not ready.
     #[error("{0} is not ready: {1}")]
     NotReady(Target, String),

@@ -31,6 +31,15 @@ const nodeLevel = (node) => {
 
 const nodeState = (node) => (node.state === "alive" && !node.ready ? "not ready" : node.state);
 
+/** The node's revision of the shared configuration, followed by the digest of everything that it runs. */
+function configCell(td, node) {
+  const shared = node.shared_config;
+  const source = shared && (shared.revision === null ? (shared.source === "file" ? "own file" : "no rules") : `revision ${shared.revision}`);
+  const notes = shared ? [shared.on_probation && "on probation", !shared.confirmed && "unconfirmed"].filter(Boolean) : [];
+  const digest = `${(node.config ?? "").slice(0, 8)}${node.drift ? " differs" : ""}`;
+  set(td, [source, ...notes, digest].filter(Boolean).join(" · "), node.config, node.drift || notes.length ? "warn" : "quiet");
+}
+
 const nodesTable = table(section("nodes"), "Cluster nodes", [
   { name: "Node", title: "The node name", cell: text((n) => n.name + (n.own ? " (this node)" : ""), (n) => n.address) },
   { name: "State", title: "The membership state (alive, suspect, failed or left), or whether the node is not ready", cell: (td, n) => set(td, nodeState(n), n.why, `state ${n.state}`) },
@@ -40,8 +49,7 @@ const nodesTable = table(section("nodes"), "Cluster nodes", [
   { name: "Errors", number: true, title: "5xx responses and failed connections per second on this node", cell: errorsCell },
   { name: "Active", number: true, title: "Open client connections", cell: text((n) => number(n.connections)) },
   { name: "Round trip", number: true, title: "Gossip round-trip time from the node that serves this page", cell: text((n) => (n.own ? "" : ms(n.round_trip_ms))) },
-  { name: "Configuration", title: "Nodes with the same digest run the same configuration",
-    cell: (td, n) => set(td, `${(n.config ?? "").slice(0, 8)}${n.drift ? " differs" : ""}`, n.config, n.drift ? "warn" : "quiet") },
+  { name: "Configuration", title: "The revision of the shared configuration, if enabled, and a digest that is equal on nodes with the same settings", cell: configCell },
   { name: "Version", title: "The tidegate version", cell: text((n) => n.version) },
   { name: "Details", wide: true, title: "Why the node is not ready or not responding", cell: text((n) => n.why ?? "") },
 ], (n) => n.address + n.name);

@@ -352,6 +352,7 @@ fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<
             drift_since: loaded_at(member)
                 .filter(|_| drift)
                 .map(|since| majority_since.map_or(since, |majority| majority.max(since)).round()),
+            shared_config: report.and_then(|report| report.shared_config.clone()),
             version: member.version.clone(),
             ..NodeRow::default()
         }

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use crate::admin::commands::CommandKind;
 use crate::admin::views::View;
-use crate::admin::{assets, connections, manual, purge, upgrade};
+use crate::admin::{assets, connections, manual, purge, shared_config, upgrade};
 
 /// An endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,9 @@ pub(super) enum Route {
     LimitedClients,
     CacheExplain,
     Config,
+    Apply,
+    Rollback,
+    ConfigHistory,
     Connections,
     KillConnections,
     Purge,
@@ -71,6 +74,9 @@ impl Route {
             "/api/v1/limits/clients" => Route::LimitedClients,
             "/api/v1/cache/explain" => Route::CacheExplain,
             "/api/v1/config" => Route::Config,
+            shared_config::APPLY_PATH => Route::Apply,
+            shared_config::ROLLBACK_PATH => Route::Rollback,
+            shared_config::HISTORY_PATH => Route::ConfigHistory,
             connections::PATH => Route::Connections,
             connections::KILL_PATH => Route::KillConnections,
             purge::PATH => Route::Purge,
@@ -96,6 +102,8 @@ impl Route {
                 | Route::Command(_)
                 | Route::KillConnections
                 | Route::Purge
+                | Route::Apply
+                | Route::Rollback
         )
     }
 

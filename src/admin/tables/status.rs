@@ -33,10 +33,20 @@ pub fn render_status(view: &Status) -> String {
         config += &format!(", LAST GOOD CONFIGURATION, saved {since}");
     }
     lines.add("config", &config);
+    if let Some(shared) = &view.shared_config {
+        lines.add("rules", &shared.to_string());
+        for (index, error) in shared.error.iter().flat_map(|error| error.lines()).enumerate() {
+            lines.add(if index == 0 { "REVISION ERROR" } else { "" }, error);
+        }
+    }
     if !view.config.differs_from.is_empty() {
         let peers = humanize::list(&view.config.differs_from);
         lines.add("CONFIG DRIFT", &format!("this node's configuration differs from {peers}"));
-        lines.add("", "rules are not replicated; copy the same rules to every node");
+        let hint = match view.shared_config {
+            Some(_) => "compare the revisions, and the settings in each node's own file",
+            None => "rules are not replicated; copy the same rules to every node",
+        };
+        lines.add("", hint);
     }
     if !view.config.ok {
         let description = match view.config.last_good {

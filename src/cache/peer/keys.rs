@@ -45,7 +45,19 @@ impl PeerKeys {
     /// # Errors
     /// There is no key, or the TLS library rejects one.
     pub fn new(roots: impl IntoIterator<Item = Prk>, label: &str) -> Result<PeerKeys, Error> {
-        let pairs = roots.into_iter().map(|root| derive_key_pair(&root, label));
+        PeerKeys::for_protocol(PROTOCOL, roots, label)
+    }
+
+    /// Like [`PeerKeys::new`], for another `protocol` between nodes. Each protocol has its own keys.
+    ///
+    /// # Errors
+    /// As for [`PeerKeys::new`].
+    pub fn for_protocol(
+        protocol: &[u8],
+        roots: impl IntoIterator<Item = Prk>,
+        label: &str,
+    ) -> Result<PeerKeys, Error> {
+        let pairs = roots.into_iter().map(|root| derive_key_pair(&root, protocol, label));
         let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
         let primary = pairs.first().ok_or(Error::NoCertificatesPresented)?;
         let provider = Arc::new(provider::default_provider());
@@ -67,7 +79,7 @@ impl PeerKeys {
                 primary,
             ))));
         (client.alpn_protocols, server.alpn_protocols) =
-            (vec![PROTOCOL.into()], vec![PROTOCOL.into()]);
+            (vec![protocol.into()], vec![protocol.into()]);
         (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
         Ok(PeerKeys { client: Arc::new(client), server: Arc::new(server), verifier })
     }
@@ -79,12 +91,12 @@ impl PeerKeys {
     }
 }
 
-fn derive_key_pair(root: &Prk, label: &str) -> Result<Arc<CertifiedKey>, Error> {
+fn derive_key_pair(root: &Prk, protocol: &[u8], label: &str) -> Result<Arc<CertifiedKey>, Error> {
     let mut pkcs8 = Zeroizing::new([0; PKCS8_PREFIX.len() + 32]);
     let (prefix, seed) = pkcs8.split_at_mut(PKCS8_PREFIX.len());
     prefix.copy_from_slice(&PKCS8_PREFIX);
-    let failure = || Error::General("cannot derive the cache key".into());
-    let info = [PROTOCOL, label.as_bytes()];
+    let failure = || Error::General("cannot derive the peer key".into());
+    let info = [protocol, label.as_bytes()];
     root.expand(&info, HKDF_SHA256).and_then(|okm| okm.fill(seed)).map_err(|_| failure())?;
     let key = provider::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..]))?;
     let public_key = CertificateDer::from(key.public_key().ok_or_else(failure)?.to_vec());

@@ -7,12 +7,12 @@ use std::time::Duration;
 use crate::base::{Endpoint, EndpointError};
 use crate::cli::init::{self, InitOptions};
 use crate::config::STANDARD_INPUT;
-use crate::net::Resolver;
 use clap::Args;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::discovery::{resolve, uses_shared_config};
 use crate::cli::console::{CliError, block_on, failed, print, print_note};
 
 /// Default gossip port.
@@ -39,8 +39,8 @@ pub(in crate::cli) struct InitArgs {
     /// Configure the first node of a new cluster
     #[arg(long)]
     cluster: bool,
-    /// Join the cluster through this member (default port 9090). May be repeated. Rules are not
-    /// copied
+    /// Join the cluster through this member (default port 9090). May be repeated. If the cluster
+    /// uses shared configuration, the node gets its rules from there. Otherwise, rules are not copied
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_member)]
     join: Vec<Endpoint>,
     /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
@@ -93,8 +93,24 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
             format!("`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`");
         return Err(CliError::Usage(message));
     }
-    let options =
-        InitOptions { file, listen, backends, http, cluster, join, node_name, keys, force };
+    let mut options = InitOptions {
+        file,
+        listen,
+        backends,
+        http,
+        cluster,
+        join,
+        node_name,
+        keys,
+        shared_config: false,
+        force,
+    };
+    options.shared_config = block_on(uses_shared_config(&options))?;
+    if options.shared_config && (http || !options.backends.is_empty()) {
+        print_note(format_args!(
+            "warning: the cluster provides the rules, so `--backend` and `--http` are ignored"
+        ));
+    }
     if options.file == Path::new(STANDARD_INPUT) {
         // The output is valid input for `run -c -`.
         let (text, warnings) = init::render_for_stdout(&options).map_err(failed)?;
@@ -123,16 +139,9 @@ async fn warn_unreachable(members: &[Endpoint]) {
 /// Checks that a cluster member is reachable by connecting to its state sync listener, which
 /// uses TCP on the gossip port by default.
 async fn probe(member: &Endpoint) -> Result<(), String> {
-    let addresses = match (&member.host, member.literal()) {
-        (_, Some(address)) => vec![address.ip()],
-        (host, None) => {
-            let resolver = Resolver::from_system().map_err(|error| error.to_string())?;
-            resolver.resolve(host).await.map_err(|error| error.to_string())?.addresses
-        }
-    };
     let mut last_error = "the name resolves to no address".to_owned();
-    for address in addresses {
-        match TcpStream::connect((address, member.port)).await {
+    for address in resolve(member).await? {
+        match TcpStream::connect(address).await {
             Ok(_) => return Ok(()),
             Err(error) => last_error = format!("cannot connect ({error})"),
         }

@@ -3,6 +3,7 @@
 //! The text is validated before it is written, so the result is always a valid file or an error.
 
 pub(super) mod command;
+mod discovery;
 mod text;
 
 use std::net::{IpAddr, SocketAddr};
@@ -46,6 +47,8 @@ pub struct InitOptions {
     pub node_name: Option<String>,
     /// A key file to copy, instead of an existing `cluster.keys` next to the output file.
     pub keys: Option<PathBuf>,
+    /// Whether the cluster provides the rules, so that the file has none.
+    pub shared_config: bool,
     /// Replace an existing file and keep a backup.
     pub force: bool,
 }
@@ -141,9 +144,13 @@ fn render_validated(
     Ok((text, keys, warnings.chain(rules_note).collect()))
 }
 
-/// The warning for `--join` that rules must be copied by hand. Joining shares cluster state but
-/// no configuration, and the node reports ready either way.
+/// Explains where the rules of a joining node come from. Without shared configuration, they must be
+/// copied by hand, and the node reports ready either way.
 fn rules_note(options: &InitOptions) -> String {
+    if options.shared_config {
+        return "the cluster uses shared configuration: this node fetches its rules when it starts"
+            .to_owned();
+    }
     let until_then = match options.backends.is_empty() {
         true => "; until then, it returns a placeholder 200 for every path",
         false => "",

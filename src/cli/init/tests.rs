@@ -13,6 +13,7 @@ fn options(dir: &Path) -> InitOptions {
         join: Vec::new(),
         node_name: None,
         keys: None,
+        shared_config: false,
         force: false,
     }
 }

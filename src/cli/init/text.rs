@@ -12,6 +12,11 @@ const HEADER: &str = "\
 
 const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
 
+const SHARED_RULES: &str = "\
+# The rules come from the cluster; change them with `tidegate apply`. To run that command through
+# this node, set `admin.token_file`.
+";
+
 // A line continuation would strip the indentation of the first line.
 
 /// The placeholder for a rule without backends.
@@ -46,6 +51,11 @@ pub(super) fn render(
     state_dir: Option<&str>,
     keys: Option<&Path>,
 ) -> String {
+    if options.shared_config {
+        let mut text = format!("{HEADER}\n{SHARED_RULES}");
+        add_cluster(&mut text, options, state_dir.or(Some("./state")), keys);
+        return text + "  shared_config: true\n";
+    }
     let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
     let mut text = format!(
         "{HEADER}\n{note}rules:\n  - name: web\n    listen: {}\n",

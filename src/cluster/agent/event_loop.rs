@@ -101,7 +101,7 @@ impl<'a> AgentLoop<'a> {
             agent,
             socket: UdpSocket::from_std(agent.socket.try_clone()?)?,
             machine,
-            streams: Streams::open(agent.listener.try_clone()?)?,
+            streams: Streams::open(agent.listener.try_clone()?, agent.deps.tls_streams.clone())?,
             seeds_sender,
             seeds,
             response_sender,

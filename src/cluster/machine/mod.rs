@@ -284,6 +284,7 @@ impl GossipMachine {
         let local = MemberView {
             name: self.setup.name.clone(),
             address: self.driver.identity().gossip_addr(),
+            sync_address: self.local_meta().sync.unwrap_or(self.driver.identity().address),
             state: if self.has_left { MemberState::Left } else { MemberState::Alive },
             is_local: true,
             config_digest: self.setup.config_digest.clone(),

@@ -72,6 +72,8 @@ pub struct MemberView {
     pub name: NodeName,
     /// The member's gossip address.
     pub address: GossipAddr,
+    /// The member's push/pull address, or its gossip address until that is known.
+    pub sync_address: std::net::SocketAddr,
     /// The member's state.
     pub state: MemberState,
     /// Whether the member is this node.
@@ -512,6 +514,7 @@ fn member_view(row: &MemberRecord) -> MemberView {
     MemberView {
         name: row.name(),
         address: row.identity.gossip_addr(),
+        sync_address: row.meta.as_ref().and_then(|meta| meta.sync).unwrap_or(row.identity.address),
         state: row.state,
         is_local: false,
         config_digest: meta_field(|meta| &meta.digest),

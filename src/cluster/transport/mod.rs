@@ -8,4 +8,4 @@ pub mod pending_sends;
 pub mod public_ip;
 pub mod push_pull;
 pub mod replay;
-pub(in crate::cluster) mod streams;
+pub mod streams;

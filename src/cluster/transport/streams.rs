@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{
     Receiver, Sender, UnboundedReceiver, UnboundedSender, channel, unbounded_channel,
 };
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::push_pull::{EXCHANGE_TIMEOUT, StreamId};
@@ -34,6 +34,15 @@ const MAX_INCOMING_STREAMS: usize = 320;
 /// Delay between accepts. It keeps a connection flood from starving gossip, and gives a real peer
 /// time to authenticate before newer connections evict it.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(2);
+/// The first byte of a TLS connection. A push/pull stream starts with the wire version instead.
+const TLS_HANDSHAKE_RECORD: u8 = 22;
+/// A connection that stays silent for this long is treated as a push/pull stream.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum connections that are waiting for their first byte.
+const MAX_UNCLASSIFIED: usize = 1024;
+
+/// Receives the connections to the push/pull port that start a TLS handshake.
+pub type TlsStreamSender = Sender<std::net::TcpStream>;
 
 /// An event of a stream's socket.
 #[derive(Debug)]
@@ -62,13 +71,16 @@ pub(in crate::cluster) struct Streams {
 }
 
 impl Streams {
-    /// Starts accepting connections on `listener`.
-    pub(in crate::cluster) fn open(listener: StdListener) -> io::Result<Streams> {
+    /// Starts accepting connections on `listener`. TLS connections go to `tls`, if it is set.
+    pub(in crate::cluster) fn open(
+        listener: StdListener,
+        tls: Option<TlsStreamSender>,
+    ) -> io::Result<Streams> {
         // Connect from the listening address, because firewalls may filter by source address.
         let source_ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
         let (events_sender, events) = channel(EVENT_QUEUE_CAPACITY);
         let (accepted_sender, accepted) = channel(1);
-        tokio::spawn(accept_loop(TcpListener::from_std(listener)?, accepted_sender));
+        tokio::spawn(accept_loop(TcpListener::from_std(listener)?, accepted_sender, tls));
         let incoming_slots = Arc::new(Semaphore::new(MAX_INCOMING_STREAMS));
         Ok(Streams {
             source_ip,
@@ -147,7 +159,11 @@ impl Streams {
     }
 }
 
-async fn connect(source_ip: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
+/// Connects to `to`, from `source_ip` if it is set.
+pub(in crate::cluster) async fn connect(
+    source_ip: Option<IpAddr>,
+    to: SocketAddr,
+) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(source_ip) = source_ip {
         socket.bind(SocketAddr::new(source_ip, 0))?;
@@ -157,13 +173,30 @@ async fn connect(source_ip: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStr
 
 /// Passes incoming connections to `accepted`, at most one per `ACCEPT_INTERVAL`, until that
 /// channel closes.
-async fn accept_loop(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>) {
+async fn accept_loop(
+    listener: TcpListener,
+    accepted: Sender<(TcpStream, SocketAddr)>,
+    tls: Option<TlsStreamSender>,
+) {
+    let mut unclassified = JoinSet::new();
     loop {
         match listener.accept().await {
             Ok((socket, from)) => {
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-                if accepted.send((socket, from)).await.is_err() {
-                    return;
+                match &tls {
+                    None => {
+                        if accepted.send((socket, from)).await.is_err() {
+                            return;
+                        }
+                    }
+                    Some(_) if accepted.is_closed() => return,
+                    Some(tls) => {
+                        while unclassified.try_join_next().is_some() {}
+                        if unclassified.len() >= MAX_UNCLASSIFIED {
+                            unclassified.join_next().await;
+                        }
+                        unclassified.spawn(classify(socket, from, accepted.clone(), tls.clone()));
+                    }
                 }
                 sleep(ACCEPT_INTERVAL).await;
             }
@@ -172,6 +205,23 @@ async fn accept_loop(listener: TcpListener, accepted: Sender<(TcpStream, SocketA
                 sleep(ACCEPT_ERROR_DELAY).await;
             }
         }
+    }
+}
+
+/// Passes a connection to `tls` or to `push_pull`, depending on its first byte.
+async fn classify(
+    socket: TcpStream,
+    from: SocketAddr,
+    push_pull: Sender<(TcpStream, SocketAddr)>,
+    tls: TlsStreamSender,
+) {
+    let mut first = [0];
+    let _ = timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut first)).await;
+    // If the receiver is gone or overloaded, dropping the socket closes the connection.
+    if first != [TLS_HANDSHAKE_RECORD] {
+        let _ = push_pull.send((socket, from)).await;
+    } else if let Ok(socket) = socket.into_std() {
+        let _ = tls.try_send(socket);
     }
 }
 

@@ -12,8 +12,8 @@ use crate::config::file::{File, Yaml};
 use crate::config::plan::Plan;
 use crate::config::schema::Kind;
 use crate::config::schema::walk::{for_each_text, join};
+use crate::config::schema_check;
 use crate::config::written::{ContentHash, PlanSource};
-use crate::config::{documents, schema_check, variables};
 
 /// The paths of the settings that differ. Added and removed rules are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,14 +81,13 @@ pub(in crate::config) struct ParsedConfig {
 impl ParsedConfig {
     /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
     pub(in crate::config) fn from_source(written: &PlanSource) -> Option<ParsedConfig> {
-        let (mut tree, names) = documents::parse(written.source.texts()).ok()?;
-        variables::substitute(&mut tree, &|name| written.source.variable(name));
+        let (tree, names) = written.source.expand(|_, _| {}).ok()?;
         let (checked, ..) = schema_check::check(&tree, File::KEYS, names);
         let mut files: HashMap<_, Files> = HashMap::new();
         for_each_text(&checked, |value| {
             if matches!(value.kind, Kind::Path) {
                 let (rule, field) = split_rule(value.field);
-                let file = written.referenced_file(Path::new(value.text));
+                let file = written.referenced_file(value.field, Path::new(value.text));
                 files.entry(rule).or_default().insert(field.to_owned(), file);
             }
         });

@@ -11,11 +11,13 @@ mod walk;
 #[cfg(test)]
 pub(super) mod tests;
 
+use std::collections::HashMap;
+
 use super::error::ConfigErrors;
 use super::file::File;
 use super::plan::Plan;
+use super::schema_check;
 use super::written::PlanSource;
-use super::{documents, schema_check, variables};
 
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::EffectiveConfig;
@@ -55,10 +57,11 @@ fn show_with(
 ) -> Result<EffectiveConfig, String> {
     let PlanSource { source, name, dir, .. } = &plan.written;
     let errors = |errors| ConfigErrors::new(name, errors).to_string();
-    let (mut tree, files) = documents::parse(source.texts()).map_err(errors)?;
-    let environment = |variable: &str| source.variable(variable);
-    let unexpanded = secrets::collect_unexpanded(&tree, &environment);
-    variables::substitute(&mut tree, &environment);
+    let mut unexpanded = HashMap::new();
+    let expanded = source.expand(|tree, environment| {
+        unexpanded.extend(secrets::collect_unexpanded(tree, environment));
+    });
+    let (tree, files) = expanded.map_err(errors)?;
     let (checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
     let walk = Walker {
         plan,

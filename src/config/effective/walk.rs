@@ -291,6 +291,9 @@ impl Walker<'_> {
     /// Formats a path so that it does not depend on where the output is loaded. `text` is the
     /// written form of `path`.
     fn path(&self, text: &str, path: &str, field: &str) -> String {
+        if let Some(copy) = self.plan.written.bundled_file(field, Path::new(path)) {
+            return copy.display().to_string();
+        }
         let is_output = field == "access_log" || field.ends_with("access_log.output");
         let words = ["stdout", "stderr", "none"];
         let word =

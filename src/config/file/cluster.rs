@@ -18,6 +18,7 @@ section! {
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable));
         label: String = "default".to_owned() => optional(NAME);
         state_dir: Option<PathBuf> => guard(PATH, "bans are lost when all nodes restart");
+        shared_config: bool => optional(Bool), omit_if "is_false";
         probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
         traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
         keys_file: Option<PathBuf>

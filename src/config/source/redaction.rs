@@ -10,8 +10,8 @@ use super::Source;
 use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_secret};
 use crate::config::error::ConfigError;
+use crate::config::variables;
 use crate::config::yaml::{SpannedNode, Value};
-use crate::config::{documents, variables};
 
 /// Secrets are indexed by this many leading bytes. Shorter ones would match ordinary words.
 const PREFIX_LEN: usize = 4;
@@ -79,16 +79,20 @@ impl Secrets {
     /// whose names suggest a secret.
     fn from_source(source: &Source) -> Secrets {
         let mut secrets = Secrets::default();
+        let mut used_variables = Vec::new();
+        let expanded = source.expand(|tree, environment| {
+            let mut uses_by_variable = BTreeMap::new();
+            find_uses(tree, &mut Vec::new(), &mut uses_by_variable);
+            let uses = uses_by_variable.into_iter();
+            used_variables.extend(uses.map(|(name, uses)| (environment(&name), name, uses)));
+        });
         // Syntax errors do not quote values.
-        let Ok((mut tree, _)) = documents::parse(source.texts()) else { return secrets };
-        let mut uses_by_variable = BTreeMap::new();
-        find_uses(&tree, &mut Vec::new(), &mut uses_by_variable);
-        variables::substitute(&mut tree, &|name| source.variable(name));
+        let Ok((tree, _)) = expanded else { return secrets };
         secrets.collect(&tree, "");
-        for (name, uses) in uses_by_variable {
+        for (value, name, uses) in used_variables {
             let is_location =
                 LOCATION_SUFFIXES.iter().any(|suffix| name.to_ascii_uppercase().ends_with(suffix));
-            let value = source.variable(&name).filter(|_| names_secret(&name) && !is_location);
+            let value = value.filter(|_| names_secret(&name) && !is_location);
             let Some(value) = value else { continue };
             let value = value.to_string_lossy().trim().to_ascii_lowercase();
             secrets.add(&value, format!("${{{name}}}"));

@@ -53,7 +53,7 @@ rule.auth.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
-cluster.advertise_addr cluster.label cluster.probe_all_below cluster.traffic_cap cluster.insecure
+cluster.advertise_addr cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
 cluster.profile cluster.accept_plaintext_until
 ";
 

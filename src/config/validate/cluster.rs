@@ -20,6 +20,22 @@ fn cache_address(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> 
     Some(address)
 }
 
+/// Whether `shared_config` is enabled. Reports the settings that it requires.
+fn shared_config(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> bool {
+    const FIELD: &str = "cluster.shared_config";
+    if cluster.shared_config && !has_keys(cluster, diagnostics) {
+        let message = "requires cluster keys, which authenticate and encrypt the replication";
+        diagnostics.error(FIELD, message, ENCRYPTION_HINT);
+    }
+    let has_state_dir =
+        cluster.state_dir.is_some() || diagnostics.positions.has("cluster.state_dir");
+    if cluster.shared_config && !has_state_dir {
+        let message = "requires `state_dir`, where the node stores the revisions";
+        diagnostics.error(FIELD, message, "add `state_dir: /var/lib/tidegate`");
+    }
+    cluster.shared_config
+}
+
 /// Builds the cluster plan. Without gossip keys, public addresses are errors unless `insecure`
 /// is set.
 pub(super) fn plan(
@@ -81,6 +97,7 @@ pub(super) fn plan(
         traffic_cap: cluster.traffic_cap.0.0,
         insecure: cluster.insecure,
         state_dir: cluster.state_dir.as_ref().map(|path| resolve(dir, path)),
+        shared_config: shared_config(cluster, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
         plaintext_until: plaintext_until(cluster, diagnostics),
         keys,

@@ -36,6 +36,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
             differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
             ..node.reload_status.status()
         },
+        shared_config: node.shared_config.as_ref().map(|shared| shared.status()),
         certificates_fault: node.certificates_error.lock().clone(),
         certificates: certificate_statuses(node),
         connections: node.open_connections(),

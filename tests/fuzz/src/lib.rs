@@ -6,6 +6,7 @@
 
 use std::fmt::Debug;
 
+pub mod bundle;
 pub mod codec;
 pub mod config;
 pub mod credentials;
@@ -23,6 +24,7 @@ pub mod http_response;
 pub mod hyper_peer;
 pub mod proxy_header;
 pub mod records;
+pub mod replication;
 pub mod state;
 pub mod stream;
 pub mod usage;
@@ -32,7 +34,8 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 20] = [
+pub const ALL: [Target; 22] = [
+    ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
     ("config", config::fuzz),
     ("credentials", credentials::fuzz),
@@ -49,6 +52,7 @@ pub const ALL: [Target; 20] = [
     ("http_response", http_response::fuzz),
     ("proxy_header", proxy_header::fuzz),
     ("records", records::fuzz),
+    ("replication", replication::fuzz),
     ("state", state::fuzz),
     ("stream", stream::fuzz),
     ("usage", usage::fuzz),

@@ -47,6 +47,7 @@ impl Fixture {
         let local = MemberView {
             name: NodeName::from("own"),
             address: identity(99).gossip_addr(),
+            sync_address: identity(99).address,
             state: MemberState::Alive,
             is_local: true,
             config_digest: String::new(),

@@ -1,0 +1,76 @@
+//! The routes of shared configuration.
+
+use hyper::StatusCode;
+
+use super::response::{HttpResponse, command_error_response, error, json};
+use crate::admin::connection_info::ConnectionInfo;
+use crate::admin::guard::Guard;
+use crate::admin::node_api::NodeApi;
+use crate::admin::query::Query;
+use crate::admin::shared_config::{ApplyOutcome, ConfigChange};
+
+/// Applies the stricter rules for a change of the shared configuration, which affects every node and
+/// may carry private keys. The caller has already verified the token or the session, if a token is
+/// configured.
+pub(super) fn authorize(
+    conn: ConnectionInfo,
+    guard: &Guard,
+    uses_session: bool,
+) -> Result<(), Box<HttpResponse>> {
+    let message = if guard.sessions().is_none() {
+        "changing the shared configuration requires the admin token, also on loopback: set \
+         admin.token_file on this node and restart it"
+    } else if uses_session {
+        "changing the shared configuration requires the admin token, not a dashboard session"
+    } else if !conn.is_local() && !conn.is_tls {
+        "changing the shared configuration from another host requires TLS: set admin.tls"
+    } else {
+        return Ok(());
+    };
+    Err(Box::new(error(StatusCode::FORBIDDEN, message)))
+}
+
+/// Applies `bundle`, or rolls back if there is none.
+pub(super) async fn change(
+    query: &Query,
+    bundle: Option<&[u8]>,
+    api: &dyn NodeApi,
+) -> HttpResponse {
+    let result = match ConfigChange::parse(query, bundle) {
+        Ok((change, options)) => api.change_config(change, options).await,
+        Err(rejection) => Err(rejection),
+    };
+    match result {
+        Ok(report) if report.outcome == ApplyOutcome::Failed => json(StatusCode::CONFLICT, &report),
+        Ok(report) => json(StatusCode::OK, &report),
+        Err(rejection) => command_error_response(&rejection),
+    }
+}
+
+pub(super) fn history(api: &dyn NodeApi) -> HttpResponse {
+    match api.config_history() {
+        Ok(history) => json(StatusCode::OK, &history),
+        Err(rejection) => command_error_response(&rejection),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_requires_the_token_and_loopback_or_tls() {
+        for (token, uses_session, address, is_tls, is_allowed) in [
+            (Some("t"), false, "127.0.0.1:1", false, true),
+            (Some("t"), false, "10.0.0.1:1", true, true),
+            (Some("t"), false, "10.0.0.1:1", false, false),
+            (Some("t"), true, "127.0.0.1:1", true, false),
+            (None, false, "127.0.0.1:1", true, false),
+        ] {
+            let local_addr = address.parse().unwrap();
+            let conn = ConnectionInfo { local_addr, is_tls, listener_has_tls: is_tls };
+            let result = authorize(conn, &Guard::new(token), uses_session);
+            assert_eq!(result.is_ok(), is_allowed, "{token:?} {uses_session} {conn:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! `tidegate apply`, `tidegate config rollback` and `tidegate config history`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::admin_api::{Format, ViewArgs, admin_client, print_view, with_query};
+use super::console::{CliError, block_on, failed, print, print_note};
+use crate::admin::shared_config::{APPLY_PATH, HISTORY_PATH, ROLLBACK_PATH};
+use crate::admin::tables;
+use crate::config::bundle::Bundle;
+use crate::config::display_name;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ApplyArgs {
+    /// Read `rules` and `trusted_proxies` from a file, a directory of `*.yaml` files, or standard
+    /// input (`-`)
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    options: ChangeArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct RollbackArgs {
+    /// Restore this revision [default: the one before the current revision]
+    #[arg(value_name = "REVISION")]
+    revision: Option<u64>,
+    #[command(flatten)]
+    options: ChangeArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct ChangeArgs {
+    /// Show the differences and each node's verdict, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Fail unless this is the current revision. 0 means that there is none
+    #[arg(long, value_name = "REVISION")]
+    expect: Option<u64>,
+    /// Proceed without unreachable or older nodes, without a majority, and if a rule loses its last
+    /// available backend
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+/// Runs `tidegate apply`.
+pub(super) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
+    let (bundle, warnings) = Bundle::build(&args.file).map_err(failed)?;
+    // The nodes report all other warnings, but cannot see the permissions of the original files.
+    for warning in warnings.iter().filter(|warning| warning.hint.starts_with("chmod ")) {
+        print_note(format_args!(
+            "warning: {}",
+            warning.format_with_file(&display_name(&args.file))
+        ));
+    }
+    let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;
+    change(APPLY_PATH, None, Some(&bundle), &args.options)
+}
+
+/// Runs `tidegate config rollback`.
+pub(super) fn rollback(args: &RollbackArgs) -> Result<(), CliError> {
+    change(ROLLBACK_PATH, args.revision, None, &args.options)
+}
+
+/// Runs `tidegate config history`.
+pub(super) fn history(args: &ViewArgs) -> Result<(), CliError> {
+    print_view(args, HISTORY_PATH, tables::render_config_history)
+}
+
+/// Sends a change, prints its report, and fails unless it succeeded.
+fn change(
+    path: &str,
+    revision: Option<u64>,
+    bundle: Option<&serde_json::Value>,
+    args: &ChangeArgs,
+) -> Result<(), CliError> {
+    let [revision, expect] = [revision, args.expect].map(|number| number.map(|n| n.to_string()));
+    let query = [
+        ("revision", revision.as_deref()),
+        ("expect", expect.as_deref()),
+        ("dry_run", args.dry_run.then_some("true")),
+        ("force", args.force.then_some("true")),
+    ];
+    let client = admin_client(&args.view.node)?;
+    let path = with_query(path, &query);
+    let (json, report) =
+        block_on(Box::pin(client.change_config(&path, bundle)))?.map_err(failed)?;
+    print(&if args.view.format == Format::Json {
+        json
+    } else {
+        tables::render_apply_report(&report)
+    })?;
+    report
+        .error
+        .map_or(Ok(()), |error| Err(CliError::Failed(format!("nothing was applied: {error}"))))
+}

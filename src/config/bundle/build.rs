@@ -1,0 +1,86 @@
+//! Creates a bundle on the operator's host.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use super::compose::node_setting_errors;
+use super::{Bundle, Contents, FORMAT_VERSION};
+use crate::config::documents::FileTexts;
+use crate::config::file::{Cluster, Scalar};
+use crate::config::schema::Kind;
+use crate::config::schema::walk::for_each_text;
+use crate::config::validate::resolve;
+use crate::config::variables::Environment;
+use crate::config::{
+    ConfigError, ConfigErrors, Draft, FileCopies, Source, base_dir, display_name, documents,
+    file_error, open_argument, process_env, read_texts,
+};
+
+impl Bundle {
+    /// Reads and validates the rules at `path`, which is a file, a directory or `-`. Returns the
+    /// bundle and the warnings.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors together, including keys that belong in each node's own file.
+    pub fn build(path: &Path) -> Result<(Bundle, Vec<ConfigError>), ConfigErrors> {
+        let texts = read_texts(path, open_argument)?;
+        Bundle::from_texts(texts, &display_name(path), base_dir(path), &process_env)
+    }
+
+    pub(super) fn from_texts(
+        texts: FileTexts,
+        name: &str,
+        dir: &Path,
+        environment: Environment<'_>,
+    ) -> Result<(Bundle, Vec<ConfigError>), ConfigErrors> {
+        let (tree, names) = documents::parse(&texts).map_err(|e| ConfigErrors::new(name, e))?;
+        let errors = node_setting_errors(&tree, &names);
+        if !errors.is_empty() {
+            return Err(ConfigErrors::new(name, errors));
+        }
+        let (source, draft) = Source::record(texts, environment, |texts, environment| {
+            Draft::read(texts, name, environment)
+        });
+        let mut draft = draft?;
+        // The rules will run in a cluster. Each node checks them against its own ports.
+        let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
+        draft.file.admin.listen = any_port.clone();
+        draft.file.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
+        let mut paths = Vec::new();
+        for_each_text(&draft.written, |value| {
+            if matches!(value.kind, Kind::Path) {
+                paths.push(value.text.to_owned());
+            }
+        });
+        let loaded = draft.into_loaded(name, dir, &FileCopies::new(), None)?;
+
+        let failure = |message: String| {
+            ConfigErrors::new(name, vec![file_error(message, "run the command again")])
+        };
+        let contents = loaded.fingerprints.contents();
+        let contents = contents
+            .map_err(|error| failure(format!("a referenced file cannot be read: {error}")))?
+            .ok_or_else(|| failure("a referenced file changed while it was read".to_owned()))?;
+        // A path in a disabled section was not read, and is left out.
+        let files = paths.into_iter().filter_map(|path| {
+            let bytes = contents.get(&resolve(dir, Path::new(&path)))?;
+            Some((path, Contents(bytes.clone())))
+        });
+        let texts = source.texts().iter().map(|(name, text)| (file_name(name), text.clone()));
+        let bundle = Bundle {
+            version: FORMAT_VERSION,
+            name: file_name(name),
+            texts: texts.collect(),
+            variables: BTreeMap::clone(source.variables()),
+            files: files.collect(),
+        };
+        Ok((bundle, loaded.warnings))
+    }
+}
+
+/// Omits the directory, so that the same files give the same bundle wherever they are.
+fn file_name(path: &str) -> String {
+    Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or(path).to_owned()
+}

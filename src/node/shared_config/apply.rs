@@ -1,0 +1,259 @@
+//! Coordinates `tidegate apply` and `tidegate config rollback` on the node that receives them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+
+use super::activation::{Context, run_blocking};
+use super::report::{self, Recorder};
+use crate::admin::commands::CommandError;
+use crate::admin::shared_config::{ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange};
+use crate::base::events::EventKind;
+use crate::base::{NodeId, time};
+use crate::cluster::MemberView;
+use crate::cluster::replication::{
+    Coordinator, Digest, History, Mode, Objection, Request, Response, Revision, RevisionId, Step,
+};
+use crate::config::bundle::{Bundle, Extraction};
+use crate::node::instance::Node;
+
+/// Maximum number of nodes that are contacted concurrently.
+const MAX_CONCURRENT_REQUESTS: usize = 128;
+
+/// The error for a node without `cluster.shared_config`.
+pub(super) fn not_enabled() -> CommandError {
+    let message = "this node does not use shared configuration; set `cluster.shared_config: true` \
+                   on every node and restart it";
+    CommandError::Conflict(message.to_owned())
+}
+
+impl Node {
+    /// Runs a change on the whole cluster.
+    ///
+    /// # Errors
+    /// The change was rejected before any peer saw it.
+    pub(in crate::node) async fn change_shared_config(
+        self: Arc<Self>,
+        change: ConfigChange,
+        options: ChangeOptions,
+    ) -> Result<ApplyReport, CommandError> {
+        // A separate task finishes the change even if the client disconnects.
+        let task = tokio::spawn(async move {
+            let context = Context::of(&self).ok_or_else(not_enabled)?;
+            let result = Box::pin(context.change(change, options)).await;
+            let counters = &context.shared.counters;
+            match result.as_ref().map(|report| report.outcome) {
+                _ if options.dry_run => {}
+                Ok(ApplyOutcome::Applied) => _ = counters.committed.fetch_add(1, Relaxed),
+                Ok(ApplyOutcome::Unchanged | ApplyOutcome::Valid) => {}
+                Ok(ApplyOutcome::Failed) | Err(_) => _ = counters.failed.fetch_add(1, Relaxed),
+            }
+            result
+        });
+        task.await.map_err(|error| CommandError::Conflict(error.to_string()))?
+    }
+}
+
+impl Context<'_> {
+    async fn change(
+        self,
+        change: ConfigChange,
+        options: ChangeOptions,
+    ) -> Result<ApplyReport, CommandError> {
+        let conflict = |message: &str| CommandError::Conflict(message.to_owned());
+        let unavailable =
+            |objection: Objection| conflict(&format!("this node {}", objection.message()));
+        let _coordinating = self.shared.apply_lock.try_lock().map_err(|_| {
+            conflict("this node is already applying a change; retry when it has finished")
+        })?;
+        if !self.node.serving.load(Relaxed) {
+            return Err(conflict("this node is still starting; retry when it is ready"));
+        }
+        let local = self.local_status().map_err(unavailable)?.node;
+        let mut recorder = Recorder::new(time::now());
+        let members = self.known_members();
+        let reachability = self.survey(&members).await;
+        let history = self.check_parent(options)?;
+        let (payload, restores) = match change {
+            ConfigChange::Apply(bundle) => (normalize(bundle).await?, None),
+            ConfigChange::Rollback(number) => {
+                let target = rollback_target(history.as_ref(), number)?;
+                (self.find_payload(target, &members).await?, Some(target.number))
+            }
+        };
+        let digest = Digest::of(&payload);
+        let head = history.as_ref().map(History::head);
+        let is_unchanged = restores.is_none() && head.is_some_and(|head| head.digest == digest);
+
+        let guard = self.lock().await.map_err(unavailable)?;
+        // The difference must be relative to the revision that the survey may have just fetched.
+        let _ = self.converge(&guard).await;
+        let staged = self.stage(payload.clone(), Extraction::Write).await;
+        drop(guard);
+        let staged = staged.map_err(|errors| {
+            CommandError::Invalid(format!("the configuration is invalid:\n{errors}"))
+        })?;
+        let changes = run_blocking(move || Ok(report::differences(&staged.base, &staged.plan)));
+        let changes = changes.await.map_err(CommandError::Conflict)?;
+        let revision = Revision {
+            number: 0,
+            id: RevisionId(rand::random()),
+            parent: None,
+            digest,
+            coordinator: local,
+            coordinator_name: self.node.name.to_string(),
+            created_ms: time::unix_ms(),
+            has_majority: Coordinator::has_majority(&reachability),
+            restores,
+            summary: report::summarize(&changes),
+        };
+        let proposal = History::extend(history.as_ref(), revision);
+        let revision = proposal.head().clone();
+        // Repeating an apply only checks that all nodes are reachable and accept the bundle.
+        let mode = Mode { dry_run: options.dry_run || is_unchanged, force: options.force };
+        let mut coordinator = Coordinator::new(proposal, reachability, mode);
+        self.shared.replica.lock().set_coordinating(Some(revision.id));
+        let result = self.drive(&mut coordinator, &members, &payload, &mut recorder).await;
+        self.shared.replica.lock().set_coordinating(None);
+
+        let mut report = recorder.finish(&coordinator, result, &members);
+        (report.changes, report.parent) = (changes, head.map(|head| head.number));
+        match result {
+            Err(_) => tracing::warn!(error = report.error, dry_run = mode.dry_run, "apply failed"),
+            Ok(()) if is_unchanged => report.outcome = ApplyOutcome::Unchanged,
+            Ok(()) if mode.dry_run => report.outcome = ApplyOutcome::Valid,
+            Ok(()) => {
+                (report.outcome, report.revision) = (ApplyOutcome::Applied, Some(revision.number));
+                let text = format!("{} applied {revision}: {}", self.node.name, revision.summary);
+                self.node.rule_deps.events.tell(EventKind::ConfigApplied, &revision, text);
+            }
+        }
+        Ok(report)
+    }
+
+    /// Requests the status of all `members`, and fetches the newest revision among them. Returns
+    /// whether each member responded.
+    async fn survey(self, members: &[MemberView]) -> Vec<(NodeId, Result<(), Objection>)> {
+        let requested_at = time::now();
+        let mut requests = Vec::new();
+        for member in members {
+            requests.push(async move {
+                if !member.state.is_active() {
+                    let message = "has failed; if it is gone for good, run `tidegate forget`";
+                    return Err(Objection::Unavailable(message.to_owned()));
+                }
+                self.request_status(member).await
+            });
+        }
+        let statuses: Vec<_> =
+            stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
+        let known_members = self.replicating_members().len();
+        let mut results = Vec::new();
+        for (member, status) in members.iter().zip(statuses) {
+            if let (Ok(status), false) = (&status, member.is_local) {
+                self.catch_up(requested_at, member, status, known_members).await;
+            }
+            results.push((member.node_id, status.map(drop)));
+        }
+        results
+    }
+
+    /// Returns the history to extend, if the operator may build on it.
+    fn check_parent(self, options: ChangeOptions) -> Result<Option<History>, CommandError> {
+        let replica = self.shared.replica.lock();
+        if !replica.is_confirmed() && !options.force {
+            let message = "this node has not reached its peers since it started, so its revision may \
+                           be outdated; use another node, or `--force`";
+            return Err(CommandError::Conflict(message.to_owned()));
+        }
+        let current = replica.head().map_or(0, |head| head.number);
+        match options.expect {
+            Some(expected) if expected != current => Err(CommandError::Conflict(format!(
+                "the current revision is {current}, not {expected}; see `tidegate config history`"
+            ))),
+            _ => Ok(replica.history().cloned()),
+        }
+    }
+
+    /// Reads the bundle of an earlier revision from this node's store, or else from a peer.
+    async fn find_payload(
+        self,
+        revision: &Revision,
+        members: &[MemberView],
+    ) -> Result<Bytes, CommandError> {
+        for member in members {
+            if member.state.is_active()
+                && let Some(payload) = self.fetch_payload(member, &revision.digest).await
+            {
+                return Ok(payload);
+            }
+        }
+        Err(CommandError::NotFound(format!("no reachable node has the bundle of {revision}")))
+    }
+
+    /// Executes the coordinator's steps until the change has ended.
+    async fn drive(
+        self,
+        coordinator: &mut Coordinator,
+        members: &[MemberView],
+        payload: &Bytes,
+        recorder: &mut Recorder,
+    ) -> Result<(), crate::cluster::replication::Failure> {
+        let members: HashMap<_, _> =
+            members.iter().map(|member| (member.node_id, member)).collect();
+        loop {
+            let (phase, request, to) = match coordinator.step() {
+                Step::Send { phase, request, to } => (phase, request, to),
+                Step::Done(result) => return result,
+            };
+            let has_payload = matches!(request, Request::Validate(_) | Request::DryRun);
+            let mut requests = Vec::new();
+            for node in to {
+                let (member, request) = (members[&node], &request);
+                let payload = if has_payload { payload.clone() } else { Bytes::new() };
+                requests.push(async move { (node, self.send(member, request, payload).await) });
+            }
+            let responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+            let mut results = Vec::new();
+            for (node, response) in responses.collect::<Vec<_>>().await {
+                let result = match response {
+                    Ok((Response::Done { warnings }, _)) => {
+                        recorder.add_warnings(node, warnings);
+                        Ok(())
+                    }
+                    Ok(_) => Err(Objection::Unavailable("sent an invalid response".to_owned())),
+                    Err(objection) => Err(objection),
+                };
+                results.push((node, result));
+            }
+            recorder.end_phase(time::now(), phase);
+            coordinator.advance(results);
+        }
+    }
+}
+
+/// Parses and re-encodes a bundle, so that equal bundles have equal digests.
+async fn normalize(bundle: Bytes) -> Result<Bytes, CommandError> {
+    let encode = move || Bundle::parse(&bundle).and_then(|b| b.encode()).map_err(|e| e.to_string());
+    run_blocking(encode).await.map(Bytes::from).map_err(CommandError::Invalid)
+}
+
+/// The revision with `number`, or else the parent of the current revision.
+fn rollback_target(
+    history: Option<&History>,
+    number: Option<u64>,
+) -> Result<&Revision, CommandError> {
+    let Some(number) = number else {
+        let no_parent = || CommandError::NotFound("there is no earlier revision".to_owned());
+        return history.and_then(History::parent).ok_or_else(no_parent);
+    };
+    let mut revisions = history.into_iter().flat_map(History::revisions);
+    revisions.find(|revision| revision.number == number).ok_or_else(|| {
+        CommandError::NotFound(format!(
+            "there is no revision {number}; see `tidegate config history`"
+        ))
+    })
+}

@@ -1,0 +1,104 @@
+//! Selects the rules with which a node starts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::activation::Context;
+use super::state::{ActiveRules, SharedConfigError};
+use super::{participant, sync};
+use crate::base::{spawn_supervised, time};
+use crate::config::Plan;
+use crate::config::bundle::Extraction;
+use crate::node::instance::Node;
+
+/// How long a starting node waits for a peer to confirm or replace its stored revision.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between attempts during that time.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+
+impl Node {
+    /// Returns the plan to start with, which has the rules of the cluster's newest revision if there
+    /// is one. Also starts responding to peers.
+    ///
+    /// # Errors
+    /// This process is taking over from another one, and cannot use the stored revision.
+    pub(in crate::node) async fn select_first_plan(
+        self: &Arc<Self>,
+    ) -> Result<Plan, SharedConfigError> {
+        let Some(context) = Context::of(self) else { return Ok(self.boot_plan.clone()) };
+        self.serve_replication(context);
+        // During an upgrade, the previous process still owns `state_dir` and the cluster sockets.
+        let mode = if self.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
+        if mode == Extraction::Write {
+            Box::pin(context.wait_for_confirmation()).await;
+        }
+        let has_revision = context.shared.replica.lock().head().is_some();
+        let loaded = match context.shared.error().filter(|_| !has_revision) {
+            Some(error) => Err(error),
+            None => Box::pin(context.load_desired(mode)).await,
+        };
+        match loaded {
+            Ok((plan, active)) => {
+                self.reload_status.record_activation(&plan.digest);
+                *context.shared.active.lock() = active;
+                Ok(plan)
+            }
+            Err(error) if mode == Extraction::ReadOnly => Err(SharedConfigError::Stored(error)),
+            Err(error) => Ok(context.suspend_rules(error)),
+        }
+    }
+
+    /// Handles a first plan that failed with `error`. If its rules came from a revision, returns a
+    /// plan without rules, so that the node can still start and receive a correction.
+    pub(in crate::node) fn plan_without_revision(&self, error: &str) -> Option<Plan> {
+        let context = Context::of(self).filter(|_| !self.is_successor)?;
+        let has_revision = context.shared.active.lock().revision().is_some();
+        has_revision.then(|| context.suspend_rules(error.to_owned()))
+    }
+
+    /// Starts following the cluster's revisions. The node's first plan must be running.
+    pub(in crate::node) fn follow_shared_config(self: &Arc<Self>) {
+        if self.shared_config.is_some() {
+            let task = spawn_supervised("shared configuration", sync::run(Arc::downgrade(self)));
+            self.tasks.lock().push(task);
+        }
+    }
+
+    /// Responds to peers. This starts early, so that nodes that start together can compare their
+    /// revisions.
+    fn serve_replication(self: &Arc<Self>, context: Context<'_>) {
+        let Some(streams) = context.shared.streams.lock().take() else { return };
+        let (channel, node) = (Arc::clone(&context.shared.channel), Arc::downgrade(self));
+        let handler = move |request, payload| participant::respond(node.clone(), request, payload);
+        let serving = async move { channel.serve(streams, handler).await };
+        self.tasks.lock().push(spawn_supervised("replication", serving));
+    }
+}
+
+impl Context<'_> {
+    /// Returns a plan without rules. The node stays unready, and the synchronization task retries.
+    fn suspend_rules(self, error: String) -> Plan {
+        *self.shared.active.lock() = ActiveRules::Nothing;
+        self.record_activation(&Err(error));
+        Plan { rules: Vec::new(), ..self.node.boot_plan.clone() }
+    }
+
+    /// Fetches the cluster's newest revision, or gives up after `PEER_TIMEOUT`.
+    async fn wait_for_confirmation(self) {
+        if let Some(error) = self.shared.error() {
+            tracing::error!(error, "cannot use the stored revision");
+        }
+        let deadline = time::now() + PEER_TIMEOUT;
+        loop {
+            self.compare_with_peers(deadline).await;
+            if self.shared.replica.lock().is_confirmed() {
+                return;
+            }
+            if time::now() >= deadline {
+                let revision = self.shared.replica.lock().head().map(|head| head.number);
+                return tracing::warn!(revision, "no peer confirmed the stored revision");
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
