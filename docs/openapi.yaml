@@ -465,6 +465,79 @@ paths:
         '408': {$ref: '#/components/responses/Timeout'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/config/apply:
+    post:
+      operationId: applyConfig
+      tags: [Shared configuration]
+      summary: Validate a bundle on all nodes and activate it everywhere
+      description: Requires the admin token, also on loopback. From another host, it also requires TLS.
+      parameters:
+        - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
+        - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
+        - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/Bundle'}
+      responses:
+        '200':
+          description: The change was committed, was a valid dry run, or changed nothing.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ApplyReport'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409':
+          description: Nothing was committed. The body is a report if other nodes were involved.
+          content:
+            application/json:
+              schema: {anyOf: [{$ref: '#/components/schemas/ApplyReport'}, {$ref: '#/components/schemas/Error'}]}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/config/rollback:
+    post:
+      operationId: rollBackConfig
+      tags: [Shared configuration]
+      summary: Apply the bundle of an earlier revision
+      description: Requires the admin token, also on loopback. From another host, it also requires TLS.
+      parameters:
+        - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
+        - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
+        - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
+        - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
+      responses:
+        '200':
+          description: The change was committed, was a valid dry run, or changed nothing.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ApplyReport'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409':
+          description: Nothing was committed. The body is a report if other nodes were involved.
+          content:
+            application/json:
+              schema: {anyOf: [{$ref: '#/components/schemas/ApplyReport'}, {$ref: '#/components/schemas/Error'}]}
+        '404': {$ref: '#/components/responses/NotFound'}
+
+  /api/v1/config/history:
+    get:
+      operationId: getConfigHistory
+      tags: [Shared configuration]
+      summary: List the recent revisions
+      responses:
+        '200':
+          description: The node's state and its revisions, newest first.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ConfigHistory'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/cache/purge:
     post:
       operationId: purgeCache
@@ -962,6 +1035,7 @@ components:
         ready: {type: boolean, description: Result of `/readyz`.}
         not_ready: {type: array, items: {type: string}, description: Why the node is not ready.}
         config: {$ref: '#/components/schemas/ConfigStatus'}
+        shared_config: {$ref: '#/components/schemas/SharedConfigStatus'}
         connections: {type: integer, description: Live connections.}
         workers: {type: integer, description: Worker threads.}
         pid: {type: integer}
@@ -1597,6 +1671,91 @@ components:
         admitted: {type: number}
         refused: {type: number}
 
+    SharedConfigStatus:
+      type: object
+      description: Present only with `cluster.shared_config`.
+      required: [source, revision, revision_id, stored_revision, on_probation, confirmed, error]
+      properties:
+        source: {type: string, enum: [shared, file, none], description: The source of the running rules.}
+        revision: {type: [integer, 'null'], description: The running revision.}
+        revision_id: {type: [string, 'null']}
+        stored_revision: {type: [integer, 'null'], description: The newest committed revision that the node has.}
+        on_probation: {type: boolean, description: Whether the running revision is uncommitted.}
+        confirmed: {type: boolean, description: Whether the node has compared its revision with the cluster since it started.}
+        error: {type: [string, 'null'], description: Why the node cannot store or activate the newest revision.}
+
+    Bundle:
+      type: object
+      required: [version, name, texts]
+      properties:
+        version: {type: integer, enum: [1]}
+        name: {type: string, description: The file name for messages.}
+        texts:
+          type: array
+          description: The name and text of each file. A single file has an empty name.
+          items: {type: array, items: {type: string}, minItems: 2, maxItems: 2}
+        variables: {type: object, additionalProperties: {type: string}}
+        files: {type: object, additionalProperties: {type: string}, description: Base64 contents by path as written in the rules.}
+
+    ApplyReport:
+      type: object
+      required: [outcome, error, revision, parent, changes, nodes, timings]
+      properties:
+        outcome: {type: string, enum: [applied, unchanged, valid, failed]}
+        error: {type: [string, 'null']}
+        revision: {type: [integer, 'null'], description: The new revision.}
+        parent: {type: [integer, 'null'], description: The revision that was current before.}
+        changes:
+          type: array
+          items:
+            type: object
+            required: [change, rule, path, old, new]
+            properties:
+              change: {type: string, enum: [added, changed, removed]}
+              rule: {type: [string, 'null']}
+              path: {type: [string, 'null'], description: 'The setting, or null for a whole rule.'}
+              old: {type: [string, 'null'], description: 'Abbreviated JSON without secrets, or null for a default.'}
+              new: {type: [string, 'null']}
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, result, message, warnings]
+            properties:
+              node: {type: string}
+              result: {type: string, enum: [reachable, valid, applied, rolled_back, rejected, conflict, unreachable, unsupported]}
+              message: {type: [string, 'null']}
+              warnings: {type: array, items: {type: string}}
+        timings:
+          type: object
+          required: [validate_ms, activate_ms, probation_ms, commit_ms]
+          properties:
+            validate_ms: {type: integer}
+            activate_ms: {type: integer}
+            probation_ms: {type: integer}
+            commit_ms: {type: integer}
+
+    ConfigHistory:
+      type: object
+      required: [status, revisions]
+      properties:
+        status: {$ref: '#/components/schemas/SharedConfigStatus'}
+        revisions:
+          type: array
+          items:
+            type: object
+            required: [revision, id, parent_id, digest, created_at, node, majority, restores, summary]
+            properties:
+              revision: {type: integer}
+              id: {type: string}
+              parent_id: {type: [string, 'null']}
+              digest: {type: string, description: A keyed hash of the bundle.}
+              created_at: {type: string}
+              node: {type: string, description: The node that received the command.}
+              majority: {type: boolean, description: Whether that node reached a majority of the known members.}
+              restores: {type: [integer, 'null'], description: 'For a rollback, the restored revision.'}
+              summary: {type: string}
+
     OverviewNode:
       type: object
       required: [name, address, own, state, since, since_s, ready, why, connections, round_trip_ms, config, drift, drift_since, version]
@@ -1614,6 +1773,7 @@ components:
         config: {type: string, description: Configuration digest.}
         drift: {type: boolean, description: Whether most nodes run a different configuration.}
         drift_since: {type: [number, 'null']}
+        shared_config: {anyOf: [{$ref: '#/components/schemas/SharedConfigStatus'}, {type: 'null'}]}
         version: {type: string}
         request_rate: {type: [number, 'null'], description: 'HTTP requests per second. Like the fields below, null if the node did not respond.'}
         connection_rate: {type: [number, 'null'], description: New connections per second to TCP rules.}

@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING_FILES: [&str; 8] = [
+const ROUTING_FILES: [&str; 9] = [
+    "shared_config.rs",
     "routes/route.rs",
     "views.rs",
     "commands.rs",

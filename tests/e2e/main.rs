@@ -48,6 +48,7 @@ mod sandbox;
 mod scale;
 mod schemas;
 mod service;
+mod shared_config;
 mod tls;
 mod top;
 mod upgrade;

@@ -51,6 +51,7 @@ pub(super) static ALL: &[Document] = documents![
     "routing",
     "runbook",
     "security",
+    "shared-config",
     "tcp",
     "timeouts",
     "tls",

@@ -237,6 +237,7 @@ rules:
     call_read_operations(&mut api);
     call_write_operations(&mut api, &a, &b);
     provoke_errors(&mut api, &a);
+    call_shared_config_operations(&mut api, &a);
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
@@ -283,6 +284,43 @@ fn call_read_operations(api: &mut Client) {
     let mut overview = api.get("/api/v1/overview/stream");
     assert!(overview.as_object_mut().unwrap().remove("now").unwrap().is_u64());
     api.add_case("the overview stream", "/components/schemas/Overview", &overview);
+}
+
+/// Calls the endpoints of shared configuration on a separate node, which has it enabled.
+fn call_shared_config_operations(api: &mut Client, backend: &str) {
+    api.call("GET /api/v1/config/history", AUTH_HEADER, &Value::Null, 409);
+    let (home, admin) = (temp_dir(), free_loopback_addr());
+    let file = home.path().join("lb.yaml");
+    let config = format!(
+        "admin: {{ listen: \"{admin}\", token_file: token }}\n\
+         cluster: {{ bind_addr: \"127.0.0.1:0\", keys_file: keys, state_dir: state, shared_config: true }}"
+    );
+    fs::write(&file, config).unwrap();
+    fs::write(home.path().join("token"), "secret").unwrap();
+    tidegate::cli::keys::generate(&home.path().join("keys")).unwrap();
+    let mut command = Command::new(binary());
+    command.args(["run", "--config", &path_string(&file)]);
+    let _node = Server::launch(command, admin, home);
+    wait_until("the node is ready", DEFAULT_TIMEOUT, || {
+        (send(admin, "GET /readyz", "", "").status == 200).then_some(())
+    });
+    let first_admin = std::mem::replace(&mut api.admin, admin);
+    let bundle = |backend: &str| {
+        let rules = format!("rules: [{{ listen: \"127.0.0.1:0\", backends: [\"{backend}\"] }}]");
+        json!({ "version": 1, "name": "rules.yaml", "texts": [["", rules]] })
+    };
+    api.call("POST /api/v1/config/apply", "", &Value::Null, 401);
+    api.post("config/apply", &bundle("no port"), 400);
+    api.post("config/rollback", &Value::Null, 404);
+    api.post("config/apply?expect=0&force=false", &bundle(backend), 200);
+    api.post("config/apply", &bundle("127.0.0.1:1"), 409);
+    api.post("config/rollback?revision=1&dry_run=true", &Value::Null, 200);
+    let oversized =
+        send(admin, "POST /api/v1/config/apply", AUTH_HEADER, &" ".repeat((32 << 20) + 1));
+    assert_eq!(oversized.status, 413);
+    assert_eq!(api.get("/api/v1/config/history")["revisions"][0]["revision"], 1);
+    assert_eq!(api.get("/api/v1/overview")["nodes"][0]["shared_config"]["revision"], 1);
+    api.admin = first_admin;
 }
 
 /// Calls the admin API's write endpoints. `a` and `b` are the addresses of the two backends.
