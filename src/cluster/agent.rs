@@ -90,6 +90,8 @@ pub(super) struct Agent {
     pub(super) usage_store: Option<UsageStore>,
     /// The agent waits for [`AgentCommand::Resume`] before it uses its sockets.
     pub(super) starts_suspended: bool,
+    /// The address that the previous process advertised, which is better than a guess.
+    pub(super) inherited_address: Option<SocketAddr>,
 }
 
 /// Runs the agent until its command channel closes. After a panic, the agent restarts on the same
@@ -123,6 +125,9 @@ pub(super) fn run(
         agent.bound_address,
         &agent.deps.resolver,
     ));
+    let replaces_guess =
+        |inherited: &SocketAddr| address_guessed && inherited.port() == address.port();
+    let address = agent.inherited_address.filter(replaces_guess).unwrap_or(address);
     *agent.status.address.lock() = address;
     // `Cluster::start` returns when the first status is published, or the agent has failed.
     let mut ready = Some(move || drop(ready.send(Ok(address))));

@@ -153,7 +153,7 @@ fn check_not_in_use(addr: SocketAddr) -> io::Result<()> {
 }
 
 /// Allows binding to an address that the host may acquire later, such as a VRRP virtual IP.
-fn set_freebind(socket: &Socket, addr: SocketAddr) {
+pub(super) fn set_freebind(socket: &Socket, addr: SocketAddr) {
     // Kernels before 4.15 lack this option for IPv6. `bind` then reports the missing address.
     let _ = match addr {
         SocketAddr::V4(_) => socket.set_freebind_v4(true),

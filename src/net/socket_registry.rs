@@ -95,7 +95,7 @@ impl SocketRegistry {
         count: usize,
         options: &TcpOptions,
     ) -> io::Result<(Vec<TcpListener>, Registration)> {
-        let inherited = self.inherited.lock().take_group(address, count, options)?;
+        let inherited = self.inherited.lock().take_group(address, count)?;
         let group = inherited.map_or_else(|| bind_listeners(address, count, options), Ok)?;
         self.register_group(address, group)
     }
@@ -136,7 +136,16 @@ impl SocketRegistry {
 
     /// Closes the inherited sockets whose addresses have not been bound.
     pub fn close_unused_inherited(&self) {
-        *self.inherited.lock() = InheritedSockets::default();
+        self.inherited.lock().close_unclaimed();
+    }
+
+    /// Lets the sockets that replace an inherited one on the same port receive traffic. Until then,
+    /// they must not be registered with a runtime.
+    ///
+    /// # Errors
+    /// A socket cannot listen.
+    pub fn activate_replacements(&self) -> io::Result<()> {
+        self.inherited.lock().activate()
     }
 
     /// Like [`SocketRegistry::export`], in the form that [`SocketRegistry::with_inherited`] takes.

@@ -149,7 +149,8 @@ impl Node {
             plan.admin.health.map(|address| ControlListener::health(&sockets, address));
         let health_listener = health_listener.transpose().map_err(BootError::Health)?;
 
-        let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
+        let mut cache_listener =
+            PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
 
         let name = match &plan.cluster {
             Some(cluster) => cluster.node_name.clone(),
@@ -327,6 +328,9 @@ impl Node {
             }
             return Err(error);
         }
+        if let Some(listener) = cache_listener.as_mut().filter(|_| node.is_successor) {
+            listener.reconfigure(&node.boot_plan);
+        }
         node.listeners.lock().await.cache_peers =
             cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
         node.serving.store(true, Relaxed);
@@ -372,13 +376,12 @@ impl Node {
     async fn start_serving(self: &Arc<Self>, plan: Plan) -> Result<(), BootError> {
         let mut listeners = self.listeners.lock().await;
         let mut pending = self.publish_plan(plan, &mut listeners).await?;
-        self.take_over().await.map_err(BootError::Takeover)?;
-        if let Some(cluster) = &self.cluster {
+        if self.is_successor {
+            Box::pin(self.take_over()).await.map_err(BootError::Takeover)?;
+            pending.reconfigure(self.boot_plan.workers, &self.boot_plan.tcp);
+        } else if let Some(cluster) = &self.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.publish_bans();
-        }
-        if self.is_successor {
-            pending.reconfigure(self.boot_plan.workers, &self.boot_plan.tcp);
         }
         listeners.open(pending, &self.workers);
         Ok(())

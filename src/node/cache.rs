@@ -39,6 +39,15 @@ impl PeerListener {
         Ok(Some(PeerListener { address, sockets, registration }))
     }
 
+    /// Adapts inherited sockets to the `workers` and `tcp` settings of `plan`.
+    pub(super) fn reconfigure(&mut self, plan: &Plan) {
+        if let Err(error) =
+            self.registration.reconfigure(&mut self.sockets, plan.workers, &plan.tcp)
+        {
+            tracing::warn!(listen = %self.address, %error, "cannot reconfigure an inherited listener");
+        }
+    }
+
     /// Hands the sockets to the workers. The port stays open until the result is dropped.
     pub(super) fn open(self, workers: &Workers, caches: &Arc<Caches>) -> Registration {
         workers.listen_for_cache_peers(ListenAddr(self.address), self.sockets, caches);

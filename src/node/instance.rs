@@ -19,7 +19,7 @@ use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
 use super::shared_config::SharedConfig;
-use super::upgrade::UpgradeState;
+use super::upgrade::context::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
 use crate::base::drain::DrainSignal;

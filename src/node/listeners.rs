@@ -28,7 +28,7 @@ pub(super) struct PendingListeners {
 /// A listener that the control runtime serves: the admin API or the health endpoint.
 #[derive(Debug)]
 pub(super) struct ControlListener {
-    listener: tokio::net::TcpListener,
+    listener: TcpListener,
     registration: Registration,
 }
 
@@ -95,9 +95,13 @@ impl Listeners {
         workers.unlisten_all().await;
     }
 
-    /// Closes this process's descriptors of all listeners, which a new process has taken over.
-    pub(super) async fn hand_over(&mut self, workers: &Workers) {
-        self.open.clear();
+    /// Closes this process's descriptors of all listeners. The new process has taken over those in
+    /// `kept`, and the connections in the queues of the others are accepted first.
+    pub(super) async fn hand_over(&mut self, kept: &[SocketAddr], workers: &Workers) {
+        let kept: BTreeSet<_> = kept.iter().copied().map(ListenAddr).collect();
+        let removed =
+            std::mem::take(&mut self.open).into_keys().filter(|open| !kept.contains(open));
+        removed.for_each(|address| workers.unlisten(address));
         self.cache_peers = None;
         workers.hand_over().await;
     }
@@ -117,7 +121,7 @@ impl PendingListeners {
 impl ControlListener {
     /// Binds `admin.listen`.
     pub(super) fn admin(registry: &SocketRegistry, address: SocketAddr) -> io::Result<Self> {
-        registry.bind_tcp(address).and_then(Self::new)
+        registry.bind_tcp(address).map(Self::new)
     }
 
     /// Binds `admin.health_endpoint`, which may be a floating address that this host gets later.
@@ -125,7 +129,7 @@ impl ControlListener {
         registry: &SocketRegistry,
         address: SocketAddr,
     ) -> Result<Self, ListenError> {
-        let bound = registry.bind_tcp_freebind(address).and_then(Self::new);
+        let bound = registry.bind_tcp_freebind(address).map(Self::new);
         warn_if_unassigned(address);
         bound.map_err(|error| ListenError { address, error })
     }
@@ -138,6 +142,10 @@ impl ControlListener {
         server: impl FnOnce(tokio::net::TcpListener, DrainWatch) -> F,
     ) {
         let ControlListener { listener, registration } = self;
+        let listener = match tokio::net::TcpListener::from_std(listener) {
+            Ok(listener) => listener,
+            Err(error) => return tracing::error!(%error, "cannot register an admin listener"),
+        };
         let serving = server(listener, drain.clone());
         let deregister = async move {
             drain.reached(Draining::Over).await;
@@ -146,8 +154,8 @@ impl ControlListener {
         tokio::join!(deregister, serving);
     }
 
-    fn new((listener, registration): (TcpListener, Registration)) -> io::Result<Self> {
-        Ok(ControlListener { listener: tokio::net::TcpListener::from_std(listener)?, registration })
+    fn new((listener, registration): (TcpListener, Registration)) -> Self {
+        ControlListener { listener, registration }
     }
 }
 

@@ -159,6 +159,9 @@ impl Node {
         if *self.draining.borrow() {
             return Err("this node is draining and no longer reloads its configuration".to_owned());
         }
+        if self.is_upgrading() {
+            return Err("an upgrade is in progress; retry when it has finished".to_owned());
+        }
         if self.config_from_pipe.load(Relaxed) {
             return Err(format!("{PIPE_RELOAD_ERROR}; the access log was reopened"));
         }

@@ -24,14 +24,6 @@ use crate::net::{connections_for, raise_descriptor_limit};
 /// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
 /// graceful shutdown, and 1 if startup fails.
 pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
-    let predecessor = match Role::detect() {
-        Ok(Role::Node) => None,
-        Ok(Role::Successor(socket)) => Some(socket),
-        Ok(Role::Launcher(binary)) => return run_launcher(&binary),
-        Err(error) => {
-            return print_failure(&format_args!("cannot inspect standard input: {error}"));
-        }
-    };
     // Handle reload signals before loading, so that log rotation cannot kill a starting node. Stop
     // signals keep their default action until later, so that they can interrupt a load from a
     // terminal.
@@ -43,6 +35,14 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
         Ok(setup) => setup,
         Err(error) => {
             return print_failure(&format_args!("cannot start the control runtime: {error}"));
+        }
+    };
+    let predecessor = match Role::detect() {
+        Ok(Role::Node) => None,
+        Ok(Role::Successor(socket)) => Some(socket),
+        Ok(Role::Launcher(binary)) => return run_launcher(&binary),
+        Err(error) => {
+            return print_failure(&format_args!("cannot inspect standard input: {error}"));
         }
     };
     // The limit must be raised before the sockets of a predecessor arrive.
@@ -344,7 +344,7 @@ async fn serve(
         _ = stop_signals.recv() => return ExitCode::SUCCESS,
     };
     if let Some(takeover) = takeover {
-        takeover.complete(&node).await;
+        takeover.complete(&node);
     }
     let running = node.plan();
     let mut keys =

@@ -6,13 +6,15 @@
 //!     Hello ──────────────────────────────▶
 //!     Prepare: sockets, lock, tickets ────▶    loads the configuration, runs health checks
 //!     suspends gossip
-//!     TakeOver: overrides, usage, counts ─▶    resumes gossip, starts accepting
-//!     stops accepting, sends MAINPID=
-//!     Commit ─────────────────────────────▶
+//!     TakeOver: overrides, usage, counts ─▶    resumes gossip
+//!     sends MAINPID=
+//!     Commit ─────────────────────────────▶    starts accepting
+//!     stops accepting
 //!     drains as an old process ◀── Report ─    enforces bans and limits for both
 //! ```
 //!
-//! Until the reply to `TakeOver`, any failure kills the new process and leaves the node unchanged.
+//! Before `Commit`, any failure kills the new process, and the running process continues. After it,
+//! the new process is the *current* process, and every process that it has replaced is *old*.
 
 mod accounting;
 mod connection_counts;
@@ -57,6 +59,11 @@ impl Node {
         *self.upgrade.is_superseded.borrow()
     }
 
+    /// Whether an upgrade of this process has been requested and has not failed.
+    pub(super) fn is_upgrading(&self) -> bool {
+        self.upgrade.in_progress.load(SeqCst)
+    }
+
     /// Requests an upgrade from the loop that runs the node, and waits for the result.
     ///
     /// # Errors
@@ -76,7 +83,10 @@ impl Node {
                         cannot read it; restart the node instead"
                 .to_owned());
         }
-        supervisor::check_environment()?;
+        // A successor has passed this check before, and has since been adopted by an init process.
+        if !self.is_successor {
+            supervisor::check_environment()?;
+        }
         if self.upgrade.in_progress.swap(true, SeqCst) {
             return Err("another upgrade is in progress; wait for it to finish".to_owned());
         }

@@ -31,6 +31,8 @@ use permits::{CapKey, PermitStore, SharedCap};
 use queue::{CapQueue, CapQueueEntry, CapQueuePlan};
 
 const SHARDS: usize = 64;
+/// Marks the denial of a local limit that may pass after a recount of old processes.
+const RECOUNT_KEY: CapKey = CapKey { limit: LimitId(0), key: KeyHash(0) };
 
 /// The concurrency limits of one rule and the connections counted against them.
 #[derive(Debug)]
@@ -50,8 +52,8 @@ struct OpenConnections {
     clients: Box<[Mutex<HashMap<IpAddr, u32>>]>,
     hasher: RandomState,
     active: AtomicU32,
-    /// Included in `clients` and `active`. Locked before a shard of `clients`.
-    inherited: Mutex<Inherited>,
+    /// Included in `clients` and `active`.
+    inherited: Inherited,
     queue: Arc<CapQueue>,
     /// Recent rejections, indexed by [`CapReached`].
     refusals: [Refusals; 2],
@@ -96,7 +98,7 @@ pub enum CapReached {
 pub struct CapDenial {
     /// The limit that has no free permit.
     pub cap: CapReached,
-    /// The key to request permits for. `None` if the limit is local, so there is no owner to query.
+    /// The key to request permits for. `None` if there is no other node or process to query.
     pub request: Option<CapKey>,
 }
 
@@ -118,7 +120,7 @@ impl ConnectionCaps {
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
             active: AtomicU32::new(0),
-            inherited: Mutex::default(),
+            inherited: Inherited::default(),
             queue: Arc::default(),
             refusals: Default::default(),
         };
@@ -202,7 +204,10 @@ impl ConnectionCaps {
     /// is checked first.
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapDenial> {
         let client = client_key(client, self.ipv6_prefix);
-        let local_denial = |cap| CapDenial { cap, request: None };
+        let local_denial = |cap| CapDenial {
+            cap,
+            request: self.needs_recount(cap, client).then_some(RECOUNT_KEY),
+        };
         let Some(shared) = &self.shared else {
             return self.acquire_local(client).map_err(local_denial);
         };
@@ -233,7 +238,7 @@ impl ConnectionCaps {
     /// the connections of old processes after a binary upgrade.
     pub fn request_permits(&self, denial: CapDenial) -> Option<OwnerFuture<'_>> {
         if self.shared.is_none() {
-            let recounted = self.recount()?.recount();
+            let recounted = denial.request.and(self.recount())?.recount();
             return Some(Box::pin(async {
                 recounted.await;
                 OwnerReply::Nobody

@@ -3,6 +3,7 @@
 //! own before the new one resumes.
 
 use std::fs::File;
+use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ const USAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct InheritedIdentity {
     /// The node ID. `None` if the running process is not in a cluster.
     pub node: Option<NodeId>,
+    /// The advertised address, which a peer may have corrected.
+    pub address: Option<SocketAddr>,
     /// The lock of the running process's `state_dir`.
     pub state_lock: Option<File>,
 }

@@ -60,6 +60,7 @@ impl Cluster {
         let sync = SyncAddress::new(sync_bound, bound);
 
         let starts_suspended = inherited.is_some();
+        let inherited_address = inherited.as_ref().and_then(|identity| identity.address);
         let LoadedState { node, state, state_writer, state_lock } =
             load_state(&plan, &deps.overrides, inherited)?;
         let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
@@ -121,6 +122,7 @@ impl Cluster {
             state_writer,
             usage_store,
             starts_suspended,
+            inherited_address,
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())

@@ -15,7 +15,7 @@ impl Cluster {
     /// The identity for a successor process.
     pub fn identity_for_successor(&self) -> InheritedIdentity {
         let state_lock = self.state_lock.lock().as_ref().and_then(|lock| lock.try_clone().ok());
-        InheritedIdentity { node: Some(self.node), state_lock }
+        InheritedIdentity { node: Some(self.node), address: Some(self.address().0), state_lock }
     }
 
     /// Stops gossip and all writes to `state_dir`, without notifying peers. Returns `None` if the

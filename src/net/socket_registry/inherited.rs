@@ -12,7 +12,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::{Registration, SocketKey, Transport};
 use crate::base::ListenAddr;
-use crate::net::options::{TcpOptions, bind_listener};
+use crate::net::options::{TcpOptions, bind_listener, set_freebind};
 
 /// The accept queue length of a listener that takes no [`TcpOptions`].
 const DEFAULT_BACKLOG: i32 = 1024;
@@ -37,10 +37,15 @@ pub struct SocketGroup {
     pub sockets: Vec<OwnedFd>,
 }
 
-/// The inherited sockets that have not been claimed, in the order in which they were bound. The order
-/// distinguishes several requests for port 0.
+/// The sockets of the predecessor, and those that replace them on the same port.
 #[derive(Debug, Default)]
-pub(super) struct InheritedSockets(Vec<SocketGroup>);
+pub(super) struct InheritedSockets {
+    /// In the order in which they were bound, which distinguishes several requests for port 0.
+    unclaimed: Vec<SocketGroup>,
+    /// New sockets whose address overlaps an unclaimed one. They receive nothing until they are
+    /// activated, because the kernel would prefer them to a wildcard socket of the predecessor.
+    inactive: Vec<(Transport, Socket)>,
+}
 
 impl SocketDescription {
     pub(super) fn key(&self) -> SocketKey {
@@ -50,7 +55,18 @@ impl SocketDescription {
 
 impl InheritedSockets {
     pub(super) fn new(groups: Vec<SocketGroup>) -> Self {
-        InheritedSockets(groups)
+        InheritedSockets { unclaimed: groups, inactive: Vec::new() }
+    }
+
+    pub(super) fn close_unclaimed(&mut self) {
+        self.unclaimed.clear();
+    }
+
+    pub(super) fn activate(&mut self) -> io::Result<()> {
+        self.inactive.drain(..).try_for_each(|(transport, socket)| match transport {
+            Transport::Tcp => socket.listen(DEFAULT_BACKLOG),
+            Transport::Udp => Ok(rustix::net::connect_unspec(&socket)?),
+        })
     }
 
     /// Returns one socket for `address`, or `None` if the caller can bind it normally.
@@ -67,7 +83,7 @@ impl InheritedSockets {
             return Ok(sockets.pop());
         }
         match self.allow_overlap(transport, address)? {
-            true => bind_overlapping(transport, address).map(Some),
+            true => self.bind_inactive(transport, address).map(Some),
             false => Ok(None),
         }
     }
@@ -78,27 +94,57 @@ impl InheritedSockets {
         &mut self,
         address: SocketAddr,
         count: usize,
-        options: &TcpOptions,
     ) -> io::Result<Option<Vec<TcpListener>>> {
         if let Some(sockets) = self.take(Transport::Tcp, address) {
             return Ok(Some(sockets.into_iter().map(TcpListener::from).collect()));
         }
-        let bind_group = || (0..count).map(|_| bind_listener(address, options)).collect();
-        self.allow_overlap(Transport::Tcp, address)?.then(bind_group).transpose()
+        if !self.allow_overlap(Transport::Tcp, address)? {
+            return Ok(None);
+        }
+        let bind = |_| self.bind_inactive(Transport::Tcp, address).map(TcpListener::from);
+        (0..count).map(bind).collect::<io::Result<_>>().map(Some)
+    }
+
+    fn bind_inactive(&mut self, transport: Transport, address: SocketAddr) -> io::Result<OwnedFd> {
+        let kind = match transport {
+            Transport::Tcp => Type::STREAM,
+            Transport::Udp => Type::DGRAM,
+        };
+        let socket = Socket::new(Domain::for_address(address), kind, None)?;
+        if address.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
+        socket.set_reuse_port(true)?;
+        socket.set_nonblocking(true)?;
+        if transport == Transport::Tcp {
+            socket.set_reuse_address(true)?;
+            set_freebind(&socket, address);
+        }
+        socket.bind(&address.into())?;
+        // A UDP socket that is connected to itself receives no datagrams from others. A wildcard
+        // socket needs no such measure, and connecting would change its local address.
+        if transport == Transport::Udp && address.ip().is_unspecified() {
+            return Ok(socket.into());
+        }
+        if transport == Transport::Udp {
+            socket.connect(&address.into())?;
+        }
+        self.inactive.push((transport, socket.try_clone()?));
+        Ok(socket.into())
     }
 
     fn take(&mut self, transport: Transport, address: SocketAddr) -> Option<Vec<OwnedFd>> {
-        let index = self.0.iter().position(|SocketGroup { description, .. }| {
+        let index = self.unclaimed.iter().position(|SocketGroup { description, .. }| {
             description.transport == transport
                 && (description.requested == address || description.bound == address)
         })?;
-        Some(self.0.remove(index).sockets)
+        Some(self.unclaimed.remove(index).sockets)
     }
 
     /// Handles a change between a wildcard and a specific address on one port. Sets `SO_REUSEPORT` on
     /// the sockets that would conflict with `address`, and returns whether there are any.
     fn allow_overlap(&self, transport: Transport, address: SocketAddr) -> io::Result<bool> {
-        let conflicting = self.0.iter().filter(|SocketGroup { description, .. }| {
+        let conflicting = self.unclaimed.iter().filter(|SocketGroup { description, .. }| {
             description.transport == transport
                 && ListenAddr(description.bound).overlaps(ListenAddr(address))
         });
@@ -135,25 +181,6 @@ impl Registration {
         }
         Ok(())
     }
-}
-
-fn bind_overlapping(transport: Transport, address: SocketAddr) -> io::Result<OwnedFd> {
-    let kind = match transport {
-        Transport::Tcp => Type::STREAM,
-        Transport::Udp => Type::DGRAM,
-    };
-    let socket = Socket::new(Domain::for_address(address), kind, None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(transport == Transport::Tcp)?;
-    socket.set_reuse_port(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    if transport == Transport::Tcp {
-        socket.listen(DEFAULT_BACKLOG)?;
-    }
-    Ok(socket.into())
 }
 
 #[cfg(test)]
@@ -208,9 +235,38 @@ mod tests {
         let _gossip = new.bind_udp(wildcard(udp.0.local_addr().unwrap())).unwrap();
         drop((tcp, udp));
         new.close_unused_inherited();
+        new.activate_replacements().unwrap();
 
         let client = TcpStream::connect(address).unwrap();
         listener.set_nonblocking(false).unwrap();
         assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
+    }
+
+    #[test]
+    fn specific_address_receives_nothing_until_it_is_activated() {
+        let (old, wildcard) =
+            (SocketRegistry::default(), SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
+        let ((old_tcp, _a), (old_udp, _b)) =
+            (old.bind_tcp(wildcard).unwrap(), old.bind_udp(wildcard).unwrap());
+        let specific = |bound: SocketAddr| SocketAddr::from((Ipv4Addr::LOCALHOST, bound.port()));
+        let tcp_address = specific(old_tcp.local_addr().unwrap());
+        let udp_address = specific(old_udp.local_addr().unwrap());
+        let new = successor(&old);
+        let (new_tcp, _c) = new.bind_tcp(tcp_address).unwrap();
+        let (new_udp, _d) = new.bind_udp(udp_address).unwrap();
+
+        let assert_receives = |tcp: &TcpListener, udp: &std::net::UdpSocket| {
+            for socket in [SockRef::from(tcp), SockRef::from(udp)] {
+                socket.set_nonblocking(false).unwrap();
+                socket.set_read_timeout(Some(std::time::Duration::from_secs(10))).unwrap();
+            }
+            let _client = TcpStream::connect(tcp_address).unwrap();
+            std::net::UdpSocket::bind(ANY_PORT).unwrap().send_to(b"x", udp_address).unwrap();
+            tcp.accept().unwrap();
+            udp.recv(&mut [0]).unwrap();
+        };
+        assert_receives(&old_tcp, &old_udp);
+        new.activate_replacements().unwrap();
+        assert_receives(&new_tcp, &new_udp);
     }
 }

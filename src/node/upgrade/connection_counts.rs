@@ -23,8 +23,18 @@ pub(super) struct ConnectionCounts {
     limits: HashMap<String, CapUsage>,
     /// Backend connections and requests by pool.
     backends: HashMap<String, HashMap<SocketAddr, u32>>,
-    /// For each key of a cluster-wide limit: the permits in use, and the configured limit.
-    permits: Vec<(LimitId, KeyHash, u32, u32)>,
+    /// The usage of cluster-wide concurrency limits.
+    permits: Vec<KeyPermits>,
+}
+
+/// The permits in use for one key of a cluster-wide limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct KeyPermits {
+    limit: LimitId,
+    key: KeyHash,
+    used: u32,
+    /// The configured limit.
+    cap: u32,
 }
 
 impl ConnectionCounts {
@@ -38,8 +48,14 @@ impl ConnectionCounts {
             (pool.plan().rule.to_string(), HashMap::from_iter(pool.local_connections()))
         });
         let permits = permits.local_usage().into_iter();
-        let mut permits: Vec<_> =
-            permits.map(|(key, usage)| (key.limit, key.key, usage.used, usage.cap)).collect();
+        let mut permits: Vec<_> = permits
+            .map(|(CapKey { limit, key }, UsedPermits { used, cap })| KeyPermits {
+                limit,
+                key,
+                used,
+                cap,
+            })
+            .collect();
         permits.sort_unstable();
         ConnectionCounts {
             total,
@@ -85,7 +101,7 @@ impl ConnectionCounts {
             counts.and_then(|counts| counts.get(&backend)).copied().unwrap_or(0)
         });
         let mut used_permits: HashMap<CapKey, UsedPermits> = HashMap::new();
-        for (limit, key, used, cap) in self.permits {
+        for KeyPermits { limit, key, used, cap } in self.permits {
             let sum = used_permits.entry(CapKey { limit, key }).or_default();
             *sum = UsedPermits { used: sum.used + used, cap };
         }

@@ -31,7 +31,7 @@ use crate::cluster::{Cluster, SuspendedState};
 use crate::node::instance::Node;
 use crate::node::{cache, service_manager};
 
-/// Time allowed for the new process to import the state and start accepting. Gossip is suspended
+/// Time allowed for the new process to import the state and resume gossip, which is suspended
 /// meanwhile.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,7 @@ struct Attempt<'a> {
     /// Set once gossip has been suspended.
     suspended: Option<SuspendedState>,
     /// For each earlier process: the link to it, and its end of a link to the new process.
-    switches: Vec<(Arc<Link>, OwnedFd)>,
+    links_to_switch: Vec<(Arc<Link>, OwnedFd)>,
 }
 
 impl Node {
@@ -100,8 +100,14 @@ impl Node {
         let (process, link, requests) = NewProcess::start(binary)
             .await
             .map_err(|error| format!("cannot start {}: {error}", binary.display()))?;
-        let mut attempt =
-            Attempt { node: self, binary, process, link, suspended: None, switches: Vec::new() };
+        let mut attempt = Attempt {
+            node: self,
+            binary,
+            process,
+            link,
+            suspended: None,
+            links_to_switch: Vec::new(),
+        };
         let mut stop = std::pin::pin!(stop);
         let prepared = tokio::select! {
             prepared = timeout(limit, attempt.prepare()) => prepared.unwrap_or_else(|_| Err(format!(
@@ -113,18 +119,20 @@ impl Node {
             () = &mut stop => Err("the node is shutting down".to_owned()),
         };
         let result = match prepared {
-            Ok((version, prepared)) => attempt.hand_over(&prepared).await.map(|()| version),
+            Ok((version, prepared)) => {
+                attempt.hand_over(&prepared).await.map(|()| (version, prepared))
+            }
             Err(reason) => Err(reason),
         };
-        let version = match result {
-            Ok(version) => version,
+        let (version, prepared) = match result {
+            Ok(ready) => ready,
             Err(reason) => {
                 attempt.roll_back().await;
                 return Err(reason);
             }
         };
         let (pid, link) = (attempt.process.pid, Arc::clone(&attempt.link));
-        attempt.commit().await;
+        attempt.commit(&prepared).await;
         if stop.now_or_never().is_some() {
             send_signal(pid, Signal::TERM);
         }
@@ -148,8 +156,9 @@ impl Attempt<'_> {
         let hello = self.link.call(&Request::Hello { protocol: PROTOCOL_VERSION }).await;
         let HelloReply { version } = match hello {
             Ok(hello) => hello,
-            Err(error @ CallError::Closed) => {
-                let reason = self.describe(error).await;
+            // A version without upgrades tries to start normally, and finds its ports in use.
+            Err(CallError::Closed) if self.process.exit_code().await == Some(1) => {
+                let reason = self.describe(CallError::Closed).await;
                 return Err(format!(
                     "{reason}; a version without `tidegate upgrade` needs a restart"
                 ));
@@ -164,6 +173,7 @@ impl Attempt<'_> {
             binary: self.binary.to_owned(),
             sockets: groups.iter().map(|group| (group.description, group.sockets.len())).collect(),
             node: identity.as_ref().and_then(|identity| identity.node),
+            address: identity.as_ref().and_then(|identity| identity.address),
             overrides: state::export_overrides(&node.overrides),
             tickets: state::export_tickets(&node.rule_deps.tickets),
         };
@@ -176,7 +186,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Stops changing the node's state, sends it, and waits until the new process is accepting.
+    /// Stops changing the node's state, sends it, and waits until the new process has imported it.
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let node = self.node;
         let keeps_membership = prepared.membership == node.membership();
@@ -216,14 +226,13 @@ impl Attempt<'_> {
             let (old_end, new_end) = UnixStream::pair()?;
             earlier.push(process.state());
             descriptors.push(new_end.into());
-            self.switches.push((Arc::clone(&process.link), old_end.into()));
+            self.links_to_switch.push((Arc::clone(&process.link), old_end.into()));
         }
-        let now_ms = time::unix_ms();
         let sender = ProcessState {
             pid: std::process::id(),
             version: VERSION.to_owned(),
-            replaced_at_ms: now_ms,
-            deadline_ms: now_ms.saturating_add(node.plan().upgrade_timeout.as_millis() as u64),
+            replaced_at_ms: time::unix_ms(),
+            remaining_ms: node.plan().upgrade_timeout.as_millis() as u64,
             counts: node.connection_counts(),
             metrics: node.metric_totals(),
         };
@@ -233,20 +242,20 @@ impl Attempt<'_> {
     }
 
     /// Makes this an old process.
-    async fn commit(self) {
-        let Attempt { node, process, link, switches, .. } = self;
-        node.admin_drain.advance(Draining::Over);
-        node.listeners.lock().await.hand_over(&node.workers).await;
+    async fn commit(self, prepared: &Prepared) {
+        let Attempt { node, process, link, links_to_switch, .. } = self;
         let pid = process.pid;
         process.detach().await;
         service_manager::hand_over(pid);
-        for (earlier, descriptor) in switches {
+        for (earlier, descriptor) in links_to_switch {
             earlier.notify(
                 &Request::Switch,
                 Attachments { data: Vec::new(), descriptors: vec![descriptor] },
             );
         }
         link.notify(&Request::Commit, Attachments::default());
+        node.admin_drain.advance(Draining::Over);
+        node.listeners.lock().await.hand_over(&prepared.listeners, &node.workers).await;
         node.forget_old_processes();
         node.cluster.iter().for_each(Cluster::release);
         // Purges no longer reach this process.

@@ -119,7 +119,7 @@ impl NewProcess {
         let mut local = tokio::net::UnixStream::from_std(local)?;
         let launcher = same_arguments(Path::new("/proc/self/exe"))
             .env(LAUNCH_VARIABLE, binary)
-            // With the old process's ID in this variable, the new one would send no keep-alives.
+            // With the old process's ID in this variable, the new one would send no watchdog keep-alives.
             .env_remove("WATCHDOG_PID")
             .stdin(OwnedFd::from(remote))
             .spawn()?;
@@ -141,7 +141,7 @@ impl NewProcess {
 
     /// Describes how the process ended, after it has closed the link.
     pub(super) async fn exit_description(&mut self) -> String {
-        match self.wait_for_launcher().await {
+        match self.exit_code().await {
             Some(code) if code > SIGNAL_BASE => {
                 format!("was killed by signal {}", code - SIGNAL_BASE)
             }
@@ -152,10 +152,12 @@ impl NewProcess {
 
     /// Kills the process, and waits until it no longer uses the node's sockets.
     pub(super) async fn kill(mut self) {
-        // While the launcher runs, it has not reaped the process, so the ID is still valid.
-        if self.pid != 0 && matches!(self.launcher.try_wait(), Ok(None)) {
+        // The launcher exits normally only after it has reaped the process, whose ID is then invalid.
+        let is_reaped =
+            matches!(self.launcher.try_wait(), Ok(Some(status)) if status.code().is_some());
+        if self.pid != 0 && !is_reaped {
             send_signal(self.pid, Signal::KILL);
-            self.wait_for_launcher().await;
+            self.exit_code().await;
         }
         self.detach().await;
     }
@@ -163,11 +165,11 @@ impl NewProcess {
     /// Ends the launcher, and leaves the process running.
     pub(super) async fn detach(mut self) {
         let _ = self.launcher.kill();
-        self.wait_for_launcher().await;
+        self.exit_code().await;
     }
 
     /// Returns the launcher's exit code, unless it was killed or is still running after a timeout.
-    async fn wait_for_launcher(&mut self) -> Option<i32> {
+    pub(super) async fn exit_code(&mut self) -> Option<i32> {
         let exited = async {
             loop {
                 match self.launcher.try_wait() {

@@ -55,6 +55,10 @@ impl OldProcess {
                     node.enforce_old_process_limit();
                     committed.notify_one();
                 }
+                // The new process has only an earlier report, and must receive these metrics itself.
+                Request::Exit(_) if node.is_superseded() => {
+                    responder.fail("a handover is in progress".to_owned()).await;
+                }
                 Request::Exit(metrics) => {
                     self.state.lock().metrics = metrics;
                     return responder.reply(()).await;
@@ -73,19 +77,21 @@ impl OldProcess {
             let overrides =
                 (revision != sent_revision).then(|| state::export_overrides(&node.overrides));
             let with_metrics = started >= next_metrics;
+            *self.report_requested_at.lock() = Some(started);
             if let Ok(report) = self.link.call(&Request::Report { overrides, with_metrics }).await {
                 sent_revision = revision;
                 self.apply_report(&node, report);
             }
+            *self.report_requested_at.lock() = None;
             self.recounts_done.send_replace(recounts);
             if with_metrics {
                 next_metrics = started + METRICS_INTERVAL;
             }
-            // Reports grow with the number of clients. The pauses keep all of them together below a
+            // Reports grow with the number of clients. Up to their maximum, the pauses keep them below a
             // tenth of the control thread's time, or a third while recounts are requested.
             let cost = (time::now() - started) * node.upgrade.old_processes.count() as u32;
             drop(node);
-            sleep((cost * 2).min(REPORT_INTERVAL)).await;
+            sleep((cost * 2).min(MAX_REPORT_INTERVAL)).await;
             let _ = timeout(
                 (cost * 10).clamp(REPORT_INTERVAL, MAX_REPORT_INTERVAL),
                 self.wake.notified(),
@@ -119,8 +125,9 @@ impl OldProcess {
                 break;
             }
         }
-        // The link is still open, so the ID has not been reused.
-        if node.upgrade().is_some_and(|node| !node.is_superseded()) {
+        if let Some(node) = node.upgrade() {
+            node.wait_until_current().await;
+            // The link is still open, so the ID has not been reused.
             let pid = self.state.lock().pid;
             tracing::warn!(pid, "killing an old process that did not stop");
             send_signal(pid, Signal::KILL);
@@ -132,7 +139,7 @@ impl OldProcess {
 impl Node {
     /// Serves `process` until it exits or a newer process takes it over. `requests` are those that
     /// have already been received, and the channel for the rest. `committed` is notified when the
-    /// process has stopped accepting.
+    /// process has committed the upgrade or has exited.
     pub(super) fn supervise(
         self: &Arc<Self>,
         process: Arc<OldProcess>,
@@ -151,14 +158,16 @@ impl Node {
             process.recounts_done.send_replace(u64::MAX);
             let Some(node) = node.upgrade() else { return };
             // During a handover, the new process has a copy of these metrics and adds them itself.
-            let _ = node
-                .upgrade
-                .is_superseded
-                .subscribe()
-                .wait_for(|is_superseded| !is_superseded)
-                .await;
+            node.wait_until_current().await;
             node.remove_old_process(&process);
         };
         self.tasks.lock().push(spawn_supervised("old process", task));
+    }
+
+    /// Waits until a handover in progress has failed. Never returns if it succeeds.
+    async fn wait_until_current(&self) {
+        // `self` owns the sender, so this cannot fail.
+        let _ =
+            self.upgrade.is_superseded.subscribe().wait_for(|is_superseded| !is_superseded).await;
     }
 }

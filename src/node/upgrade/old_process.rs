@@ -20,6 +20,8 @@ pub(super) struct OldProcess {
     pub(super) deadline: watch::Sender<Instant>,
     /// Requests a report before the next regular one.
     pub(super) wake: Notify,
+    /// Set while a report is pending.
+    pub(super) report_requested_at: Mutex<Option<Instant>>,
     /// The number of recounts that have been requested, and that reports have satisfied.
     pub(super) recounts_requested: AtomicU64,
     pub(super) recounts_done: watch::Sender<u64>,
@@ -27,19 +29,25 @@ pub(super) struct OldProcess {
 
 impl OldProcess {
     pub(super) fn new(state: ProcessState, link: Arc<Link>) -> Self {
-        let remaining = Duration::from_millis(state.deadline_ms.saturating_sub(time::unix_ms()));
+        let remaining = Duration::from_millis(state.remaining_ms);
         OldProcess {
             link,
             state: Mutex::new(state),
             deadline: watch::Sender::new(time::now() + remaining),
             wake: Notify::new(),
+            report_requested_at: Mutex::default(),
             recounts_requested: AtomicU64::new(0),
             recounts_done: watch::Sender::new(0),
         }
     }
 
     pub(super) fn state(&self) -> ProcessState {
-        self.state.lock().clone()
+        ProcessState { remaining_ms: self.remaining_ms(), ..self.state.lock().clone() }
+    }
+
+    /// The time until the process closes its remaining connections.
+    pub(super) fn remaining_ms(&self) -> u64 {
+        self.deadline.borrow().saturating_duration_since(time::now()).as_millis() as u64
     }
 
     /// Makes the process close its idle connections now, and all others after `limit`.
@@ -47,12 +55,14 @@ impl OldProcess {
         let timeout_ms = limit.as_millis() as u64;
         self.link.notify(&Request::Stop { timeout_ms }, Attachments::default());
         self.deadline.send_modify(|deadline| *deadline = (*deadline).min(time::now() + limit));
-        let mut state = self.state.lock();
-        state.deadline_ms = state.deadline_ms.min(time::unix_ms() + timeout_ms);
     }
 
-    /// Waits until a report that was requested after this call has been applied.
-    pub(super) async fn recount(&self) {
+    /// Waits until a report that was requested after this call has been applied. Returns immediately
+    /// if the process has already left a request without a reply for `limit`.
+    pub(super) async fn recount(&self, limit: Duration) {
+        if self.report_requested_at.lock().is_some_and(|since| time::now() - since >= limit) {
+            return;
+        }
         let number = self.recounts_requested.fetch_add(1, SeqCst) + 1;
         self.wake.notify_one();
         // `self` owns the sender, so this cannot fail.

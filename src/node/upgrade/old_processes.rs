@@ -23,7 +23,8 @@ use crate::upstream::InheritedLoad;
 
 /// Maximum time for which a connection at a limit waits for current counts.
 const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum wait for an old process to list or close connections. A peer waits 2 s for this node.
+/// Maximum wait for an old process to list or close connections. It is shorter than the 2 s
+/// timeout of a peer's query.
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(1700);
 
 #[derive(Default)]
@@ -58,7 +59,7 @@ impl OldProcesses {
                 version: state.version.clone(),
                 connections: state.counts.total,
                 replaced_at: time::rfc3339(state.replaced_at_ms),
-                deadline: time::rfc3339(state.deadline_ms),
+                deadline: time::rfc3339(time::unix_ms() + process.remaining_ms()),
             }
         };
         self.list().iter().map(describe).collect()
@@ -110,7 +111,8 @@ impl Recount for OldProcesses {
     fn recount(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move {
             let processes = self.list();
-            let recounts = join_all(processes.iter().map(|process| process.recount()));
+            let recounts =
+                join_all(processes.iter().map(|process| process.recount(RECOUNT_TIMEOUT)));
             let _ = timeout(RECOUNT_TIMEOUT, recounts).await;
         })
     }

@@ -16,7 +16,7 @@ use crate::net::socket_registry::SocketDescription;
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
-/// A request. Its documentation names the reply, if there is one.
+/// A request. One whose documentation names no reply gets none.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
@@ -25,10 +25,10 @@ pub(super) enum Request {
     /// To the new process: start, but do not serve yet. Returns [`Prepared`]. The descriptors are the
     /// sockets, followed by the lock of `state_dir`, if any.
     Prepare(Box<Offer>),
-    /// To the new process: start serving. Returns nothing. The data is the local buckets followed by
+    /// To the new process: import the state and resume gossip. The reply is empty. The data is the local buckets followed by
     /// the owner tables, and the descriptors are the links to the earlier processes.
     TakeOver(Box<Handover>),
-    /// To the new process: the sender has stopped accepting.
+    /// To the new process: start accepting.
     Commit,
 
     /// To an old process: merge these overrides. Returns a [`Report`].
@@ -44,7 +44,7 @@ pub(super) enum Request {
 
     /// From an old process: take a token of a rate limit. Returns a [`TokenReply`].
     Token { limit: LimitId, key: KeyHash },
-    /// From an old process: these are the final metrics. Returns nothing.
+    /// From an old process: these are the final metrics. The reply is empty.
     Exit(MetricTotals),
 }
 
@@ -62,6 +62,8 @@ pub(super) struct Offer {
     pub(super) sockets: Vec<(SocketDescription, usize)>,
     /// `None` for a standalone node.
     pub(super) node: Option<NodeId>,
+    /// The advertised gossip address.
+    pub(super) address: Option<SocketAddr>,
     /// The overrides, in the format of `state.json`.
     pub(super) overrides: String,
     pub(super) tickets: Tickets,
@@ -81,6 +83,8 @@ pub(super) struct Tickets {
 pub(super) struct Prepared {
     /// `None` for a standalone node.
     pub(super) membership: Option<Membership>,
+    /// The listen addresses of its rules.
+    pub(super) listeners: Vec<SocketAddr>,
 }
 
 /// The settings that must stay the same for peers to regard two processes as one member.
@@ -110,8 +114,8 @@ pub(super) struct ProcessState {
     pub(super) version: String,
     /// When it was replaced, in Unix milliseconds.
     pub(super) replaced_at_ms: u64,
-    /// When it closes its remaining connections, in Unix milliseconds.
-    pub(super) deadline_ms: u64,
+    /// The time until it closes its remaining connections, as of the handover.
+    pub(super) remaining_ms: u64,
     pub(super) counts: ConnectionCounts,
     pub(super) metrics: MetricTotals,
 }

@@ -11,8 +11,11 @@ use super::state;
 use crate::base::time;
 use crate::node::instance::Node;
 
-/// Maximum wait for the current process to accept the final metrics.
+/// Maximum wait for the workers or the admin servers, so that a stuck one cannot prevent the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum wait for a process to accept the final metrics.
+const FINAL_METRICS_TIMEOUT: Duration = Duration::from_secs(3);
+const FINAL_METRICS_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// An old process.
 pub(in crate::node) struct Retired {
@@ -67,7 +70,7 @@ impl Retired {
                 }
             }
         }
-        let _ = timeout(EXIT_TIMEOUT, self.send_final_metrics()).await;
+        let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
     }
 
     async fn handle(&mut self, Incoming { request, mut attachments, responder }: Incoming) {
@@ -117,9 +120,17 @@ impl Retired {
         let _ = timeout(EXIT_TIMEOUT, self.node.workers.unlisten_all()).await;
     }
 
-    async fn send_final_metrics(&self) {
-        if let Some(link) = &self.link {
-            let _ = link.call::<()>(&Request::Exit(self.node.metric_totals())).await;
+    /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
+    async fn send_final_metrics(&mut self) {
+        while let Some(link) = self.link.clone() {
+            if link.call::<()>(&Request::Exit(self.node.metric_totals())).await.is_ok() {
+                return;
+            }
+            match timeout(FINAL_METRICS_RETRY_DELAY, self.requests.recv()).await {
+                Ok(Some(incoming)) => self.handle(incoming).await,
+                Ok(None) => return,
+                Err(_) => {}
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::frame::Attachments;
@@ -13,18 +14,16 @@ use super::takeover::{PREDECESSOR_GONE, Takeover};
 use crate::base::events::EventKind;
 use crate::cluster::{Cluster, StartupSync, SuspendedState};
 use crate::node::instance::Node;
+use crate::node::startup_wait::wait_for_peers;
 
 /// Maximum time for which rate limit decisions wait for this process to rejoin its peers.
 const REJOIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Takeover {
-    /// Reports that `node` is accepting connections, and waits until it is the main process.
-    pub(in crate::node) async fn complete(&self, node: &Node) {
-        let pending = self.pending.lock().take();
-        if let Some(responder) = pending {
-            responder.reply(()).await;
-        }
-        self.committed.notified().await;
+    /// Reports the completed upgrade of `node`, which now handles signals.
+    pub(in crate::node) fn complete(&self, node: &Node) {
+        // Log rotation during the upgrade has signaled only the previous process.
+        node.reopen_access_log();
         let (from, to) = (self.previous_version.lock().clone(), env!("CARGO_PKG_VERSION"));
         tracing::info!(from, to, "upgraded");
         let text = format!("{} was upgraded from version {from} to {to}", node.name);
@@ -33,14 +32,15 @@ impl Takeover {
 }
 
 impl Node {
-    /// Reports that this process is ready, and then imports the state of the running process and
-    /// continues its gossip. Does nothing in a process that was started normally.
+    /// Reports that this process is ready, imports the state of the running process and continues
+    /// its gossip. Returns when the upgrade can no longer fail, and this process must start accepting.
     pub(in crate::node) async fn take_over(self: &Arc<Self>) -> Result<(), String> {
         let Some(takeover) = self.upgrade.takeover.lock().clone() else { return Ok(()) };
         self.sockets.close_unused_inherited();
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
-        responder.reply(Prepared { membership: self.membership() }).await;
+        let listeners = self.plan().rules.iter().flat_map(|rule| rule.listen.clone()).collect();
+        responder.reply(Prepared { membership: self.membership(), listeners }).await;
 
         // Token requests can arrive first, because the running process delegates before it exports.
         let mut early_requests = Vec::new();
@@ -68,6 +68,8 @@ impl Node {
         takeover.previous_version.lock().clone_from(&sender.version);
         let previous = self.add_old_process(sender, Arc::clone(&takeover.link));
         self.apply_inherited_counts();
+        let activated = self.sockets.activate_replacements();
+        activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;
         if let Some(cluster) = &self.cluster {
             if !cluster.resume(SuspendedState { state, usage }).await {
                 return Err("the gossip agent did not start".to_owned());
@@ -79,7 +81,18 @@ impl Node {
         for (process, requests) in processes {
             self.supervise(process, (Vec::new(), requests), Arc::default());
         }
-        self.supervise(previous, (early_requests, requests), Arc::clone(&takeover.committed));
+        let committed = Arc::new(Notify::new());
+        self.supervise(previous, (early_requests, requests), Arc::clone(&committed));
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| takeover.offer.node.is_none()) {
+            // A standalone node has none of the cluster's state to hand over.
+            wait_for_peers(|| cluster.startup_sync()).await;
+            self.publish_bans();
+        }
+        let pending = takeover.pending.lock().take();
+        if let Some(responder) = pending {
+            responder.reply(()).await;
+        }
+        committed.notified().await;
         Ok(())
     }
 

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use super::launch::startup_path;
 use super::link::{Incoming, Link, Requests, Responder};
@@ -26,12 +25,10 @@ pub(in crate::node) struct Takeover {
     pub(super) requests: Mutex<Option<Requests>>,
     /// The request that this process is working on.
     pub(super) pending: Mutex<Option<Responder>>,
-    offer: Box<Offer>,
+    pub(super) offer: Box<Offer>,
     sockets: SocketRegistry,
     state_lock: Mutex<Option<File>>,
     pub(super) previous_version: Mutex<String>,
-    /// Notified when the previous process has stopped accepting or has exited.
-    pub(super) committed: Arc<Notify>,
 }
 
 impl Takeover {
@@ -65,7 +62,6 @@ impl Takeover {
             sockets,
             state_lock: Mutex::new(descriptors.next().map(File::from)),
             previous_version: Mutex::default(),
-            committed: Arc::default(),
         }))
     }
 
@@ -87,7 +83,11 @@ impl Takeover {
     ) -> Result<InheritedIdentity, String> {
         state::import_state(&self.offer.overrides, overrides)?;
         state::import_tickets(&self.offer.tickets, tickets);
-        Ok(InheritedIdentity { node: self.offer.node, state_lock: self.state_lock.lock().take() })
+        Ok(InheritedIdentity {
+            node: self.offer.node,
+            address: self.offer.address,
+            state_lock: self.state_lock.lock().take(),
+        })
     }
 
     /// Reports to the running process why this process cannot take over.

@@ -8,9 +8,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::ConnectionCaps;
+use super::{CapReached, ConnectionCaps};
 
 /// The connections that one or more processes count against a local limit.
 #[doc(hidden)]
@@ -35,9 +36,11 @@ pub trait Recount: fmt::Debug + Send + Sync {
 /// The part of a limit's counts that belongs to old processes.
 #[derive(Debug, Default)]
 pub(super) struct Inherited {
-    usage: CapUsage,
+    /// Locked before a shard of the client table, and for as long as an update takes. Workers
+    /// therefore never wait for it.
+    usage: Mutex<CapUsage>,
     /// Set while `usage` is not empty.
-    recount: Option<Arc<dyn Recount>>,
+    recount: Mutex<Option<Arc<dyn Recount>>>,
 }
 
 impl CapUsage {
@@ -54,23 +57,23 @@ impl ConnectionCaps {
     /// The connections of this process alone.
     #[doc(hidden)]
     pub fn local_usage(&self) -> CapUsage {
-        let inherited = self.open.inherited.lock();
+        let inherited = self.open.inherited.usage.lock();
         let mut clients = HashMap::new();
         for shard in &self.open.clients {
             for (client, count) in shard.lock().iter() {
-                let local = count - inherited.usage.clients.get(client).unwrap_or(&0);
+                let local = count - inherited.clients.get(client).unwrap_or(&0);
                 clients.extend((local > 0).then_some((*client, local)));
             }
         }
-        CapUsage { total: self.active() - inherited.usage.total, clients }
+        CapUsage { total: self.active() - inherited.total, clients }
     }
 
     /// Replaces the connections of old processes that count against these limits. The counts may
     /// exceed a limit.
     #[doc(hidden)]
     pub fn set_inherited(&self, usage: CapUsage, recount: &Arc<dyn Recount>) {
-        let mut inherited = self.open.inherited.lock();
-        let previous = &inherited.usage;
+        let mut inherited = self.open.inherited.usage.lock();
+        let previous = &*inherited;
         if *previous == usage {
             return;
         }
@@ -84,15 +87,27 @@ impl ConnectionCaps {
             };
         }
         self.open.active.fetch_add(usage.total.wrapping_sub(previous.total), Ordering::SeqCst);
-        let recount = (usage.total > 0).then(|| Arc::clone(recount));
-        *inherited = Inherited { usage, recount };
+        *self.open.inherited.recount.lock() = (usage.total > 0).then(|| Arc::clone(recount));
+        *inherited = usage;
         drop(inherited);
         self.open.queue.notify_available();
     }
 
     /// The source of current counts, while old processes have connections under these limits.
     pub(super) fn recount(&self) -> Option<Arc<dyn Recount>> {
-        self.open.inherited.lock().recount.clone()
+        self.open.inherited.recount.lock().clone()
+    }
+
+    /// Whether a recount could admit `client`, which has reached `cap`.
+    pub(super) fn needs_recount(&self, cap: CapReached, client: IpAddr) -> bool {
+        self.open.inherited.recount.lock().is_some()
+            && (cap == CapReached::Total
+                || self
+                    .open
+                    .inherited
+                    .usage
+                    .try_lock()
+                    .is_none_or(|usage| usage.clients.contains_key(&client)))
     }
 }
 
@@ -101,7 +116,7 @@ mod tests {
     use std::num::NonZeroU32;
 
     use super::*;
-    use crate::traffic::{CapReached, CapsPlan, OwnerReply};
+    use crate::traffic::{CapsPlan, OwnerReply};
 
     #[derive(Debug)]
     struct Immediate;
@@ -129,6 +144,10 @@ mod tests {
         assert_eq!(caps.acquire(b).unwrap_err().cap, CapReached::Total);
 
         caps.set_inherited(usage(1), &recount);
+        let second = caps.acquire(b).unwrap();
+        let unrelated = caps.acquire(b).unwrap_err();
+        assert!(caps.request_permits(unrelated).is_none(), "no old process has this client");
+        drop(second);
         let _local = caps.acquire(a).unwrap();
         assert_eq!(caps.local_usage(), CapUsage { total: 2, clients: [(a, 1), (b, 1)].into() });
 

@@ -78,6 +78,7 @@ fn pending_upgrade_blocks_another_and_is_canceled_by_a_stop() {
             fs::read_to_string(node.path("new.pid")).ok()?.trim().parse().ok()
         });
         assert!(node.command("upgrade").unwrap_err().contains("another upgrade is in progress"));
+        assert!(node.command("reload").unwrap_err().contains("an upgrade is in progress"));
         signal(pid, libc::SIGTERM);
         [new, pid].into_iter().for_each(wait_for_exit);
         assert!(pending.join().unwrap().is_err());

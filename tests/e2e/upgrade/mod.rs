@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::{binary, try_run, wait_until};
+use crate::harness::{binary, try_run, wait_until, wait_until_with_message};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -117,10 +117,9 @@ impl UpgradableNode {
 
     #[track_caller]
     fn wait_for_metric(&self, name: &str, labels: &[&str], expected: f64) {
-        let description = format!("{name}{labels:?} is {expected}");
-        wait_until(&description, TIMEOUT, || {
-            (self.metric(name, labels)? == expected).then_some(())
-        });
+        let value = || self.metric(name, labels);
+        let message = || format!("{name}{labels:?} is {expected} (it is {:?})", value());
+        wait_until_with_message(TIMEOUT, || (value()? == expected).then_some(()), message);
     }
 }
 
