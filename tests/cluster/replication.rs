@@ -1,6 +1,7 @@
 //! The replication protocol of shared configuration under kills, partitions and concurrent changes.
 //! `SIM_SEED` replays one run.
 
+mod channel;
 mod simulation;
 
 use std::time::Duration;

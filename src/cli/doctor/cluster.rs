@@ -85,10 +85,13 @@ pub(super) fn check_config_drift(facts: &Facts) -> CheckResult {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("the configuration differs between this node and {}", humanize::list(&peers)),
+        measured: format!(
+            "the configuration differs between this node and {}",
+            humanize::list(&peers)
+        ),
         needed: "the same rules on every node".to_owned(),
-        why: "rules are not replicated, so responses depend on which node a client reaches. Run this \
-              command on each node, compare the output, and copy the rules"
+        why: "responses depend on which node a client reaches. Run this command on each node and \
+              compare the output. Then copy the rules, or use `cluster.shared_config`"
             .to_owned(),
         command: "tidegate config show --changed".to_owned(),
         ..Finding::default()

@@ -79,7 +79,7 @@ pub enum Objection {
     Rejected(String),
     /// Another change is in progress, or was committed first.
     Conflict(String),
-    /// The node is unreachable, starting or stopping.
+    /// The node is unreachable, starting or stopping, or has lost its reservation.
     Unavailable(String),
     /// The node does not take part in replication.
     Unsupported(String),

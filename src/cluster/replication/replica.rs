@@ -16,7 +16,7 @@ use super::message::{Objection, PeerStatus};
 use crate::base::NodeId;
 
 /// An uncommitted revision is discarded if its coordinator does not confirm it for this long.
-pub const LEASE: Duration = Duration::from_secs(10);
+pub const LEASE: Duration = Duration::from_secs(15);
 
 /// The replication state of one node. `P` is a validated payload in the caller's representation.
 #[derive(Debug)]
@@ -223,7 +223,7 @@ impl<P> Replica<P> {
 fn reservation_ended() -> Objection {
     let message = "abandoned the change, because it restarted, lost contact with the coordinating \
                    node or received a newer revision";
-    Objection::Conflict(message.to_owned())
+    Objection::Unavailable(message.to_owned())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::config::Plan;
 use crate::config::bundle::Extraction;
 use crate::node::instance::Node;
 use crate::node::pool_group::PoolGroup;
+use crate::upstream::BackendState;
 
 /// How long a node must stay healthy with a new revision.
 const PROBATION: Duration = Duration::from_secs(2);
@@ -134,7 +135,7 @@ impl Context<'_> {
 
     async fn activate(self, id: RevisionId) -> Result<(), Objection> {
         let guard = self.lock().await?;
-        let (was_ready, served) = (self.node.check_ready().is_ok(), self.served_rules(true));
+        let (was_ready, served) = (self.node.check_ready().is_ok(), self.served_rules());
         self.shared.replica.lock().start_probation(time::now(), id)?;
         if let Err(error) = self.converge(&guard).await {
             self.shared.replica.lock().abort(id);
@@ -168,23 +169,33 @@ impl Context<'_> {
         if let (true, Err(reasons)) = (before.was_ready, self.node.check_ready()) {
             return Some(format!("the node is not ready: {}", reasons.join("; ")));
         }
-        let unserved: HashSet<_> = self.served_rules(false).into_iter().collect();
+        let unserved: HashSet<_> = self.unserved_rules().into_iter().collect();
         let lost = before.served.iter().find(|name| !force && unserved.contains(name))?;
         Some(format!(
             "`{lost}` no longer has an available backend; use `--force` if this is intended"
         ))
     }
 
-    /// The rules and routes with backends for which "a backend is available" equals `available`.
-    fn served_rules(self, available: bool) -> Vec<RuleName> {
+    /// The rules and routes that have an available backend.
+    fn served_rules(self) -> Vec<RuleName> {
+        self.select_rules(|group| group.has_usable_backend(|_, _| true))
+    }
+
+    /// The rules and routes whose backends are all known to be unavailable. On a busy host, the
+    /// first health check can still be pending.
+    fn unserved_rules(self) -> Vec<RuleName> {
+        self.select_rules(|group| {
+            let backends = group.pools.iter().flat_map(|(_, pool)| pool.snapshot().backends);
+            let states: Vec<_> = backends.map(|backend| backend.state).collect();
+            let is_known = !states.is_empty() && !states.contains(&BackendState::Unchecked);
+            is_known && !group.has_usable_backend(|_, _| true)
+        })
+    }
+
+    fn select_rules(self, predicate: impl Fn(&PoolGroup<'_>) -> bool) -> Vec<RuleName> {
         let snapshot = self.node.snapshot.current();
         let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
-        let has_backends = |group: &PoolGroup<'_>| {
-            group.pools.iter().any(|(_, pool)| !pool.plan().backends.is_empty())
-        };
-        let groups = groups.filter(has_backends);
-        let groups = groups.filter(|group| group.has_usable_backend(|_, _| true) == available);
-        groups.map(|group| group.name.clone()).collect()
+        groups.filter(predicate).map(|group| group.name.clone()).collect()
     }
 
     async fn commit_pending(self, id: RevisionId) -> Result<(), Objection> {

@@ -189,13 +189,17 @@ impl SharedConfig {
 
     /// Why the node must not report ready, given that it runs `plan`.
     pub(in crate::node) fn not_ready_reason(&self, plan: &Plan) -> Option<String> {
+        if !plan.rules.is_empty() {
+            return None;
+        }
         let is_unusable = matches!(*self.active.lock(), ActiveRules::Nothing);
-        let reason = match plan.rules.is_empty() {
-            true if is_unusable => "no rules: the shared configuration is not active",
-            true if !self.replica.lock().is_confirmed() => {
-                "no rules: no peer has provided the shared configuration yet"
-            }
-            _ => return None,
+        let replica = self.replica.lock();
+        let reason = if is_unusable || replica.head().is_some() {
+            "no rules: the shared configuration is not active"
+        } else if !replica.is_confirmed() {
+            "no rules: no peer has provided the shared configuration yet"
+        } else {
+            return None;
         };
         Some(reason.to_owned())
     }

@@ -51,9 +51,13 @@ fn killed_node_blocks_an_apply_and_catches_up_when_it_returns() {
         .expect(false, &["lb3  UNREACHABLE", "lb3 cannot take part", "--force"]);
     site.nodes[0].run("config rollback --force").expect(true, &["revision 3 is active on 2 of 3"]);
     site.nodes[2].start();
-    let status = site.nodes[2]
-        .wait_for(|status| status["shared_config"]["confirmed"] == true && status["ready"] == true);
-    assert!(runs(&status, 3), "{status:#}");
+    site.wait_for_revision(3, "blue");
+    // A node that fetches the revision in time starts with it, instead of activating it later.
+    let log = fs::read_to_string(site.nodes[2].dir.path().join("log")).unwrap();
+    assert!(
+        !log.contains("rules activated revision=3") || log.contains("no peer confirmed"),
+        "{log}"
+    );
 }
 
 #[test]

@@ -155,3 +155,32 @@ fn replication_survives_key_rotation() {
     distribute(0, &[2]);
     site.nodes[0].run("apply blue.yaml").expect(true, &["2 of 2"]);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn upgraded_node_keeps_its_revision_and_takes_part_in_the_next_change() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    site.write("busy.html", "busy");
+    site.write("page.yaml", &rules(81, "    error_pages: { 503: busy.html }\n"));
+    site.nodes[0].run("apply page.yaml").expect(true, &[]);
+    let status = site.nodes[1].upgrade();
+    assert!(runs(&status, 1), "{status:#}");
+    site.wait_for_cluster();
+    site.wait_for_revision(1, "blue");
+    site.nodes[0].wait_for_output("apply green.yaml", "revision 2 is active on 2 of 2");
+    site.wait_for_revision(2, "green");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn one_of_two_concurrent_applies_succeeds() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    let [blue, green] = [(0, "blue"), (2, "green")].map(|(index, name)| {
+        std::thread::spawn(site.nodes[index].command(&format!("apply {name}.yaml --expect 0")))
+    });
+    let [blue, green] = [blue, green].map(|apply| apply.join().unwrap());
+    assert_ne!(blue.succeeded, green.succeeded, "{}{}", blue.text, green.text);
+    site.wait_for_revision(1, if blue.succeeded { "blue" } else { "green" });
+}

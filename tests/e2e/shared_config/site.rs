@@ -16,7 +16,7 @@ use tidegate::cli::keys;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, binary, load, run, try_run, wait_until_with_message};
+use crate::harness::{Requirement, binary, load, run, signal, try_run, wait_until_with_message};
 
 pub(super) const REQUIREMENTS: [Requirement; 2] =
     [Requirement::Root, Requirement::Tool("ip", "iproute2")];
@@ -74,6 +74,8 @@ pub(super) struct Member {
     /// The working directory of commands, which no node reads.
     operator_dir: PathBuf,
     process: Option<Child>,
+    /// The process that took over in an upgrade.
+    successor: Option<u32>,
     namespace: Namespace,
 }
 
@@ -93,10 +95,19 @@ impl Member {
 
     /// Sends SIGKILL.
     pub(super) fn kill(&mut self) {
+        self.successor.take().into_iter().for_each(|pid| signal(pid, libc::SIGKILL));
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
             let _ = process.wait();
         }
+    }
+
+    /// Replaces the process, and returns the new one's first status.
+    pub(super) fn upgrade(&mut self) -> Value {
+        self.run("upgrade").expect(true, &[]);
+        let status = self.wait_for(|status| status["pid"].is_u64());
+        self.successor = status["pid"].as_u64().map(|pid| pid as u32);
+        status
     }
 
     pub(super) fn edit_config(&self, from: &str, to: &str) {
@@ -207,7 +218,13 @@ impl Site {
         namespace.ip(&format!("address add 10.0.0.{number}/24 dev eth0"));
         namespace.ip("link set eth0 up");
         let operator_dir = self.operator_dir.path().to_owned();
-        self.nodes.push(Member { dir: temp_dir(), operator_dir, process: None, namespace });
+        self.nodes.push(Member {
+            dir: temp_dir(),
+            operator_dir,
+            process: None,
+            successor: None,
+            namespace,
+        });
         &mut self.nodes[number - 1]
     }
 
