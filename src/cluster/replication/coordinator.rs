@@ -218,13 +218,15 @@ mod tests {
     use super::super::history::tests::extend;
     use super::*;
 
+    type Recipients = Vec<(Phase, Vec<u64>)>;
+
     /// Runs a change that node 1 coordinates among nodes 0 to 2. Node 2 raises `objection` in
     /// `failing_phase`. Returns the recipients of each phase, and the result.
     fn run(
         mode: Mode,
         failing_phase: Phase,
         objection: &Objection,
-    ) -> (Vec<(Phase, Vec<u64>)>, Result<(), Failure>) {
+    ) -> (Recipients, Result<(), Failure>) {
         let members = (0..3).map(|node| (NodeId(node), Ok(())));
         let mut coordinator = Coordinator::new(extend(None, 1), members, mode);
         let mut steps = Vec::new();

@@ -136,7 +136,7 @@ fn joining_node_serves_the_current_revision_as_soon_as_it_is_ready() {
 #[ignore = "needs root"]
 fn replication_survives_key_rotation() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let site = Site::start(2);
+    let mut site = Site::start(2);
     let distribute = |index: usize, keys: &[u8]| {
         let node = &site.nodes[index];
         fs::copy(site.path("cluster.keys"), node.dir.path().join("cluster.keys")).unwrap();
@@ -154,6 +154,9 @@ fn replication_survives_key_rotation() {
     change_keys("remove 1");
     distribute(0, &[2]);
     site.nodes[0].run("apply blue.yaml").expect(true, &["2 of 2"]);
+    // The new node has never had the key that the others started with.
+    site.add_configured_host().start();
+    site.wait_for_revision(1, "blue");
 }
 
 #[test]
