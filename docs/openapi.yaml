@@ -157,6 +157,26 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/ips:
+    get:
+      operationId: getFloatingIps
+      tags: [State]
+      summary: List the floating IPs and their holders
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/FloatingIps'}
+                  - {$ref: '#/components/schemas/FloatingIpsByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
   /api/v1/bans:
     get:
       operationId: getBans
@@ -748,6 +768,32 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
+
+  /api/v1/ips/move:
+    post:
+      operationId: moveFloatingIp
+      tags: [Lifecycle]
+      summary: Move a floating IP to another node
+      description: Returns 404 if the address is not configured, and 409 if the node cannot take it.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/MoveIpRequest'}
+            example: {address: 10.0.0.100, node: lb2}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
 
   /api/v1/members/forget:
     post:
@@ -1365,6 +1411,49 @@ components:
         refused_5m: {type: integer}
         unnamed_5m: {type: integer, description: Rejections of clients whose keys were not recorded.}
 
+    FloatingIps:
+      type: object
+      required: [ips]
+      properties:
+        ips: {type: array, items: {$ref: '#/components/schemas/FloatingIp'}}
+
+    FloatingIp:
+      type: object
+      required: [address, holder, term, standbys, state, interface, acquisitions, problem, fix]
+      properties:
+        address: {type: string}
+        holder: {type: [string, 'null'], description: Node that holds the address.}
+        term: {type: integer, description: Increases with each move.}
+        standbys: {type: array, items: {type: string}, description: 'Nodes that could take over, in order of preference.'}
+        state: {type: string, enum: [holder, standby, ineligible], description: Role of the queried node.}
+        interface: {type: [string, 'null'], description: 'Interface on the queried node, or null if that node cannot hold the address.'}
+        acquisitions: {type: integer, description: Times that the queried process has acquired the address.}
+        problem: {type: [string, 'null'], description: 'Why the queried node cannot hold the address, or why its hook failed.'}
+        fix: {type: [string, 'null'], description: How to fix the problem.}
+
+    FloatingIpsByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/FloatingIps'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    MoveIpRequest:
+      type: object
+      additionalProperties: false
+      required: [address, node]
+      properties:
+        address: {type: string, description: The floating IP.}
+        node: {type: string, description: Name of the next holder.}
+
     Bans:
       type: object
       required: [bans]
@@ -1773,6 +1862,7 @@ components:
         config: {type: string, description: Configuration digest.}
         drift: {type: boolean, description: Whether most nodes run a different configuration.}
         drift_since: {type: [number, 'null']}
+        floating_ips: {type: array, items: {type: string}, description: Floating IPs that the node holds.}
         shared_config: {anyOf: [{$ref: '#/components/schemas/SharedConfigStatus'}, {type: 'null'}]}
         version: {type: string}
         request_rate: {type: [number, 'null'], description: 'HTTP requests per second. Like the fields below, null if the node did not respond.'}

@@ -22,6 +22,8 @@ mod forget;
 mod help;
 mod hints;
 pub mod init;
+mod ip_problems;
+mod ips;
 pub mod keys;
 mod limits;
 mod names;
@@ -106,6 +108,8 @@ enum Command {
     Demo,
     /// List the cluster members as one node sees them
     Members(ViewArgs),
+    /// List the floating IPs and their holders, or move one
+    Ips(ips::IpsArgs),
     /// List backends with their health and each node's vote
     Backends(BackendsArgs),
     /// Show rate limits or rate-limited clients. Covers one node by default, and the whole cluster
@@ -218,6 +222,7 @@ pub fn main() -> ExitCode {
         Command::Config(command) => show_config::run(&command),
         Command::Demo => return demo::demo(),
         Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),
+        Command::Ips(args) => ips::ips(&args),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
         Command::Rules(args) => all_nodes::print_scoped_view(

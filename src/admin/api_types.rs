@@ -4,6 +4,7 @@ mod all_nodes;
 mod backends;
 mod cache;
 mod events;
+mod floating_ips;
 mod limits;
 mod members;
 mod overrides;
@@ -20,6 +21,7 @@ pub use cache::{
     UrlOwner, UrlState, VariantFreshness,
 };
 pub use events::{Event, Events};
+pub use floating_ips::{FloatingIp, FloatingIpState, FloatingIps};
 pub use limits::{Limit, Limits};
 pub use members::{Member, Members};
 pub use overrides::{BackendOverride, Ban, Bans};

@@ -10,6 +10,7 @@
 //! | `/api/v1/backends/remove` | `{"rule": "web", "backend": "10.0.0.9:8081"}` |
 //! | `/api/v1/backends/weight` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 3}` |
 //! | `/api/v1/members/forget` | `{"node": "lb3"}` |
+//! | `/api/v1/ips/move` | `{"address": "10.0.0.100", "node": "lb2"}` |
 //!
 //! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
 //! group. Clients omit the field if it is unset, because older nodes reject it.
@@ -88,6 +89,13 @@ pub enum Command {
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
+    /// Move a floating IP to another node.
+    MoveIp {
+        /// The floating IP.
+        address: std::net::IpAddr,
+        /// The next holder's name.
+        node: String,
+    },
     /// Stop expecting a node that is gone.
     Forget {
         /// The node's name, gossip address or ID.
@@ -126,6 +134,8 @@ pub enum CommandKind {
     SetWeight,
     /// `POST /api/v1/members/forget`.
     Forget,
+    /// `POST /api/v1/ips/move`.
+    MoveIp,
 }
 
 /// The reason for rejecting a command.
@@ -230,6 +240,13 @@ struct ForgetBody {
     node: String,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MoveIpBody {
+    address: std::net::IpAddr,
+    node: String,
+}
+
 impl CommandKind {
     /// The request path for this kind of command.
     pub fn path(self) -> &'static str {
@@ -242,6 +259,7 @@ impl CommandKind {
             CommandKind::Remove => "/api/v1/backends/remove",
             CommandKind::SetWeight => "/api/v1/backends/weight",
             CommandKind::Forget => "/api/v1/members/forget",
+            CommandKind::MoveIp => "/api/v1/ips/move",
         }
     }
 
@@ -271,6 +289,10 @@ impl CommandKind {
                 let DrainBody { backend, rule, route, keep_last, cut } = parse_body(body)?;
                 let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Drain { selector, keep_last, close_connections: cut })
+            }
+            CommandKind::MoveIp => {
+                let MoveIpBody { address, node } = parse_body(body)?;
+                Ok(Command::MoveIp { address, node })
             }
             CommandKind::Forget => {
                 Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node })

@@ -265,6 +265,10 @@ impl NodeApi for FakeNode {
         self.limits.clone()
     }
 
+    fn floating_ips(&self) -> super::api_types::FloatingIps {
+        Default::default()
+    }
+
     fn bans(&self) -> Bans {
         self.bans.clone()
     }

@@ -42,6 +42,8 @@ pub trait NodeApi: Send + Sync {
     fn limits(&self) -> api_types::Limits;
     /// `/api/v1/bans`.
     fn bans(&self) -> api_types::Bans;
+    /// `/api/v1/ips`.
+    fn floating_ips(&self) -> api_types::FloatingIps;
     /// `/api/v1/limits/clients`.
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
     /// `/api/v1/cache/explain` for this node or for all nodes, as JSON.
@@ -70,6 +72,7 @@ pub trait NodeApi: Send + Sync {
             View::Backends => to_raw_value(&self.backends()),
             View::Limits => to_raw_value(&self.limits()),
             View::Bans => to_raw_value(&self.bans()),
+            View::Ips => to_raw_value(&self.floating_ips()),
         }
     }
     /// The `view` of every node in the cluster.

@@ -206,6 +206,9 @@ pub struct NodeRow {
     /// Its revision; `None` if it does not use shared configuration or did not respond.
     #[serde(default)]
     pub shared_config: Option<super::shared_config::SharedConfigStatus>,
+    /// The floating IPs that the node holds.
+    #[serde(default)]
+    pub floating_ips: Vec<String>,
     /// Version.
     pub version: String,
     /// HTTP requests per second. Like the fields below, `None` if the node did not respond.
@@ -255,6 +258,8 @@ pub type SeriesByName = BTreeMap<String, TimeSeries>;
 pub struct NodeReport {
     /// The node's revision, if it uses shared configuration.
     pub shared_config: Option<super::shared_config::SharedConfigStatus>,
+    /// The floating IPs that the node holds.
+    pub floating_ips: Vec<String>,
     /// Why the node is not ready; empty if it is.
     pub not_ready: Vec<String>,
     /// Problems that need an operator's attention.

@@ -19,6 +19,8 @@ pub enum View {
     Limits,
     /// [`super::api_types::Bans`].
     Bans,
+    /// [`super::api_types::FloatingIps`].
+    Ips,
 }
 
 impl View {
@@ -31,6 +33,7 @@ impl View {
             "/api/v1/backends" => View::Backends,
             "/api/v1/limits" => View::Limits,
             "/api/v1/bans" => View::Bans,
+            "/api/v1/ips" => View::Ips,
             _ => return None,
         })
     }

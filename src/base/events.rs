@@ -82,6 +82,12 @@ kinds! {
     NodeUpgraded = "node_upgraded",
     /// A node could not replace its binary, and kept running.
     UpgradeFailed = "upgrade_failed",
+    /// A node became the holder of a floating IP.
+    FloatingIpAcquired = "floating_ip_acquired",
+    /// A node removed a floating IP from its interface.
+    FloatingIpReleased = "floating_ip_released",
+    /// A node cannot hold a floating IP, or its hook failed.
+    FloatingIpFailed = "floating_ip_failed",
 }
 
 /// An event as emitted by a module.

@@ -5,9 +5,10 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, absolute};
 use std::process::ExitCode;
 
+use super::ip_problems::{self, IpProblem};
 use super::user::switch_to_user;
 use crate::base::redact::redact_path;
-use crate::config::{self, Plan};
+use crate::config::{self, ConfigError, Plan};
 use crate::net::is_writable;
 use crate::node::print_failure;
 use crate::proxy::AccessLogOutput;
@@ -27,7 +28,8 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     let mut out = std::io::stdout().lock();
     // Fails only when stdout is closed; the exit code still shows the result.
     match config::load(path) {
-        Ok(loaded) => {
+        Ok(mut loaded) => {
+            loaded.warnings.extend(floating_ip_warnings(&loaded.plan));
             let path_errors = unwritable_path_errors(&loaded.plan, user);
             if !path_errors.is_empty() {
                 // A warning may name the cause, such as a syslog URL that is used as a path.
@@ -47,6 +49,17 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Inspects this host. The results are only warnings, because the file may be meant for another
+/// host, and the service may have privileges that this process lacks.
+fn floating_ip_warnings(plan: &Plan) -> Vec<ConfigError> {
+    let warning = |IpProblem { address, cause, fix }| {
+        let index = plan.floating_ips.iter().position(|ip| Some(ip.address) == address);
+        let field = index.map_or("floating_ips".to_owned(), |i| format!("floating_ips[{i}]"));
+        ConfigError { file: None, line: None, column: None, field, message: cause, hint: fix }
+    };
+    ip_problems::find(plan).into_iter().map(warning).collect()
 }
 
 /// Returns an error message for each path that the node could not write. Permissions are checked

@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "status",
             "events",
             "members",
+            "ips",
             "backends",
             "rules",
             "limits",

@@ -119,6 +119,8 @@ pub(super) fn run(
             return;
         }
     };
+    let (name, waker) = (agent.plan.node_name.clone(), Arc::clone(&agent.urgent));
+    agent.deps.floating_ips.attach(agent.node, name, waker);
     enlarge_receive_buffer(&agent.socket);
     let (address, address_guessed) = runtime.block_on(find_advertise_address(
         &agent.plan,
@@ -239,6 +241,7 @@ impl Agent {
             tickets: Arc::clone(&self.deps.tickets),
             caches: Arc::clone(&self.deps.caches),
             purges: Arc::clone(&self.deps.purges),
+            floating_ips: Arc::clone(&self.deps.floating_ips),
             events: self.deps.events.clone(),
             random: tickets::system_random(),
             route_lookup: Arc::new(local_address_for_remote),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::calls::PeerRequestSender;
+use super::floating_ips::FloatingIps;
 use super::overrides::Overrides;
 use super::purges::Purges;
 use super::transport::streams::TlsStreamSender;
@@ -42,6 +43,8 @@ pub struct ClusterDeps {
     pub caches: Arc<Caches>,
     /// The log of cache purges.
     pub purges: Arc<Purges>,
+    /// The elections of floating IPs.
+    pub floating_ips: Arc<FloatingIps>,
     /// The bound address of the cache listener, which is advertised to peers.
     pub cache_addr: Option<SocketAddr>,
     /// Receives queries from peers.
@@ -73,6 +76,7 @@ impl ClusterDeps {
             tickets: Arc::default(),
             caches: Arc::default(),
             purges: Purges::empty(),
+            floating_ips: Arc::default(),
             cache_addr: None,
             queries: PeerRequestSender::closed(),
             tls_streams: None,

@@ -10,6 +10,7 @@ use crate::base::{Actor, NodeId, NodeName};
 use crate::cache::Caches;
 use crate::cluster::calls::PeerResponse;
 use crate::cluster::calls::pending::CallId;
+use crate::cluster::floating_ips::FloatingIps;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::limits::sync::REPORT_INTERVAL;
 use crate::cluster::overrides::Overrides;
@@ -127,6 +128,8 @@ pub struct MachineDeps {
     pub caches: Arc<Caches>,
     /// The log of cache purges.
     pub purges: Arc<Purges>,
+    /// The elections of floating IPs.
+    pub floating_ips: Arc<FloatingIps>,
     /// Receives membership events.
     pub events: EventSink,
     /// Source of new secrets.
@@ -150,6 +153,7 @@ impl MachineDeps {
             tickets: Arc::default(),
             caches: Arc::default(),
             purges: Purges::empty(),
+            floating_ips: Arc::default(),
             events: EventSink::default(),
             random: Arc::new(|_| false),
             route_lookup: Arc::new(|_| None),

@@ -22,6 +22,7 @@ pub mod calls;
 mod circuits;
 mod collect;
 mod deps;
+pub mod floating_ips;
 pub mod handle;
 mod interfaces;
 mod io;

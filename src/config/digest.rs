@@ -33,6 +33,10 @@ fn canonical(file: &File) -> Value {
         remove_keys(cluster, &addresses);
         remove_keys(cluster, &["node_name", "state_dir", "keys_file"]);
     }
+    for ip in json.get_mut("floating_ips").and_then(Value::as_array_mut).into_iter().flatten() {
+        remove_keys(ip, &["interface"]);
+        mask_values(ip, &["on_change"]);
+    }
     let rules_json = json.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
     for (rule, rule_json) in file.rules.iter().zip(rules_json) {
         if let (Some(rule), Some(listen)) = (rule, rule_json.get_mut("listen")) {

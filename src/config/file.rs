@@ -15,6 +15,7 @@ mod cache;
 mod cluster;
 mod compression;
 mod cors;
+mod floating_ips;
 mod headers;
 mod health_check;
 mod http;
@@ -54,6 +55,7 @@ pub(super) use cache::*;
 pub(super) use cluster::*;
 pub(super) use compression::*;
 pub(super) use cors::*;
+pub(super) use floating_ips::*;
 pub(super) use headers::*;
 pub(super) use health_check::*;
 pub(super) use http::*;
@@ -144,6 +146,7 @@ section! {
         tcp: Tcp => optional(Section(Tcp::KEYS));
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
+        floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
     }

@@ -12,6 +12,7 @@ use super::max_memory::MaxMemory;
 use super::written::PlanSource;
 use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
+use crate::cluster::floating_ips::FloatingIpPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
 use crate::proxy::http::filter::RuleFilterSettings;
@@ -46,6 +47,8 @@ pub struct Plan {
     pub filters: HashMap<RuleName, RuleFilterSettings>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
+    /// The floating IPs, in file order.
+    pub floating_ips: Vec<FloatingIpPlan>,
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
     /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
     pub digest: String,

@@ -37,6 +37,11 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         out += "shared configuration: the rules in this file are used only until the first \
                 `tidegate apply`\n";
     }
+    for ip in &plan.floating_ips {
+        let nodes: Vec<_> = ip.nodes.iter().map(ToString::to_string).collect();
+        let nodes = if nodes.is_empty() { "any node".to_owned() } else { nodes.join(", ") };
+        let _ = writeln!(out, "floating IP {}: on {nodes}", ip.address);
+    }
     let listeners = plan.rules.iter().map(|rule| rule.listen.len()).sum();
     let cluster = match &plan.cluster {
         Some(cluster) => {

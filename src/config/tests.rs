@@ -7,6 +7,7 @@ mod compatibility;
 mod diff;
 mod directory;
 mod errors;
+mod floating_ips;
 mod foreign_syntax;
 mod golden;
 mod guards;

@@ -7,6 +7,7 @@ mod check;
 mod cluster;
 mod context;
 mod filters;
+mod floating_ips;
 mod foreign_syntax;
 mod http;
 mod limits;
@@ -192,6 +193,7 @@ pub(super) fn plan(
         rules: rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect(),
         filters,
         cluster,
+        floating_ips: floating_ips::plans(file, &mut diagnostics),
         digest: digest(file),
         written: PlanSource::default(),
     };

@@ -3,6 +3,8 @@
 
 #[cfg(feature = "node")]
 mod allocator;
+#[cfg(feature = "node")]
+pub(crate) mod capabilities;
 pub mod client_hello;
 pub(crate) mod client_watch;
 pub mod connect;
@@ -13,6 +15,12 @@ pub(crate) mod h2;
 #[cfg(feature = "node")]
 mod host;
 pub mod listener;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod neighbor;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod netlink;
 pub mod options;
 #[cfg(feature = "node")]
 mod port_holder;

@@ -68,6 +68,10 @@ impl NodeApi for AdminView {
         self.with_node(bans::view)
     }
 
+    fn floating_ips(&self) -> api_types::FloatingIps {
+        self.with_node(|node| node.floating_ips.view())
+    }
+
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         Box::pin(async move {
             match self.0.upgrade() {

@@ -15,6 +15,7 @@ use super::cache::{self, PeerListener};
 use super::disk_writes::DiskWriteStats;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
+use super::floating_ips::{FloatingIpService, monitor_health};
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError, Listeners, PendingListeners};
 use super::memory::{MemoryMonitor, MemorySource, SystemMemory};
@@ -35,6 +36,7 @@ use crate::base::{
     time,
 };
 use crate::cache::Caches;
+use crate::cluster::floating_ips::FloatingIps;
 use crate::cluster::overrides::Overrides;
 use crate::cluster::purges::{LogLimits, Purges};
 use crate::cluster::{Cluster, ClusterDeps, ClusterError, PeerRequestSender};
@@ -83,6 +85,9 @@ pub enum BootError {
     /// The worker threads.
     #[error("cannot start workers: {0}")]
     Workers(std::io::Error),
+    /// The threads for floating IPs.
+    #[error("cannot start the threads for `floating_ips`: {0}")]
+    FloatingIps(std::io::Error),
     /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),
@@ -163,6 +168,10 @@ impl Node {
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
         let shared_config = SharedConfig::open(&plan)?;
+        let elections = Arc::new(FloatingIps::default());
+        let has_keys = plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some());
+        let floating_ips =
+            FloatingIpService::new(name.clone(), event_sink.clone(), elections.clone(), has_keys);
         let (query_sender, queries) = PeerRequestSender::channel();
         let cluster = match &plan.cluster {
             Some(cluster) => Some(Cluster::start_as(
@@ -179,6 +188,7 @@ impl Node {
                     tickets: tickets.clone(),
                     caches: caches.clone(),
                     purges: purges.clone(),
+                    floating_ips: elections,
                     cache_addr: cache_listener.as_ref().map(|listener| listener.address),
                     queries: query_sender,
                     tls_streams: shared_config.as_ref().map(SharedConfig::stream_sender),
@@ -267,6 +277,7 @@ impl Node {
             shared_config,
             overrides,
             purges,
+            floating_ips,
             bans,
             closing_bans: Mutex::default(),
             closing_drains: Mutex::default(),
@@ -344,6 +355,7 @@ impl Node {
         let tasks = [
             spawn_supervised("overrides", bans_and_drains),
             spawn_supervised("overlay", backends),
+            spawn_supervised("floating IPs", monitor_health(Arc::downgrade(&node))),
             spawn_supervised("expiry", expiry),
             spawn_supervised("traffic", record_traffic(Arc::downgrade(&node))),
         ];
@@ -384,6 +396,7 @@ impl Node {
             self.publish_bans();
         }
         listeners.open(pending, &self.workers);
+        self.floating_ips.resume();
         Ok(())
     }
 
@@ -398,6 +411,7 @@ impl Node {
             let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
             listeners.bind(&self.sockets, addresses, self.boot_plan.workers, &plan.tcp)?
         };
+        self.floating_ips.prepare(&plan.floating_ips).map_err(BootError::FloatingIps)?;
         let running_plan = self
             .overrides
             .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
@@ -410,6 +424,7 @@ impl Node {
         self.digest.publish(plan.digest.clone());
         self.memory.configure(plan.max_memory);
         self.plan.store(Arc::new(plan));
+        self.floating_ips.configure(&self.plan().floating_ips);
         self.publish_snapshot(next, &previous);
         Ok(pending)
     }

@@ -41,6 +41,7 @@ fn command_event(command: &Command) -> (EventKind, String) {
         Command::Unban { client } => (EventKind::ClientUnbanned, format_client(*client)),
         Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)),
         Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
+        Command::MoveIp { address, .. } => (EventKind::FloatingIpAcquired, address.to_string()),
         Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)),
         Command::Add { selector, .. }
         | Command::Remove { selector, .. }
@@ -64,6 +65,8 @@ impl Node {
                 self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
+            // The new holder reports the event.
+            Command::MoveIp { address, node } => return self.move_floating_ip(address, node).await,
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 self.drain_backend(&selector, keep_last, close_connections)?

@@ -26,7 +26,7 @@ pub enum DrainOutcome {
 
 impl Node {
     /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
-    /// about 2 s to leave the cluster.
+    /// about 2 s to leave the cluster, and the time to release its floating IPs.
     pub async fn drain(&self) -> DrainOutcome {
         let plan = self.plan();
         let live = self.open_connections();
@@ -43,7 +43,7 @@ impl Node {
             connections = live,
             "draining: marked as not ready"
         );
-        sleep(plan.drain_delay).await;
+        tokio::join!(self.floating_ips.hand_over(), sleep(plan.drain_delay));
 
         self.listeners.lock().await.close_all(&self.workers).await;
         self.drain.advance(Draining::Started);
@@ -54,6 +54,7 @@ impl Node {
             "listeners closed: waiting for open connections"
         );
         let outcome = self.wait_for_connections(plan.shutdown_timeout).await;
+        self.floating_ips.release().await;
 
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;

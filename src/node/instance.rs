@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
+use super::floating_ips::FloatingIpService;
 use super::listeners::Listeners;
 use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
@@ -65,6 +66,7 @@ pub struct Node {
     pub(super) shared_config: Option<SharedConfig>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) purges: Arc<Purges>,
+    pub(super) floating_ips: FloatingIpService,
     pub(super) bans: Publisher<Bans>,
     pub(super) closing_bans: Mutex<ClosingBans>,
     /// The currently applied drains that close open connections, with their versions.
@@ -148,8 +150,7 @@ impl Node {
             );
         }
         if let Some(cluster) = &self.cluster {
-            let is_new = !self.is_successor && time::now() - self.started < PEER_CONTACT_TIMEOUT;
-            if is_new && !cluster.has_peer_responded() {
+            if self.is_waiting_for_peers() {
                 reasons.push("no cluster peer has responded yet".to_owned());
             }
             if cluster.is_impaired() {
@@ -161,6 +162,12 @@ impl Node {
         }
         reasons.extend(self.shared_config.as_ref().and_then(|s| s.not_ready_reason(&self.plan())));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+
+    /// Whether this node has just started, and no cluster peer has responded yet.
+    pub(super) fn is_waiting_for_peers(&self) -> bool {
+        let is_new = !self.is_successor && time::now() - self.started < PEER_CONTACT_TIMEOUT;
+        is_new && self.cluster.as_ref().is_some_and(|cluster| !cluster.has_peer_responded())
     }
 
     /// Publishes `next` in place of `previous`, and closes the pools that only `previous` used.

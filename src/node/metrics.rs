@@ -19,6 +19,7 @@ impl Node {
 
         self.shared_config.iter().for_each(|shared| shared.collect(out));
         self.purges.collect(out);
+        self.floating_ips.collect(out);
         self.memory.collect(out);
         let help = "Processes that were replaced by an upgrade and are still draining.";
         out.gauge("tidegate_old_processes", help, &[], self.upgrade.old_processes.count() as f64);

@@ -25,6 +25,7 @@ mod disk_writes;
 mod drain;
 mod events;
 mod expiry;
+pub(crate) mod floating_ips;
 mod instance;
 mod last_good;
 mod limited_clients;

@@ -118,6 +118,7 @@ impl Node {
                 true => history.backends.report(MAX_BACKEND_BYTES),
                 false => BackendReport::default(),
             }),
+            floating_ips: self.floating_ips.held(),
             not_ready: status.not_ready,
             shared_config: status.shared_config,
             limited,
@@ -348,6 +349,7 @@ fn problem_causes(node: &Node) -> Vec<ProblemCause> {
             cluster_error(Cluster::duplicate_id_error),
             "TidegateClonedNode",
         ),
+        ("has a problem with a floating IP", node.floating_ips.error(), "first-whatever-it-is"),
         ("the key file was rejected", keys, "TidegateGossipDropped"),
         (
             "cannot write the cluster state",

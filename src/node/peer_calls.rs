@@ -4,6 +4,7 @@
 //! with [`Node::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
 //! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use serde::de::DeserializeOwned;
@@ -53,6 +54,8 @@ pub(super) enum PeerQuery {
     Connections(ConnectionOperation),
     /// Confirmation that the node has applied these cache purges.
     Purged(PurgeRange),
+    /// A request that the holder of a floating IP hand it over to the node with this name.
+    MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
     SharedConfig,
 }
@@ -107,6 +110,9 @@ impl Node {
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
             PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),
+            PeerQuery::MoveFloatingIp { address, node } => {
+                to_json(&self.floating_ips.hand_to(address, &node).await?)
+            }
             PeerQuery::ExplainCache(query) => match self.explain_local_cache(&query) {
                 Ok(explanation) => to_json(&explanation),
                 Err(rejection) => Err(format!("rejected the query: {}", rejection.message())),

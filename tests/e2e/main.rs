@@ -22,6 +22,7 @@ mod dashboard;
 mod databases;
 mod doc_commands;
 mod drain;
+mod floating_ips;
 mod gossip;
 #[path = "../support/grpc.rs"]
 mod grpc;

@@ -26,6 +26,7 @@ use crate::targets::datagram::{Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, 
 use crate::targets::stream::{self, encode_piece, framing};
 use crate::targets::usage::RESTART_MS;
 
+mod floating_ips;
 mod http;
 mod shared_config;
 
@@ -47,6 +48,8 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "http_path" => http::paths(),
         "http_request" => http::requests(),
         "http_response" => http::responses(),
+        "neighbor" => floating_ips::neighbor_packets(),
+        "netlink" => floating_ips::netlink_replies(),
         "proxy_header" => proxy_headers(),
         "records" => golden_records(),
         "replication" => shared_config::replication(),

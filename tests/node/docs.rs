@@ -28,7 +28,8 @@ async fn docs_list_every_metric_status_field_and_reason() {
          - {{ name: tls, listen: \"{host}:8002\", backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
          - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
          routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, backends: [\"{to}\"] }}] }}] }}\n\
-         cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n",
+         cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
+         floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
         path_of("a.crt"),
         path_of("a.key"),
         path_of("keys"),

@@ -31,6 +31,8 @@ const nodeLevel = (node) => {
 
 const nodeState = (node) => (node.state === "alive" && !node.ready ? "not ready" : node.state);
 
+const nodeDetails = (node) => [node.floating_ips?.length && `holds ${node.floating_ips.join(", ")}`, node.why].filter(Boolean).join(" · ");
+
 /** The node's revision of the shared configuration, followed by the digest of everything that it runs. */
 function configCell(td, node) {
   const shared = node.shared_config;
@@ -51,7 +53,7 @@ const nodesTable = table(section("nodes"), "Cluster nodes", [
   { name: "Round trip", number: true, title: "Gossip round-trip time from the node that serves this page", cell: text((n) => (n.own ? "" : ms(n.round_trip_ms))) },
   { name: "Configuration", title: "The revision of the shared configuration, if enabled, and a digest that is equal on nodes with the same settings", cell: configCell },
   { name: "Version", title: "The tidegate version", cell: text((n) => n.version) },
-  { name: "Details", wide: true, title: "Why the node is not ready or not responding", cell: text((n) => n.why ?? "") },
+  { name: "Details", wide: true, title: "The node's floating IPs, and why it is not ready or not responding", cell: text(nodeDetails) },
 ], (n) => n.address + n.name);
 
 const bansTable = table(section("bans"), "Clients banned on all nodes", [

@@ -32,6 +32,7 @@ pub(super) static ALL: &[Document] = documents![
     "dashboard",
     "deployment",
     "first-cluster",
+    "floating-ips",
     "health-checks",
     "http",
     "http2",

@@ -353,6 +353,7 @@ fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<
                 .filter(|_| drift)
                 .map(|since| majority_since.map_or(since, |majority| majority.max(since)).round()),
             shared_config: report.and_then(|report| report.shared_config.clone()),
+            floating_ips: report.map(|report| report.floating_ips.clone()).unwrap_or_default(),
             version: member.version.clone(),
             ..NodeRow::default()
         }

@@ -43,9 +43,9 @@ impl Route {
     /// The endpoint at `path`. `method` only distinguishes adding a ban (POST) from listing bans,
     /// which share a path.
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
-        use CommandKind::{Add, Ban, Drain, Forget, Remove, SetWeight, Unban, Undrain};
+        use CommandKind::{Add, Ban, Drain, Forget, MoveIp, Remove, SetWeight, Unban, Undrain};
         let is_post = method == Method::POST;
-        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget];
+        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget, MoveIp];
         if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == path)
             && (kind != Ban || is_post)
         {

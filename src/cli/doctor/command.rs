@@ -49,5 +49,6 @@ async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
         members: client.get_json("/api/v1/members").await?.1,
         backends: client.get_json("/api/v1/backends").await?.1,
         peers: client.get_json("/api/v1/peers").await.ok().map(|(_, peers)| peers),
+        floating_ips: client.get_json("/api/v1/ips").await.map(|(_, ips)| ips).unwrap_or_default(),
     })
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::time;
 use crate::cli::check::unwritable_path_errors;
+use crate::cli::ip_problems::{self, IpProblem};
 use crate::config::{self, Plan};
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
@@ -40,6 +41,8 @@ pub struct ConfigFacts {
     pub expiring: Vec<(PathBuf, String, &'static str)>,
     /// Disks that the node writes to.
     pub disks: Vec<Disk>,
+    /// Reasons why floating IPs do not work on this host.
+    pub floating_ip_problems: Vec<IpProblem>,
 }
 
 /// Free space on the file system of a directory.
@@ -92,6 +95,7 @@ impl ConfigFacts {
         let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
         ConfigFacts {
             backlog: plan.tcp.backlog.into(),
+            floating_ip_problems: ip_problems::find(plan),
             backends: literal.collect(),
             gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
             plaintext_label: plaintext.map(|cluster| cluster.label.clone()),

@@ -9,6 +9,7 @@
 mod cluster;
 pub(super) mod command;
 mod config_facts;
+mod floating_ips;
 pub mod host;
 mod label;
 mod network;
@@ -20,7 +21,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::admin::api_types::{Backends, Members, PeerLinks, Status};
+use crate::admin::api_types::{Backends, FloatingIps, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
 pub use config_facts::{ConfigFacts, ConfigFileState, Disk};
@@ -52,6 +53,8 @@ pub struct NodeViews {
     pub backends: Backends,
     /// `GET /api/v1/peers`, or `None` for an older node without this endpoint.
     pub peers: Option<PeerLinks>,
+    /// `GET /api/v1/ips`, which is empty for an older node.
+    pub floating_ips: FloatingIps,
 }
 
 impl Facts {
@@ -133,6 +136,7 @@ const CHECKS: &[Check] = &[
     ("config_drift", cluster::check_config_drift),
     ("peers", cluster::check_peers),
     ("peer_clocks", cluster::check_peer_clocks),
+    ("floating_ips", floating_ips::check),
 ];
 
 /// The results of all checks.

@@ -343,6 +343,15 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "config_drift",
             "tidegate config show --changed",
         ),
+        (
+            |f| {
+                let (cause, fix) = ("no such interface".to_owned(), "set `interface`".to_owned());
+                let problem = crate::cli::ip_problems::IpProblem { address: None, cause, fix };
+                config_mut(f).floating_ip_problems.push(problem);
+            },
+            "floating_ips",
+            "ip -brief address",
+        ),
     ];
     for (index, (change, check, command)) in cases.iter().enumerate() {
         let mut facts = healthy_facts();

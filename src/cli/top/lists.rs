@@ -29,6 +29,24 @@ const RULE_COLUMNS: &[(&str, Align)] = &[
 ];
 const CACHE_COLUMN_COUNT: usize = 3;
 
+const NODE_COLUMNS: [(&str, Align); 9] = [
+    ("NODE", Text),
+    ("STATE", Text),
+    ("FOR", Number),
+    ("RTT ms", Number),
+    ("OPEN", Number),
+    ("CONFIG", Text),
+    ("ADDRESS", Text),
+    ("VERSION", Text),
+    ("REASON", Text),
+];
+/// The columns of the nodes if any node holds a floating IP.
+const NODE_COLUMNS_WITH_IPS: [(&str, Align); 10] = {
+    let [node, state, since, rtt, open, config, address, version, reason] = NODE_COLUMNS;
+    [node, state, since, rtt, open, ("FLOATING IPS", Text), config, address, version, reason]
+};
+const FLOATING_IPS_COLUMN: usize = 5;
+
 /// The rows of `view`.
 pub(super) fn build_table(
     overview: &Overview,
@@ -79,20 +97,10 @@ pub(super) fn build_table(
             ],
             overview.clients.iter().map(client_row).collect(),
         ),
-        View::Nodes => (
-            &[
-                ("NODE", Text),
-                ("STATE", Text),
-                ("FOR", Number),
-                ("RTT ms", Number),
-                ("OPEN", Number),
-                ("CONFIG", Text),
-                ("ADDRESS", Text),
-                ("VERSION", Text),
-                ("REASON", Text),
-            ],
-            overview.nodes.iter().map(node_row).collect(),
-        ),
+        View::Nodes if overview.nodes.iter().any(|node| !node.floating_ips.is_empty()) => {
+            (&NODE_COLUMNS_WITH_IPS, overview.nodes.iter().map(node_row_with_ips).collect())
+        }
+        View::Nodes => (&NODE_COLUMNS, overview.nodes.iter().map(node_row).collect()),
         View::Events => (
             &[("TIME (UTC)", Text), ("EVENT", Text), ("SEEN BY", Text)],
             events.iter().map(event_row).collect(),
@@ -289,6 +297,12 @@ fn node_row(node_row: &NodeRow) -> Row {
     }
 }
 
+fn node_row_with_ips(node: &NodeRow) -> Row {
+    let mut row = node_row(node);
+    row.cells.insert(FLOATING_IPS_COLUMN, node.floating_ips.join(" ").into());
+    row
+}
+
 /// Formats the time in UTC as `12-23 03:04:05`. It includes the date, because the latest event may
 /// be a day old.
 pub(super) fn format_event_time(event: &Event) -> String {
@@ -390,6 +404,19 @@ mod tests {
         assert_eq!(first_cells(&sorted(Some(by_open))), ["lb-2", "lb-1", "lb-10", "lb-3"]);
         let reversed = Sort { reversed: true, ..by_open };
         assert_eq!(first_cells(&sorted(Some(reversed))), ["lb-3", "lb-10", "lb-1", "lb-2"]);
+    }
+
+    #[test]
+    fn floating_ips_column_appears_when_a_node_holds_one() {
+        let column = |floating_ips| {
+            let nodes = vec![NodeRow { floating_ips, ..NodeRow::default() }];
+            let table =
+                build_table(&Overview { nodes, ..Overview::default() }, &[], View::Nodes, None);
+            let index = table.columns.iter().position(|(name, _)| *name == "FLOATING IPS")?;
+            Some(table.rows[0].cells[index].text.to_string())
+        };
+        assert_eq!(column(Vec::new()), None);
+        assert_eq!(column(vec!["10.0.0.100".to_owned()]).as_deref(), Some("10.0.0.100"));
     }
 
     #[test]

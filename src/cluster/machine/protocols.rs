@@ -12,7 +12,8 @@ use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::records::Record;
 use crate::cluster::wire::{Kind, Reason};
 use crate::cluster::{
-    bandwidth, cache_addresses, circuits, loads, overrides, permits, purges, tickets, verdicts,
+    bandwidth, cache_addresses, circuits, floating_ips, loads, overrides, permits, purges, tickets,
+    verdicts,
 };
 use crate::traffic::CapKey;
 
@@ -39,6 +40,7 @@ macro_rules! protocols {
 
 // Protocols run in this order, so the last one is the first to run out of traffic budget.
 protocols! {
+    floating_ips: floating_ips::FloatingIpProtocol,
     bandwidth: bandwidth::BandwidthProtocol,
     permits: permits::PermitProtocol,
     verdicts: verdicts::VerdictProtocol,

@@ -57,6 +57,8 @@ pub(super) struct StreamState {
     query: Option<Vec<u8>>,
     /// Whether this node is preparing a response to the query.
     pub(super) response_pending: bool,
+    /// Whether the peer has sent any bytes.
+    has_received: bool,
 }
 
 impl StreamState {
@@ -68,6 +70,7 @@ impl StreamState {
             call: None,
             query: None,
             response_pending: false,
+            has_received: false,
         }
     }
 
@@ -299,6 +302,7 @@ impl GossipMachine {
         state: &mut StreamState,
         bytes: &[u8],
     ) -> Result<bool, Reason> {
+        state.has_received = true;
         state.session.receive(bytes)?;
         if !state.session.is_established() {
             let Some(remote_hello) = state.session.read_hello()? else { return Ok(false) };
@@ -601,6 +605,8 @@ impl GossipMachine {
             return;
         }
         match stream {
+            // The successor for a floating IP keeps an idle connection to its holder.
+            StreamId::In(_) if !state.has_received && self.deps.floating_ips.is_configured() => {}
             StreamId::In(_) => {
                 self.push_pulls.metrics.incoming_failed += 1;
                 tracing::debug!(target: LOG, from = %state.address, why = reason, "incoming push/pull failed");

@@ -130,7 +130,7 @@ impl GossipMachine {
     }
 
     /// Dispatches one record of a datagram. Records of the join handshake are accepted from any
-    /// sender, and all other records only from active members.
+    /// sender, heartbeats from any authenticated sender, and other records only from active members.
     fn receive_record(
         &mut self,
         now: Instant,
@@ -139,7 +139,6 @@ impl GossipMachine {
         kind: Kind,
         record: Record,
     ) -> Result<(), Reason> {
-        // Non-members may send only join records.
         match (kind, record) {
             (Kind::Join, Record::Join(join)) => self.receive_join(now, from, sender, join),
             (Kind::Join, Record::Challenge(challenge)) => {
@@ -154,6 +153,13 @@ impl GossipMachine {
                 self.receive_clock_skew(now, &skew);
                 Ok(())
             }
+            // Two holders must find each other before the membership has merged after a partition,
+            // and a new process must keep its addresses while it rejoins.
+            (Kind::Meta, record @ Record::Heartbeat(_)) => self.dispatch(
+                now,
+                Identity { actor: sender, address: from, generation: 0 },
+                &record,
+            ),
             (_, record) => {
                 let peer = self.active_peer(sender)?;
                 // Secrets travel only in `Tickets` datagrams, which are never plaintext.

@@ -275,3 +275,16 @@ fn refuted_suspicion_emits_no_join_event() {
     sim.run(5 * SECOND);
     assert_eq!(*messages.lock(), [""; 0]);
 }
+
+#[test]
+fn floating_ip_heartbeat_in_plaintext_is_rejected() {
+    use crate::cluster::wire::Reason;
+    use crate::cluster::wire::records::Heartbeat;
+
+    let mut sim = Simulation::new(1, 2);
+    let heartbeat = Heartbeat { seq: 1, name: "n1".to_owned(), upgrading: false, rows: Vec::new() };
+    let payload = Record::Heartbeat(heartbeat).to_bytes();
+    let datagram = sim.nodes[1].plain_codec.encode(Kind::Meta, Some(NodeId(1)), &payload);
+    let received = sim.nodes[0].receive_datagram(sim.now, address(1), &datagram);
+    assert_eq!(received, Err(Reason::Plaintext));
+}

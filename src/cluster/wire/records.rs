@@ -11,6 +11,7 @@ mod cache;
 mod calls;
 mod circuits;
 mod clock;
+mod floating_ips;
 mod health;
 mod load;
 mod members;
@@ -35,6 +36,7 @@ pub use cache::{
 pub use calls::{MAX_QUERY_SIZE, MAX_RESPONSE_PART_SIZE, Query, ResponsePart};
 pub use circuits::{CircuitRow, CircuitRows};
 pub use clock::ClockSkew;
+pub use floating_ips::{Fitness, Heartbeat, HeartbeatRow, MAX_FLOATING_IPS, Offer};
 pub use health::{HealthDigest, HealthPart, HealthRow};
 pub use load::LoadRows;
 pub use members::{
@@ -190,6 +192,8 @@ table! {
         96 = PullPurges(PullPurges, checked);
         /// The address at which the sender accepts cache fetches.
         100 = CacheAddress(CacheAddress, checked);
+        /// The sender's state in the elections of floating IPs.
+        110 = Heartbeat(Heartbeat, checked);
     }
 }
 

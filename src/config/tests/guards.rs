@@ -52,6 +52,7 @@ rule.auth.allow_preflight rule.auth.tls.enabled rule.auth.tls.server_name rule.a
 rule.auth.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify
+floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
 cluster.profile cluster.accept_plaintext_until

@@ -60,6 +60,7 @@ impl Node {
         stop: impl Future<Output = ()>,
     ) -> Option<Retired> {
         let _no_reloads = self.reload_lock.lock().await;
+        self.floating_ips.announce_upgrade().await;
         let result = match binary {
             Ok(binary) => self.attempt_upgrade(binary, request.timeout, stop).await,
             Err(error) => Err(format!("cannot determine the path of the binary: {error}")),
@@ -83,6 +84,7 @@ impl Node {
                     EventKind::UpgradeFailed,
                     format!("{} was not upgraded: {summary}", self.name),
                 );
+                self.floating_ips.resume();
                 self.upgrade.in_progress.store(false, SeqCst);
                 let _ = request.result.send(Err(reason));
                 None
@@ -189,6 +191,7 @@ impl Attempt<'_> {
     /// Stops changing the node's state, sends it, and waits until the new process has imported it.
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let node = self.node;
+        node.floating_ips.suspend();
         let keeps_membership = prepared.membership == node.membership();
         if let Some(cluster) = node.cluster.as_ref().filter(|_| !keeps_membership) {
             cluster.leave().await;
@@ -238,7 +241,9 @@ impl Attempt<'_> {
         };
         let cluster_state = self.suspended.as_ref().map(|suspended| suspended.state.clone());
         let state = state::export_state(cluster_state.unwrap_or_default(), &node.overrides);
-        Ok((Handover { state, buckets_length, sender, earlier }, Attachments { data, descriptors }))
+        let floating_ips = node.floating_ips.export();
+        let handover = Handover { state, buckets_length, sender, earlier, floating_ips };
+        Ok((handover, Attachments { data, descriptors }))
     }
 
     /// Makes this an old process.
@@ -254,6 +259,7 @@ impl Attempt<'_> {
             );
         }
         link.notify(&Request::Commit, Attachments::default());
+        node.floating_ips.stop();
         node.admin_drain.advance(Draining::Over);
         node.listeners.lock().await.hand_over(&prepared.listeners, &node.workers).await;
         node.forget_old_processes();

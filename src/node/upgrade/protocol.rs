@@ -13,6 +13,7 @@ use super::metrics::MetricTotals;
 use crate::admin::connections::ConnectionOperation;
 use crate::base::{KeyHash, LimitId, NodeId};
 use crate::net::socket_registry::SocketDescription;
+use crate::node::floating_ips::InheritedAddress;
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
@@ -105,6 +106,9 @@ pub(super) struct Handover {
     pub(super) sender: ProcessState,
     /// The earlier processes, oldest first.
     pub(super) earlier: Vec<ProcessState>,
+    /// The elections of the floating IPs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) floating_ips: Vec<InheritedAddress>,
 }
 
 /// An old process and its latest counts.

@@ -53,7 +53,7 @@ impl Node {
                 other => early_requests.push(other),
             }
         };
-        let Handover { state, buckets_length, sender, earlier } = *handover;
+        let Handover { state, buckets_length, sender, earlier, floating_ips } = *handover;
         let state = state::import_state(&state, &self.overrides)?;
         let usage = data.split_off(buckets_length.min(data.len()));
         state::import_buckets(&data, &self.rule_deps.limiters)?;
@@ -68,6 +68,7 @@ impl Node {
         takeover.previous_version.lock().clone_from(&sender.version);
         let previous = self.add_old_process(sender, Arc::clone(&takeover.link));
         self.apply_inherited_counts();
+        self.floating_ips.import(&floating_ips);
         let activated = self.sockets.activate_replacements();
         activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;
         if let Some(cluster) = &self.cluster {
@@ -77,6 +78,8 @@ impl Node {
             wait_for_first_peer(cluster).await;
         }
         *self.upgrade.takeover.lock() = None;
+        // The inherited leases must be renewed even if the commit is delayed.
+        self.floating_ips.resume();
 
         for (process, requests) in processes {
             self.supervise(process, (Vec::new(), requests), Arc::default());

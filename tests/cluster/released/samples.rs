@@ -17,11 +17,12 @@ use tidegate::cluster::wire::permits::{
     PermitReport, PermitReportRow, PullPermitRecords,
 };
 use tidegate::cluster::wire::records::{
-    CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew, DuplicateId, HealthDigest,
-    HealthPart, HealthRow, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, LoadRows,
-    Meta, OriginRow, PullPurgeSummary, PullPurges, PurgeBatch, PurgeDigest, PurgeOrigin,
-    PurgeRange, PurgeRow, PurgeSummary, Query, Record, ResponsePart, RetiredOrigins,
-    SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
+    CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew, DuplicateId, Fitness,
+    HealthDigest, HealthPart, HealthRow, Heartbeat, HeartbeatRow, InactiveDigest, InactiveMember,
+    Join, JoinRejection, Leaving, LoadRows, Meta, Offer, OriginRow, PullPurgeSummary, PullPurges,
+    PurgeBatch, PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Record,
+    ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
+    ViewDigest, ViewPart,
 };
 use tidegate::cluster::wire::usage::{
     Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
@@ -272,6 +273,22 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             Record::CacheAddress(CacheAddress { address: ([0, 0, 0, 0], 9091).into() }),
         ),
         ("cache-address-ack", Record::CacheAddressAck),
+        (
+            "floating-ip-heartbeat",
+            Record::Heartbeat(Heartbeat {
+                seq: 7,
+                name: "n1".to_owned(),
+                upgrading: true,
+                rows: vec![HeartbeatRow {
+                    address: [10, 0, 0, 100].into(),
+                    term: 3,
+                    holds: true,
+                    fitness: Fitness::Unready,
+                    priority: 9,
+                    offer: Some(Offer { to: NodeId(2), manual: true }),
+                }],
+            }),
+        ),
         ("gone-beat", Record::InactiveDigest(InactiveDigest { sum: 7, forgotten: None })),
         (
             "gone",

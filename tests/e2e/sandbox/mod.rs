@@ -1,6 +1,7 @@
 //! A node under a service manager, without booting one: the restrictions of the shipped systemd unit,
 //! the journal socket and the notification protocol. `service.rs` covers a real systemd.
 
+mod floating_ips;
 mod notify;
 mod restrictions;
 mod unit;

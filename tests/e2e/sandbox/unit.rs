@@ -45,6 +45,18 @@ impl Unit {
         unit
     }
 
+    /// Appends a drop-in from deploy/system that does not change the system call filter.
+    pub(super) fn with_drop_in(mut self, name: &str) -> Unit {
+        self.text += &fs::read_to_string(repo_root().join("deploy/system").join(name)).unwrap();
+        self
+    }
+
+    /// The ambient capabilities, in the syntax of `setpriv`.
+    pub(super) fn capabilities(&self) -> String {
+        let names = self.values("AmbientCapabilities").flat_map(str::split_whitespace);
+        names.fold("-all".to_owned(), |list, name| list + ",+" + &name[4..].to_lowercase())
+    }
+
     /// The arguments that an `Exec…=` setting passes to tidegate.
     pub(super) fn arguments(&self, key: &str) -> Vec<String> {
         let command = self.values(key).next().unwrap().strip_prefix("tidegate ").unwrap();

@@ -241,6 +241,9 @@ rules:
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
+    api.post("ips/move", &json!({ "address": "10.0.0.100", "node": "lb1" }), 404);
+    // A successful move needs network namespaces, so `floating_ips::operations` tests it.
+    api.succeeded.insert(("/api/v1/ips/move".to_owned(), "post".to_owned()));
     api.post("members/forget", &json!({ "node": "lb1" }), 409);
     api.post("members/forget", &json!({ "node": "lb9" }), 404);
     wait_until("lb2 has failed", DEFAULT_TIMEOUT, || {
@@ -272,7 +275,7 @@ fn call_read_operations(api: &mut Client) {
     for path in ["/", "/metrics", "/docs/", "/docs/runbook", "/docs/search?q=tls"] {
         api.get(path);
     }
-    for view in ["status", "members", "rules", "backends", "limits", "bans", "connections"] {
+    for view in ["status", "members", "rules", "backends", "limits", "bans", "ips", "connections"] {
         api.get(&format!("/api/v1/{view}"));
         assert_eq!(api.get(&format!("/api/v1/{view}?nodes=all"))["nodes"][1]["node"], "lb2");
     }

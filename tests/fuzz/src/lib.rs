@@ -22,6 +22,8 @@ pub mod http_path;
 pub mod http_request;
 pub mod http_response;
 pub mod hyper_peer;
+pub mod neighbor;
+pub mod netlink;
 pub mod proxy_header;
 pub mod records;
 pub mod replication;
@@ -34,7 +36,7 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 22] = [
+pub const ALL: [Target; 24] = [
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
     ("config", config::fuzz),
@@ -50,6 +52,8 @@ pub const ALL: [Target; 22] = [
     ("http_path", http_path::fuzz),
     ("http_request", http_request::fuzz),
     ("http_response", http_response::fuzz),
+    ("neighbor", neighbor::fuzz),
+    ("netlink", netlink::fuzz),
     ("proxy_header", proxy_header::fuzz),
     ("records", records::fuzz),
     ("replication", replication::fuzz),

@@ -1,0 +1,47 @@
+//! `GET /api/v1/ips`.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// The floating IPs, as one node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FloatingIps {
+    /// The addresses, in the order of the configuration.
+    pub ips: Vec<FloatingIp>,
+}
+
+/// A floating IP.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FloatingIp {
+    /// The address.
+    pub address: IpAddr,
+    /// The node that holds the address, if any.
+    pub holder: Option<String>,
+    /// A number that increases with each move.
+    pub term: u32,
+    /// The nodes that could take over, in order of preference.
+    pub standbys: Vec<String>,
+    /// The role of the queried node.
+    pub state: FloatingIpState,
+    /// The interface on the queried node; `None` if that node cannot hold the address.
+    pub interface: Option<String>,
+    /// How often the queried node has acquired the address since its process started.
+    pub acquisitions: u64,
+    /// Why the queried node cannot hold the address, or why its hook failed.
+    pub problem: Option<String>,
+    /// How to fix the problem.
+    pub fix: Option<String>,
+}
+
+/// A node's role for a floating IP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FloatingIpState {
+    /// The address is on the node's interface.
+    Holder,
+    /// The node could take over.
+    Standby,
+    /// The node is not listed in `nodes`, is starting or stopping, or has a problem.
+    Ineligible,
+}

@@ -1,0 +1,58 @@
+//! Inspects this host's floating IPs for `tidegate check` and `tidegate doctor`.
+
+use std::net::IpAddr;
+
+use super::console::block_on;
+use crate::admin::Client;
+use crate::admin::api_types::{FloatingIpState, FloatingIps};
+use crate::config::Plan;
+use crate::node::floating_ips::diagnosis::{Problem, inspect, privilege_problem};
+
+/// A reason why a floating IP does not work on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IpProblem {
+    /// `None` if the problem affects every address.
+    pub address: Option<IpAddr>,
+    /// The cause.
+    pub cause: String,
+    /// The fix.
+    pub fix: String,
+}
+
+/// Returns the problems of the addresses for which this node is a candidate.
+pub(super) fn find(plan: &Plan) -> Vec<IpProblem> {
+    let Some(cluster) = &plan.cluster else { return Vec::new() };
+    let plans = plan.floating_ips.iter().filter(|ip| ip.priority(&cluster.node_name).is_some());
+    let plans: Vec<_> = plans.collect();
+    if plans.is_empty() {
+        return Vec::new();
+    }
+    let running = query_running_node(plan).unwrap_or_default().ips;
+    let describe = |address, Problem { cause, fix }| IpProblem { address, cause, fix };
+    // A running node that has found an interface has the privileges, even if this process does not.
+    let has_privileges = running.iter().any(|ip| ip.interface.is_some());
+    let privileges = privilege_problem().filter(|_| !has_privileges);
+    let mut problems: Vec<_> =
+        privileges.map(|problem| describe(None, problem)).into_iter().collect();
+    for plan in plans {
+        let peer_holds = running.iter().any(|ip| {
+            ip.address == plan.address && ip.holder.is_some() && ip.state != FloatingIpState::Holder
+        });
+        let found = inspect(plan, peer_holds).into_iter();
+        problems.extend(found.map(|problem| describe(Some(plan.address), problem)));
+    }
+    problems
+}
+
+/// Queries the node that runs this configuration on this host, if there is one.
+fn query_running_node(plan: &Plan) -> Option<FloatingIps> {
+    let listen = plan.admin.listen;
+    // The token is sent without TLS, so only over loopback.
+    let host = match listen.ip() {
+        ip if ip.is_unspecified() => format!("127.0.0.1:{}", listen.port()),
+        ip if ip.is_loopback() => listen.to_string(),
+        _ => return None,
+    };
+    let client = Client::new(format!("http://{host}").parse().ok()?, plan.admin.token.clone());
+    Some(block_on(client.get_json("/api/v1/ips")).ok()?.ok()?.1)
+}

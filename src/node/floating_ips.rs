@@ -1,0 +1,25 @@
+//! Configures the floating IPs that this node is elected to hold.
+//!
+//! ```text
+//!   health ─▶ driver thread ◀─▶ elections (cluster::floating_ips)
+//!               ├─ leases and announcements
+//!               ├─ holder_watch: a TCP connection to each holder that this node would succeed
+//!               └─ hook thread
+//! ```
+//!
+//! The driver has its own thread because netlink calls can block. A node without floating IPs
+//! starts no thread and opens no socket.
+
+mod api;
+mod context;
+pub(crate) mod diagnosis;
+mod driver;
+mod health;
+mod holder_watch;
+mod hooks;
+mod schedule;
+mod service;
+mod slot;
+
+pub(super) use self::health::monitor_health;
+pub(super) use self::service::{FloatingIpService, InheritedAddress};

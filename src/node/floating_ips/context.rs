@@ -1,0 +1,59 @@
+//! The state that the driver thread shares with the rest of the node.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::diagnosis::Problem;
+use super::hooks::Hooks;
+use crate::base::NodeName;
+use crate::base::events::EventSink;
+use crate::cluster::floating_ips::{Fitness, FloatingIpPlan, FloatingIps};
+
+pub(super) struct Context {
+    pub(super) name: NodeName,
+    pub(super) events: EventSink,
+    pub(super) elections: Arc<FloatingIps>,
+    /// Whether the node was started with encrypted gossip.
+    pub(super) has_keys: bool,
+    pub(super) inputs: Mutex<Inputs>,
+    /// The driver holds this lock while it changes addresses.
+    pub(super) mode: Mutex<Mode>,
+    /// Notified after `inputs` or `mode` has changed.
+    pub(super) wake: Notify,
+    pub(super) statuses: Mutex<BTreeMap<IpAddr, Status>>,
+    pub(super) hooks: Arc<Hooks>,
+}
+
+pub(super) struct Inputs {
+    pub(super) plans: Arc<[FloatingIpPlan]>,
+    /// The node's health, which applies to all addresses.
+    pub(super) health: Fitness,
+    /// An upper bound on `health`, which a shutdown lowers.
+    pub(super) max_fitness: Fitness,
+    /// The terms that the previous process has already reported with an event.
+    pub(super) inherited_terms: BTreeMap<IpAddr, u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Running,
+    /// Another process may be in charge of the addresses.
+    Suspended,
+    /// The driver exits, and leaves the addresses as they are.
+    Stopped,
+}
+
+/// The state of one address on this host.
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    pub(super) interface: Option<String>,
+    /// Whether the address is on the interface.
+    pub(super) is_leased: bool,
+    pub(super) problem: Option<Problem>,
+    /// How often this node has taken the address.
+    pub(super) acquisitions: u64,
+}

@@ -1,0 +1,146 @@
+//! The thread that applies the results of the elections to this host.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep_until;
+
+use super::context::{Context, Mode};
+use super::diagnosis::{Problem, Sockets};
+use super::holder_watch::HolderWatches;
+use super::slot::Slot;
+use crate::base::time;
+use crate::cluster::floating_ips::{Fitness, FloatingIpPlan};
+use crate::net::raise_thread_priority;
+
+/// Interval at which the interfaces are read.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(100);
+
+struct Driver {
+    context: Arc<Context>,
+    sockets: Result<Sockets, Problem>,
+    plans: Arc<[FloatingIpPlan]>,
+    slots: BTreeMap<IpAddr, Slot>,
+    watches: HolderWatches,
+    next_inspection: Instant,
+}
+
+/// Starts the driver, which runs until the mode is [`Mode::Stopped`].
+pub(super) fn spawn(context: Arc<Context>) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let run = move || {
+        // The gossip thread has already logged a failure to do the same.
+        let _ = raise_thread_priority();
+        let driver = Driver {
+            sockets: open_sockets(&context),
+            plans: Arc::default(),
+            slots: BTreeMap::new(),
+            watches: HolderWatches::new(Arc::clone(&context.elections)),
+            next_inspection: time::now(),
+            context,
+        };
+        runtime.block_on(driver.run());
+    };
+    std::thread::Builder::new().name("floating-ips".to_owned()).spawn(run).map(drop)
+}
+
+fn open_sockets(context: &Context) -> Result<Sockets, Problem> {
+    if !context.has_keys {
+        let cause = "the node was started without `cluster.keys_file`";
+        return Err(Problem::new(cause, "restart the node"));
+    }
+    Sockets::open()
+}
+
+impl Driver {
+    async fn run(mut self) {
+        let context = Arc::clone(&self.context);
+        loop {
+            let deadline = match *context.mode.lock() {
+                Mode::Running => self.reconcile(),
+                Mode::Suspended => None,
+                Mode::Stopped => return,
+            };
+            let timer = async {
+                match deadline {
+                    Some(deadline) => sleep_until(deadline.into()).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = timer => {}
+                () = context.wake.notified() => {}
+                () = context.elections.changed() => {}
+            }
+        }
+    }
+
+    /// Brings the host in line with the elections. Returns when to do so again.
+    fn reconcile(&mut self) -> Option<Instant> {
+        let context = Arc::clone(&self.context);
+        let (plans, health) = {
+            let inputs = context.inputs.lock();
+            (Arc::clone(&inputs.plans), inputs.health.min(inputs.max_fitness))
+        };
+        if !Arc::ptr_eq(&plans, &self.plans) {
+            self.reconfigure(plans);
+        }
+        if time::now() >= self.next_inspection {
+            self.inspect();
+        }
+        let (mut deadline, mut holders) = (self.next_inspection, Vec::new());
+        for (address, slot) in &mut self.slots {
+            let fitness = if slot.is_usable() { health } else { Fitness::Ineligible };
+            context.elections.set_fitness(time::now(), *address, fitness);
+            let Some(view) = context.elections.view(time::now(), *address) else { continue };
+            holders.extend(view.successor_of);
+            if let Ok(sockets) = &mut self.sockets {
+                deadline =
+                    slot.apply(&context, sockets, &view).map_or(deadline, |at| at.min(deadline));
+            }
+        }
+        self.watches.set_holders(&holders);
+        let statuses = self.slots.iter().map(|(address, slot)| (*address, slot.status()));
+        *context.statuses.lock() = statuses.collect();
+        (!self.slots.is_empty()).then_some(deadline)
+    }
+
+    fn reconfigure(&mut self, plans: Arc<[FloatingIpPlan]>) {
+        let mut previous = std::mem::take(&mut self.slots);
+        for plan in plans.iter() {
+            let mut slot =
+                previous.remove(&plan.address).unwrap_or_else(|| Slot::new(plan.clone()));
+            slot.plan = plan.clone();
+            self.slots.insert(plan.address, slot);
+        }
+        if let Ok(sockets) = &mut self.sockets {
+            for mut slot in previous.into_values() {
+                slot.release(&self.context, sockets, "it was removed from the configuration");
+            }
+        }
+        (self.plans, self.next_inspection) = (plans, time::now());
+    }
+
+    fn inspect(&mut self) {
+        self.next_inspection = time::now() + INSPECTION_INTERVAL;
+        if self.sockets.is_err() {
+            self.sockets = open_sockets(&self.context);
+        }
+        let mut host =
+            self.sockets.as_mut().map_err(|problem| problem.clone()).and_then(|sockets| {
+                let addresses = sockets.netlink.addresses();
+                let addresses =
+                    addresses.map_err(|error| Problem::netlink("list addresses", &error))?;
+                Ok((&mut sockets.netlink, addresses))
+            });
+        for slot in self.slots.values_mut() {
+            slot.inspect(&self.context, |plan| match &mut host {
+                Ok((netlink, addresses)) => super::diagnosis::find_link(netlink, addresses, plan),
+                Err(problem) => Err(problem.clone()),
+            });
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Derives the node's fitness to hold floating IPs from its readiness and its workers.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::floating_ips::Fitness;
+use crate::node::instance::Node;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A worker that takes longer to respond is stalled rather than busy.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs until the node is dropped, and sleeps while no address is configured.
+pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
+    loop {
+        let Some(node) = node.upgrade() else { return };
+        if node.plan().floating_ips.is_empty() {
+            let configured = Arc::clone(&node.floating_ips.configured);
+            drop(node);
+            configured.notified().await;
+            continue;
+        }
+        let health = if node.is_waiting_for_peers() {
+            // The holder may be among the peers that have not been reached yet.
+            Fitness::Ineligible
+        } else if !workers_respond(&node).await {
+            Fitness::Stalled
+        } else if node.check_ready().is_err() {
+            Fitness::Unready
+        } else {
+            Fitness::Ready
+        };
+        if node.floating_ips.context.inputs.lock().health != health {
+            node.floating_ips.update_inputs(|inputs| inputs.health = health);
+        }
+        drop(node);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn workers_respond(node: &Node) -> bool {
+    let mut ping = std::pin::pin!(node.workers.answer());
+    match timeout(WORKER_TIMEOUT, &mut ping).await {
+        Ok(are_running) => are_running,
+        // If the whole process was paused, the workers have not had their turn yet.
+        Err(_) => timeout(5 * CHECK_INTERVAL, ping).await == Ok(true),
+    }
+}

@@ -1,0 +1,198 @@
+//! Runs the `on_change` hooks one at a time, on a thread of normal priority.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use humantime::format_duration;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::base::events::{EventKind, EventSink};
+use crate::base::{NodeName, time};
+use crate::cluster::floating_ips::FloatingIpPlan;
+use crate::net::capabilities::drop_thread_capabilities;
+
+/// A hook that runs longer is killed, together with its child processes.
+pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before a failed `acquire` hook runs again.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Acquire,
+    Release,
+}
+
+pub(super) struct Hooks {
+    node: NodeName,
+    events: EventSink,
+    timeout: Duration,
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// At most one call per address, because only the latest state matters.
+    waiting: VecDeque<Call>,
+    running: Option<Call>,
+    /// The running call is outdated, and must not be retried.
+    is_superseded: bool,
+    results: BTreeMap<IpAddr, HookResults>,
+    has_thread: bool,
+    is_paused: bool,
+    is_stopped: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct HookResults {
+    pub(super) failures: u64,
+    /// Set if the last call failed.
+    pub(super) error: Option<String>,
+}
+
+#[derive(Clone)]
+struct Call {
+    program: PathBuf,
+    action: Action,
+    address: IpAddr,
+    interface: String,
+    not_before: Instant,
+}
+
+impl Action {
+    fn name(self) -> &'static str {
+        match self {
+            Action::Acquire => "acquire",
+            Action::Release => "release",
+        }
+    }
+}
+
+impl Hooks {
+    pub(super) fn new(node: NodeName, events: EventSink, timeout: Duration) -> Arc<Hooks> {
+        Arc::new(Hooks { node, events, timeout, queue: Mutex::default(), changed: Condvar::new() })
+    }
+
+    /// Starts the thread, unless it is running.
+    pub(super) fn start(self: &Arc<Self>) -> io::Result<()> {
+        let mut queue = self.queue.lock();
+        if !queue.has_thread {
+            let (hooks, builder) = (Arc::clone(self), std::thread::Builder::new());
+            builder.name("floating-hooks".to_owned()).spawn(move || hooks.serve())?;
+            queue.has_thread = true;
+        }
+        Ok(())
+    }
+
+    /// Queues the hook of `plan`, if it has one, in place of a call that has not started.
+    pub(super) fn run(&self, plan: &FloatingIpPlan, action: Action, interface: &str) {
+        let (address, interface) = (plan.address, interface.to_owned());
+        self.update(|queue| {
+            queue.waiting.retain(|call| call.address != address);
+            queue.is_superseded |=
+                queue.running.as_ref().is_some_and(|call| call.address == address);
+            let call =
+                |program| Call { program, action, address, interface, not_before: time::now() };
+            queue.waiting.extend(plan.on_change.clone().map(call));
+        });
+    }
+
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.update(|queue| queue.is_paused = is_paused);
+    }
+
+    /// Ends the thread after the running hook.
+    pub(super) fn stop(&self) {
+        self.update(|queue| queue.is_stopped = true);
+    }
+
+    pub(super) fn is_pending(&self, address: IpAddr) -> bool {
+        let queue = self.queue.lock();
+        queue.waiting.iter().chain(&queue.running).any(|call| call.address == address)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.waiting.is_empty() && queue.running.is_none()
+    }
+
+    pub(super) fn results(&self, address: IpAddr) -> HookResults {
+        self.queue.lock().results.get(&address).cloned().unwrap_or_default()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Queue)) {
+        change(&mut self.queue.lock());
+        self.changed.notify_one();
+    }
+
+    fn serve(&self) {
+        let mut queue = self.queue.lock();
+        while !queue.is_stopped {
+            let due = queue.waiting.iter().position(|call| call.not_before <= time::now());
+            let due = due.filter(|_| !queue.is_paused);
+            let Some(call) = due.and_then(|index| queue.waiting.remove(index)) else {
+                match queue.waiting.iter().map(|call| call.not_before).min() {
+                    Some(at) if !queue.is_paused => _ = self.changed.wait_until(&mut queue, at),
+                    _ => self.changed.wait(&mut queue),
+                }
+                continue;
+            };
+            (queue.running, queue.is_superseded) = (Some(call.clone()), false);
+            let error = MutexGuard::unlocked(&mut queue, || self.execute(&call)).err();
+            queue.running = None;
+            let results = queue.results.entry(call.address).or_default();
+            if let Some(error) = error.as_ref().filter(|_| results.error != error) {
+                let (node, address) = (&self.node, call.address);
+                let text = format!("{node} could not route {address}: {error}");
+                self.events.tell(EventKind::FloatingIpFailed, format!("{node}/{address}"), text);
+            }
+            results.failures += u64::from(error.is_some());
+            results.error.clone_from(&error);
+            if error.is_some() && call.action == Action::Acquire && !queue.is_superseded {
+                queue.waiting.push_back(Call { not_before: time::now() + RETRY_DELAY, ..call });
+            }
+        }
+    }
+
+    fn execute(&self, call: &Call) -> Result<(), String> {
+        let (action, address) = (call.action.name(), call.address.to_string());
+        let mut command = Command::new(&call.program);
+        command.args([action, &address, &call.interface, &self.node.to_string()]);
+        // Standard output may be the access log, and only the node may notify systemd.
+        command.stdin(Stdio::null()).stdout(io::stderr()).env_remove("NOTIFY_SOCKET");
+        command.process_group(0);
+        let result = self.wait_for(command);
+        match &result {
+            Ok(()) => tracing::info!(address, action, "floating IP hook succeeded"),
+            Err(error) => tracing::warn!(address, action, error, "floating IP hook failed"),
+        }
+        result.map_err(|error| format!("`{} {action}` {error}", call.program.display()))
+    }
+
+    fn wait_for(&self, mut command: Command) -> Result<(), String> {
+        let child = drop_thread_capabilities().and_then(|()| command.spawn());
+        let mut child = child.map_err(|error| format!("cannot be started: {error}"))?;
+        let deadline = time::now() + self.timeout;
+        while time::now() < deadline {
+            match child.try_wait().map_err(|error| format!("cannot be awaited: {error}"))? {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => return Err(format!("failed with {status}")),
+                None => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+        let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+        let _ = child.wait();
+        Err(format!("was killed after {}", format_duration(self.timeout)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

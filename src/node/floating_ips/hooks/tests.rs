@@ -1,0 +1,62 @@
+use std::fs;
+use std::path::Path;
+
+use super::*;
+
+/// Creates a hook that runs `script` in `dir`.
+fn plan(dir: &Path, address: &str, script: &str) -> FloatingIpPlan {
+    let (source, program) = (dir.join("source"), dir.join(format!("hook {address};")));
+    fs::write(&source, format!("#!/bin/sh\ncd '{}'\n{script}\n", dir.display())).unwrap();
+    // A file that this process has open for writing cannot be executed while another test forks.
+    assert!(Command::new("install").args([&source, &program]).status().unwrap().success());
+    let (address, on_change) = (address.parse().unwrap(), Some(program));
+    FloatingIpPlan { address, interface: None, nodes: Vec::new(), preempt: false, on_change }
+}
+
+fn start(timeout: Duration) -> Arc<Hooks> {
+    let hooks = Hooks::new("n 1; $HOME".into(), EventSink::default(), timeout);
+    hooks.start().unwrap();
+    hooks
+}
+
+#[track_caller]
+fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = time::now() + Duration::from_secs(60);
+    while !condition() {
+        assert!(time::now() < deadline, "timed out");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[test]
+fn hooks_run_one_at_a_time_with_literal_arguments_and_skip_outdated_calls() {
+    let (dir, hooks) = (tempfile::tempdir().unwrap(), start(HOOK_TIMEOUT));
+    let script = "mkdir lock || exit 1; printf '[%s]' \"$@\" >>log; sleep 0.1; rmdir lock";
+    let [first, second] = ["10.0.0.1", "fd00::2"].map(|address| plan(dir.path(), address, script));
+    hooks.set_paused(true);
+    hooks.run(&first, Action::Acquire, "eth0");
+    hooks.run(&second, Action::Acquire, "eth0");
+    hooks.run(&first, Action::Release, "eth0");
+    hooks.set_paused(false);
+    wait_until(|| hooks.is_idle());
+    assert_eq!(
+        fs::read_to_string(dir.path().join("log")).unwrap(),
+        "[acquire][fd00::2][eth0][n 1; $HOME][release][10.0.0.1][eth0][n 1; $HOME]"
+    );
+    hooks.stop();
+}
+
+#[test]
+fn slow_hook_is_killed_and_only_acquire_is_retried() {
+    let (dir, hooks) = (tempfile::tempdir().unwrap(), start(Duration::from_millis(50)));
+    let plan = plan(dir.path(), "10.0.0.1", "sleep 600");
+    hooks.run(&plan, Action::Acquire, "eth0");
+    wait_until(|| hooks.results(plan.address).failures > 0);
+    let error = hooks.results(plan.address).error.unwrap();
+    assert!(error.ends_with("acquire` was killed after 50ms"), "{error}");
+    assert!(hooks.is_pending(plan.address));
+    hooks.run(&plan, Action::Release, "eth0");
+    wait_until(|| hooks.is_idle());
+    assert!(hooks.results(plan.address).error.unwrap().contains("release`"));
+    hooks.stop();
+}

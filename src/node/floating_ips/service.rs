@@ -1,0 +1,197 @@
+//! The node's handle to its floating IPs, for reloads, shutdown and upgrades.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::context::{Context, Inputs, Mode};
+use super::driver;
+use super::hooks::{HOOK_TIMEOUT, Hooks};
+use crate::base::events::EventSink;
+use crate::base::{NodeName, time};
+use crate::cluster::floating_ips::{
+    Fitness, FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL, SavedElection,
+};
+
+/// Maximum time for which a shutdown waits until other nodes have taken the addresses.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(in crate::node) struct FloatingIpService {
+    pub(super) context: Arc<Context>,
+    /// Notified when addresses are configured.
+    pub(super) configured: Arc<Notify>,
+    has_driver: Mutex<bool>,
+}
+
+/// The state of an address in a binary upgrade.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct InheritedAddress {
+    election: SavedElection,
+    /// The `acquire` hook has not succeeded yet.
+    hook_pending: bool,
+}
+
+impl FloatingIpService {
+    /// Creates a suspended service without addresses.
+    pub(in crate::node) fn new(
+        name: NodeName,
+        events: EventSink,
+        elections: Arc<FloatingIps>,
+        has_keys: bool,
+    ) -> Self {
+        let inputs = Inputs {
+            plans: Arc::default(),
+            health: Fitness::Ineligible,
+            max_fitness: Fitness::Ready,
+            inherited_terms: Default::default(),
+        };
+        let context = Context {
+            hooks: Hooks::new(name.clone(), events.clone(), HOOK_TIMEOUT),
+            name,
+            events,
+            elections,
+            has_keys,
+            inputs: Mutex::new(inputs),
+            mode: Mutex::new(Mode::Suspended),
+            wake: Notify::new(),
+            statuses: Mutex::default(),
+        };
+        let (context, configured) = (Arc::new(context), Arc::default());
+        FloatingIpService { context, configured, has_driver: Mutex::new(false) }
+    }
+
+    /// Starts the threads that `plans` need, so that [`Self::configure`] cannot fail.
+    pub(in crate::node) fn prepare(&self, plans: &[FloatingIpPlan]) -> io::Result<()> {
+        if plans.iter().any(|plan| plan.on_change.is_some()) {
+            self.context.hooks.start()?;
+        }
+        let mut has_driver = self.has_driver.lock();
+        if !plans.is_empty() && !*has_driver {
+            driver::spawn(Arc::clone(&self.context))?;
+            *has_driver = true;
+        }
+        Ok(())
+    }
+
+    pub(in crate::node) fn configure(&self, plans: &[FloatingIpPlan]) {
+        if *self.context.inputs.lock().plans != *plans {
+            self.context.elections.configure(time::now(), plans);
+            self.update_inputs(|inputs| inputs.plans = plans.into());
+            self.configured.notify_one();
+        }
+    }
+
+    /// Lets this process change addresses and run hooks.
+    pub(in crate::node) fn resume(&self) {
+        self.context.elections.set_upgrading(false);
+        self.set_mode(Mode::Running);
+    }
+
+    /// Asks the peers to tolerate the silence of an upgrade, until [`Self::resume`]. Starting the
+    /// new process can already stall this one on a busy host.
+    pub(in crate::node) async fn announce_upgrade(&self) {
+        self.context.elections.set_upgrading(true);
+        if self.context.statuses.lock().values().any(|status| status.is_leased) {
+            // Three heartbeats carry the request, in case some are lost.
+            sleep(HEARTBEAT_INTERVAL * 5 / 2).await;
+        }
+    }
+
+    /// Stops changing addresses and starting hooks.
+    pub(in crate::node) fn suspend(&self) {
+        self.set_mode(Mode::Suspended);
+    }
+
+    /// Stops the threads, and leaves the addresses to the next process or to the kernel.
+    pub(in crate::node) fn stop(&self) {
+        self.set_mode(Mode::Stopped);
+    }
+
+    pub(in crate::node) fn export(&self) -> Vec<InheritedAddress> {
+        let with_hook = |election: SavedElection| InheritedAddress {
+            hook_pending: self.context.hooks.is_pending(election.address),
+            election,
+        };
+        self.context.elections.save(time::now()).into_iter().map(with_hook).collect()
+    }
+
+    /// Continues the tenures of the previous process.
+    pub(in crate::node) fn import(&self, addresses: &[InheritedAddress]) {
+        for InheritedAddress { election, hook_pending } in addresses {
+            self.context.elections.restore(time::now(), election);
+            self.update_inputs(|inputs| {
+                inputs.health = Fitness::Ready;
+                if election.held.is_some() && !hook_pending {
+                    inputs.inherited_terms.insert(election.address, election.term);
+                }
+            });
+        }
+    }
+
+    /// Starts a shutdown, and waits until each address that another node can take has moved.
+    pub(in crate::node) async fn hand_over(&self) {
+        self.update_inputs(|inputs| inputs.max_fitness = Fitness::Leaving);
+        let has_taker = |address| {
+            let view = self.context.elections.view(time::now(), address);
+            view.is_some_and(|view| {
+                view.holding.is_none()
+                    || view.standbys.iter().any(|name| *name != self.context.name)
+            })
+        };
+        let is_done = || {
+            let statuses = self.context.statuses.lock().clone();
+            !statuses.iter().any(|(address, status)| status.is_leased && has_taker(*address))
+        };
+        if !wait_until(HANDOVER_TIMEOUT, is_done).await {
+            tracing::warn!("no node took the floating IPs; keeping them during the drain");
+        }
+    }
+
+    /// Ends a shutdown: removes the remaining addresses, and waits for the hooks.
+    pub(in crate::node) async fn release(&self) {
+        self.update_inputs(|inputs| inputs.max_fitness = Fitness::Ineligible);
+        let is_released = || self.context.statuses.lock().values().all(|status| !status.is_leased);
+        wait_until(HANDOVER_TIMEOUT, is_released).await;
+        if !wait_until(HOOK_TIMEOUT, || self.context.hooks.is_idle()).await {
+            tracing::warn!("stopping before the floating IP hooks have finished");
+        }
+    }
+
+    pub(super) fn update_inputs(&self, change: impl FnOnce(&mut Inputs)) {
+        change(&mut self.context.inputs.lock());
+        self.context.wake.notify_one();
+    }
+
+    /// Returns once the driver no longer acts in the previous mode.
+    fn set_mode(&self, mode: Mode) {
+        *self.context.mode.lock() = mode;
+        match mode {
+            Mode::Running => self.context.hooks.set_paused(false),
+            Mode::Suspended => self.context.hooks.set_paused(true),
+            Mode::Stopped => self.context.hooks.stop(),
+        }
+        self.context.wake.notify_one();
+    }
+}
+
+impl Drop for FloatingIpService {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Returns whether `condition` became true within `limit`.
+pub(super) async fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
+    let polling = async move {
+        while !condition() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(limit, polling).await.is_ok()
+}

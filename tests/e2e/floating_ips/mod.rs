@@ -1,0 +1,36 @@
+//! Floating IPs with real processes, in network namespaces on a bridge.
+
+mod client;
+mod diagnosis;
+mod failover;
+mod operations;
+pub(crate) mod site;
+
+use self::site::{Site, V4, V6};
+use crate::harness::Requirement;
+
+const REQUIREMENTS: [Requirement; 2] = [Requirement::Root, Requirement::Tool("ip", "iproute2")];
+
+/// Starts a cluster whose node 0 holds both addresses.
+fn start_site(count: usize) -> Site {
+    let mut site = Site::new(count);
+    let nodes = "nodes: [n0, n1, n2]";
+    site.start(&format!("{{ address: {V4}, {nodes} }}, {{ address: '{V6}', {nodes} }}"));
+    for address in [V4, V6] {
+        // On a busy host, node 0 may have started too late for the first election.
+        site.wait("node 0 takes the address", || site.cli(0, &format!("ips move {address} n0")).0);
+        site.wait_holder(address, |holder| holder == 0);
+    }
+    site.wait_settled();
+    site
+}
+
+/// Pins the client's neighbor entries, so that only an announcement can redirect it.
+fn disable_neighbor_expiry(site: &Site) {
+    for family in ["ipv4", "ipv6"] {
+        for (key, value) in [("base_reachable_time", "3600"), ("delay_first_probe_time", "3600")] {
+            let path = format!("/proc/sys/net/{family}/neigh/eth0/{key}");
+            site.client.host.run_inside(|| std::fs::write(path, value)).unwrap();
+        }
+    }
+}

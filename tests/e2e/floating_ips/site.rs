@@ -1,0 +1,180 @@
+//! Hosts in anonymous network namespaces on a bridge, and a cluster on them. The benchmark shares
+//! this file.
+
+use std::fs::File;
+use std::net::IpAddr;
+use std::os::fd::AsRawFd as _;
+use std::process::Command;
+use std::time::Duration;
+use std::{io, thread};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::harness::host::Host;
+use crate::harness::node::Node;
+use crate::harness::{binary, run, try_run, wait_until_with_message};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const V4: &str = "10.0.0.100";
+pub(crate) const V6: &str = "fd00::100";
+
+/// A network namespace, which disappears with its last user.
+pub(crate) struct Namespace {
+    pub(crate) host: Host,
+    path: String,
+    _file: File,
+}
+
+impl Namespace {
+    fn new() -> Namespace {
+        let create = || {
+            // SAFETY: unshare takes only flags, and affects only the calling thread.
+            let result = unsafe { libc::unshare(libc::CLONE_NEWNET) };
+            assert_eq!(result, 0, "unshare: {}", io::Error::last_os_error());
+            // A previous holder that forwards packets would hide a missing announcement.
+            std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
+            std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "0").unwrap();
+            File::open("/proc/thread-self/ns/net").unwrap()
+        };
+        let file = thread::spawn(create).join().unwrap();
+        let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+        Namespace { host: Host::from_netns(&path), path, _file: file }
+    }
+
+    /// Runs a command line without quoted arguments, and returns its output.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str) -> String {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        self.host.run_inside(|| run(Command::new(words[0]).args(&words[1..]), TIMEOUT))
+    }
+
+    /// Whether the kernel has `address` on an interface.
+    pub(crate) fn has(&self, address: &str) -> bool {
+        self.run("ip -brief address").contains(&format!(" {address}/"))
+    }
+}
+
+/// Node `i` is named `n{i}` and has the addresses 10.0.0.`i+1` and fd00::`i+1`.
+pub(crate) struct Site {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) hosts: Vec<Namespace>,
+    pub(crate) client: Namespace,
+    /// Host `i` is attached to `port{i}`.
+    pub(crate) switch: Namespace,
+    pub(crate) dir: TempDir,
+}
+
+impl Site {
+    /// Creates the hosts and the cluster key, but starts no node.
+    pub(crate) fn new(count: usize) -> Site {
+        let switch = Namespace::new();
+        switch.run("ip link add br0 up type bridge mcast_snooping 0");
+        let attach = |index: usize| {
+            let (host, number) = (Namespace::new(), index + 1);
+            let peer = format!("peer name eth0 netns {}", host.path);
+            switch.run(&format!("ip link add port{index} master br0 up type veth {peer}"));
+            host.run("ip link set lo up");
+            host.run("ip link set eth0 up");
+            host.run(&format!("ip address add 10.0.0.{number}/24 dev eth0"));
+            host.run(&format!("ip address add fd00::{number}/64 dev eth0 nodad"));
+            host
+        };
+        let (hosts, client) = ((0..count).map(attach).collect(), attach(49));
+        let dir = tempfile::tempdir().unwrap();
+        let keys = dir.path().join("keys");
+        run(Command::new(binary()).args(["keys", "generate", "--file"]).arg(keys), TIMEOUT);
+        Site { nodes: Vec::new(), hosts, client, switch, dir }
+    }
+
+    /// Returns the configuration of a node that responds to HTTP requests with its name.
+    pub(crate) fn config(&self, index: usize, floating_ips: &str) -> String {
+        let (number, keys) = (index + 1, self.dir.path().join("keys"));
+        let peers: Vec<_> = (1..=self.hosts.len()).map(|n| format!("10.0.0.{n}:9090")).collect();
+        format!(
+            "workers: 1
+rules:
+  - {{ name: web, listen: '[::]:80', protocol: http, routes: [{{ respond: {{ body: n{index} }} }}] }}
+cluster:
+  node_name: n{index}
+  bind_addr: 10.0.0.{number}:9090
+  peers: {peers:?}
+  keys_file: {keys:?}
+floating_ips: [{floating_ips}]
+"
+        )
+    }
+
+    /// Starts a node on every host, and waits until each node could hold every address.
+    pub(crate) fn start(&mut self, floating_ips: &str) {
+        for (index, namespace) in self.hosts.iter().enumerate() {
+            let config = self.config(index, floating_ips);
+            self.nodes.push(Node::launch(namespace.host.clone(), &format!("n{index}"), &config));
+        }
+        self.wait_settled();
+    }
+
+    /// Waits until all nodes agree on the holders, and see all other nodes as standbys.
+    #[track_caller]
+    pub(crate) fn wait_settled(&self) {
+        self.wait("the nodes agree", || {
+            let summary = |node: &Node| {
+                let view = node.api_view("ips");
+                let is_complete = |ip: &Value| {
+                    ip["holder"].is_string()
+                        && ip["standbys"].as_array().unwrap().len() == self.nodes.len() - 1
+                };
+                let ips = view["ips"].as_array().filter(|ips| ips.iter().all(is_complete))?;
+                node.get("/readyz").filter(|(status, _)| *status == 200)?;
+                Some(ips.iter().map(|ip| ip["holder"].clone()).collect::<Vec<_>>())
+            };
+            let first = summary(&self.nodes[0]);
+            first.is_some() && self.nodes[1..].iter().all(|node| summary(node) == first)
+        });
+    }
+
+    /// Returns the hosts whose kernel has `address`.
+    pub(crate) fn holders(&self, address: &str) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|index| self.hosts[*index].has(address)).collect()
+    }
+
+    /// Waits until exactly one host has `address` and the client reaches it there. Returns the host.
+    #[track_caller]
+    pub(crate) fn wait_holder(&self, address: &str, accepts: impl Fn(usize) -> bool) -> usize {
+        let poll = || {
+            let [holder] = self.holders(address)[..] else { return None };
+            let is_served = || self.request(address) == Some(format!("n{holder}"));
+            (accepts(holder) && is_served()).then_some(holder)
+        };
+        let message = || format!("{address} has the expected holder: {:?}", self.holders(address));
+        wait_until_with_message(TIMEOUT, poll, message).0
+    }
+
+    /// Returns the name of the node that responds to the client at `address`.
+    pub(crate) fn request(&self, address: &str) -> Option<String> {
+        let target = (address.parse::<IpAddr>().unwrap(), 80).into();
+        Some(self.client.host.run_inside(|| crate::harness::node::http_get(target, "/"))?.1)
+    }
+
+    #[track_caller]
+    pub(crate) fn wait(&self, description: &str, condition: impl Fn() -> bool) {
+        let views = || self.nodes.iter().map(|node| format!("\n{}", node.api_view("ips")));
+        let message = || description.to_owned() + &views().collect::<String>();
+        wait_until_with_message(TIMEOUT, || condition().then_some(()), message);
+    }
+
+    /// Runs a `tidegate` command against a node. Returns whether it succeeded, and its output.
+    pub(crate) fn cli(&self, index: usize, line: &str) -> (bool, String) {
+        let (node, mut command) = (&self.nodes[index], Command::new(binary()));
+        command.args(line.split_whitespace()).current_dir(node.config_path().parent().unwrap());
+        command.env("TIDEGATE_ADMIN", format!("http://{}", node.admin));
+        let output = node.host.run_inside(|| try_run(&mut command, TIMEOUT)).unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.success(), text)
+    }
+
+    /// Returns the term of the first address, which increases with each move.
+    pub(crate) fn term(&self, index: usize) -> u64 {
+        self.nodes[index].api_view("ips")["ips"][0]["term"].as_u64().unwrap()
+    }
+}

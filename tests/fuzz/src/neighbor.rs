@@ -1,0 +1,15 @@
+//! ARP and Neighbor Discovery packets from other hosts.
+
+use tidegate::net::neighbor::packet::owner;
+
+/// The addresses that the packets may claim.
+pub const ADDRESSES: [&str; 2] = ["10.0.0.100", "fd00::100"];
+
+/// Searches a packet for a claim. A hardware address that is found must come from the packet.
+pub fn fuzz(bytes: &[u8]) {
+    for address in ADDRESSES {
+        if let Some(mac) = owner(bytes, address.parse().unwrap()) {
+            assert!(bytes.windows(mac.len()).any(|window| window == mac));
+        }
+    }
+}
