@@ -33,3 +33,9 @@ cluster:
   # Lists all three nodes by service name. A node skips its own entry.
   peers: ["node1:9090", "node2:9090", "node3:9090"]
   node_name: node1
+  # This sample key is public. Create your own with `tidegate keys generate`.
+  keys_file: sample.keys
+
+# One node holds this address, and another takes it over if that node fails.
+floating_ips:
+  - address: 172.30.77.100

@@ -187,7 +187,10 @@ fn cluster_configs_load_and_nodes_share_one_digest() {
         if !needs_certificates {
             assert_show_round_trips(&loaded, file.parent().unwrap(), &file.display().to_string());
         }
-        assert_eq!(loaded.warnings, [], "{}", file.display());
+        // Git cannot store the permissions that a key file should have.
+        let warnings =
+            loaded.warnings.iter().filter(|w| !w.message.contains("sample.keys is readable"));
+        assert_eq!(warnings.count(), 0, "{}: {:?}", file.display(), loaded.warnings);
         if let Some(cluster) = &loaded.plan.cluster {
             let name = file.file_stem().unwrap().to_string_lossy();
             assert_eq!(*cluster.node_name.0, *name);

@@ -17,3 +17,7 @@ cluster:
   state_dir: /var/lib/tidegate        # keeps the node ID, generation and known peers across restarts
   node_name: lb1                      # (node)
   peers: []                           # (node) empty on the first node; on the others: ["10.0.0.1:9090"]
+# Uncomment the following lines for a floating IP, after step 7 of README.md.
+#  keys_file: /etc/tidegate/cluster.keys
+#floating_ips:
+#  - address: 10.0.0.100

@@ -236,6 +236,11 @@ fn cluster_survives_node_kill_and_pause() {
     }
     report(&format!("compose: three alive {startup_time:.2?} after up"));
 
+    let first_admin = AdminClient::from_container(&nodes[0]);
+    wait_until("a node holds the floating IP", STATE_TIMEOUT, || {
+        first_admin.api_view("ips")["ips"][0]["holder"].is_string().then_some(())
+    });
+
     // Kill and restart a node.
     let start = Instant::now();
     let load = cluster.start_load(&[0, 1]);
