@@ -22,9 +22,11 @@ pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
             configured.notified().await;
             continue;
         }
+        let previous = node.floating_ips.context.inputs.lock().health;
         let health = if node.is_waiting_for_peers() {
-            // The holder may be among the peers that have not been reached yet.
-            Fitness::Ineligible
+            // A new node stays ineligible, because it may not have reached the holder yet. A node
+            // that rejoins after a failed upgrade keeps its addresses.
+            previous
         } else if !workers_respond(&node).await {
             Fitness::Stalled
         } else if node.check_ready().is_err() {
@@ -32,7 +34,7 @@ pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
         } else {
             Fitness::Ready
         };
-        if node.floating_ips.context.inputs.lock().health != health {
+        if health != previous {
             node.floating_ips.update_inputs(|inputs| inputs.health = health);
         }
         drop(node);
