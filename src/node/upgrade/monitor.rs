@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::delegate::grant_token;
 use super::launch::send_signal;
-use super::link::{Incoming, Requests};
+use super::link::{Incoming, Link, Requests, Responder};
 use super::old_process::OldProcess;
 use super::protocol::{Report, Request};
 use super::state;
@@ -61,7 +61,9 @@ impl OldProcess {
                 }
                 Request::Exit(metrics) => {
                     self.state.lock().metrics = metrics;
-                    return responder.reply(()).await;
+                    // Return without yielding, or an earlier report could replace these metrics.
+                    tokio::spawn(reply_and_close(responder, Arc::clone(&self.link)));
+                    return;
                 }
                 _ => responder.fail("unexpected request".to_owned()).await,
             }
@@ -134,6 +136,11 @@ impl OldProcess {
         }
         std::future::pending().await
     }
+}
+
+/// Keeps `link` open until the reply has been written.
+async fn reply_and_close(responder: Responder, _link: Arc<Link>) {
+    responder.reply(()).await;
 }
 
 impl Node {
