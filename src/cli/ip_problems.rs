@@ -41,6 +41,14 @@ pub(super) fn find(plan: &Plan) -> Vec<IpProblem> {
         let found = inspect(plan, peer_holds).into_iter();
         problems.extend(found.map(|problem| describe(Some(plan.address), problem)));
     }
+    // The service may lack privileges that this process has.
+    for ip in running {
+        if let (Some(cause), Some(fix)) = (ip.problem, ip.fix)
+            && problems.iter().all(|known| known.cause != cause)
+        {
+            problems.push(IpProblem { address: Some(ip.address), cause, fix });
+        }
+    }
     problems
 }
 

@@ -43,6 +43,7 @@ pub struct Cluster {
     call_slots: Semaphore,
     thread: Option<JoinHandle<()>>,
     node: NodeId,
+    remembered_peers: usize,
     /// A duplicate of the lock of `state_dir`, for a successor process.
     state_lock: Mutex<Option<File>>,
 }
@@ -68,6 +69,11 @@ impl Cluster {
     /// Returns the client that workers use to request tokens and permits from key owners.
     pub fn owner_client(&self) -> Arc<dyn OwnerClient> {
         self.requests.clone()
+    }
+
+    /// The number of peers that `state_dir` listed at startup, whether or not they have responded.
+    pub fn remembered_peers(&self) -> usize {
+        self.remembered_peers
     }
 
     /// Whether a peer has responded, or no peers are configured.

@@ -69,6 +69,12 @@ impl Node {
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
         let Some(shared) = &self.shared_config else {
+            // Only a file that enables shared configuration may omit the rules.
+            if plan.rules.is_empty() {
+                let reason = "the file has no rules, and `cluster.shared_config` takes effect only \
+                              after a restart; restart the node, or keep its rules until then";
+                return self.reject_reload(&reason);
+            }
             return self.apply_loaded(plan, &warnings, path).await;
         };
         let outcome = match shared.with_active_rules(&plan) {

@@ -173,10 +173,14 @@ impl Election {
             } else if row.holds || recent.is_none() {
                 let is_known = recent.is_some_and(|peer| peer.row.holds);
                 holding.disturbances += 1;
-                holding.rivals += u64::from(row.holds && !is_known);
+                // A peer that was cut off may have held the address, and yielded before it was heard.
+                let was_cut_off =
+                    previous.as_ref().is_some_and(|peer| now >= peer.heard_at + UPGRADE_TIMEOUT);
+                holding.rivals += u64::from(row.holds && !is_known || was_cut_off);
             }
         } else if let Some(offer) = row.offer.filter(|offer| offer.to == self.local)
-            && is_current
+            // A node that held the address only briefly can have raised the term above the holder's.
+            && (is_current || self.remote_holder(now) == Some(from))
             && can_claim(self.fitness)
             && now >= self.stale_until
         {

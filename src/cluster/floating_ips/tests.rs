@@ -226,3 +226,28 @@ fn addresses_are_spread_evenly_unless_nodes_are_listed() {
     assert_eq!(first(&plan(1, &["n3", "n1"])), "n3");
     assert_eq!(plan(1, &["n3", "n1"]).priority(&"n2".into()), None);
 }
+
+#[test]
+fn holder_can_hand_over_after_an_isolated_node_has_raised_the_term() {
+    let mut sim = Simulation::start(0, 3, false);
+    let now = sim.now;
+    let raised = sim.nodes[1].election.row(now);
+    let raised = crate::cluster::wire::records::HeartbeatRow { term: raised.term + 1, ..raised };
+    sim.nodes[2].election.receive(now, id(1), raised, Duration::from_millis(350));
+    sim.run(500);
+    assert_eq!(sim.holders(), [0]);
+    sim.nodes[0].election.move_to(sim.now, id(2)).unwrap();
+    sim.run(500);
+    assert_eq!(sim.holders(), [2]);
+}
+
+#[test]
+fn peer_that_was_cut_off_counts_as_a_possible_rival() {
+    let mut sim = Simulation::start(0, 2, false);
+    let rivals = |sim: &Simulation| sim.nodes[0].election.holding().unwrap().rivals;
+    for (pause, expected) in [(1500, 0), (3000, 1)] {
+        sim.pause(1, pause);
+        sim.run(pause + 500);
+        assert_eq!(rivals(&sim), expected, "after {pause} ms");
+    }
+}

@@ -63,6 +63,7 @@ impl Cluster {
         let inherited_address = inherited.as_ref().and_then(|identity| identity.address);
         let LoadedState { node, state, state_writer, state_lock } =
             load_state(&plan, &deps.overrides, inherited)?;
+        let remembered_peers = state.peers.len();
         let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
         let usage_store =
             plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
@@ -145,6 +146,7 @@ impl Cluster {
             call_slots,
             thread,
             node,
+            remembered_peers,
             state_lock,
         };
         match started.recv() {

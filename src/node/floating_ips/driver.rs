@@ -113,7 +113,7 @@ impl Driver {
         for plan in plans.iter() {
             let mut slot =
                 previous.remove(&plan.address).unwrap_or_else(|| Slot::new(plan.clone()));
-            slot.plan = plan.clone();
+            slot.set_plan(&self.context, plan.clone());
             self.slots.insert(plan.address, slot);
         }
         if let Ok(sockets) = &mut self.sockets {

@@ -39,6 +39,16 @@ impl Slot {
         Slot { plan, link: None, problem: None, retry_at: None, lease: None, acquisitions: 0 }
     }
 
+    /// Applies a reloaded plan. A changed hook replaces the pending calls of the previous one.
+    pub(super) fn set_plan(&mut self, context: &Context, plan: FloatingIpPlan) {
+        let previous = std::mem::replace(&mut self.plan, plan);
+        if let Some(lease) =
+            self.lease.as_ref().filter(|_| previous.on_change != self.plan.on_change)
+        {
+            context.hooks.run(&self.plan, Action::Acquire, &lease.link.name);
+        }
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         self.link.is_some()
     }

@@ -156,6 +156,10 @@ impl<'a> Context<'a> {
             (replica.desired().cloned(), pending.and_then(|(_, staged)| staged.cloned()))
         };
         Ok(match desired {
+            // The node's own rules may be long outdated, so they do not replace a damaged revision.
+            None if self.shared.was_damaged => {
+                (Plan { rules: Vec::new(), ..self.shared.file_plan() }, ActiveRules::Nothing)
+            }
             None => (self.shared.file_plan(), ActiveRules::File),
             Some(revision) => {
                 let staged = match staged {

@@ -15,7 +15,8 @@ use crate::base::events::EventKind;
 use crate::base::{NodeId, time};
 use crate::cluster::MemberView;
 use crate::cluster::replication::{
-    Coordinator, Digest, History, Mode, Objection, Request, Response, Revision, RevisionId, Step,
+    Coordinator, Digest, History, Mode, Objection, Phase, Progress, Request, Response, Revision,
+    RevisionId, Step,
 };
 use crate::config::bundle::{Bundle, Extraction};
 use crate::node::instance::Node;
@@ -98,6 +99,8 @@ impl Context<'_> {
         })?;
         let changes = run_blocking(move || Ok(report::differences(&staged.base, &staged.plan)));
         let changes = changes.await.map_err(CommandError::Conflict)?;
+        // An unconfirmed node may know only a part of the members.
+        let is_confirmed = self.shared.replica.lock().is_confirmed();
         let revision = Revision {
             number: 0,
             id: RevisionId(rand::random()),
@@ -106,7 +109,7 @@ impl Context<'_> {
             coordinator: local,
             coordinator_name: self.node.name.to_string(),
             created_ms: time::unix_ms(),
-            has_majority: Coordinator::has_majority(&reachability),
+            has_majority: is_confirmed && Coordinator::has_majority(&reachability),
             restores,
             summary: report::summarize(&changes),
         };
@@ -227,6 +230,12 @@ impl Context<'_> {
                     Ok(_) => Err(Objection::Unavailable("sent an invalid response".to_owned())),
                     Err(objection) => Err(objection),
                 };
+                if let (Phase::Abort, Err(objection)) = (phase, &result)
+                    && coordinator.nodes().get(&node) == Some(&Progress::Activated)
+                {
+                    let warning = format!("the rollback is not confirmed: {}", objection.message());
+                    recorder.add_warnings(node, vec![warning]);
+                }
                 results.push((node, result));
             }
             recorder.end_phase(time::now(), phase);

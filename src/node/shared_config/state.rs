@@ -53,6 +53,8 @@ pub(in crate::node) struct SharedConfig {
     pub(super) activation_error: Mutex<Option<String>>,
     /// Why the newest revision cannot be read or written.
     pub(super) store_error: Mutex<Option<String>>,
+    /// Whether the stored history was unreadable at startup.
+    pub(super) was_damaged: bool,
     /// Peer processes that do not take part, and are not contacted again.
     pub(super) unsupported: Mutex<HashMap<Actor, Objection>>,
     /// Held while this node coordinates a change.
@@ -137,6 +139,7 @@ impl SharedConfig {
             file_plan: ArcSwap::from_pointee(plan.clone()),
             probation: Mutex::default(),
             activation_error: Mutex::default(),
+            was_damaged: store_error.is_some(),
             store_error: Mutex::new(store_error),
             unsupported: Mutex::default(),
             apply_lock: tokio::sync::Mutex::default(),

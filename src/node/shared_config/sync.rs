@@ -115,6 +115,9 @@ impl Context<'_> {
         status: &PeerStatus,
         known_members: usize,
     ) {
+        // Nodes that restart behind a partition do not list the peers on the other side.
+        let remembered = self.node.cluster.as_ref().map_or(0, |cluster| cluster.remembered_peers());
+        let known_members = known_members.max(remembered + 1);
         let observe = || self.shared.replica.lock().observe(requested_at, status, known_members);
         if !observe() {
             return;

@@ -192,6 +192,14 @@ impl Attempt<'_> {
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let node = self.node;
         node.floating_ips.suspend();
+        // A new process fetches a shared configuration only after it has taken over.
+        if prepared.listeners.is_empty() && !node.plan().rules.is_empty() {
+            return Err(
+                "the new process would have no rules; keep the rules in the file until the \
+                        node has received the shared configuration"
+                    .to_owned(),
+            );
+        }
         let keeps_membership = prepared.membership == node.membership();
         if let Some(cluster) = node.cluster.as_ref().filter(|_| !keeps_membership) {
             cluster.leave().await;

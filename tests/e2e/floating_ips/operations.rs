@@ -120,6 +120,12 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
     assert!(site.nodes[old].metric("tidegate_floating_ip_hook_failures_total", &[]) >= Some(1.0));
     install_script(&site, "hook", "exit 0");
     site.wait("the retry succeeds", || !site.cli(old, "ips").1.contains("warning"));
+
+    let replacement =
+        install_script(&site, "other", r#"echo "other $1" >> "$(dirname "$0")/hook.log""#);
+    let config = site.config(old, &format!("{{ address: {V4}, on_change: {replacement} }}"));
+    site.nodes[old].replace_config(&config);
+    site.wait("the new hook has run", || hook_calls(&site).contains(&"other acquire".to_owned()));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Killed nodes, partitions, damaged state and nodes without the feature.
 
 use std::net::TcpListener;
+use std::time::Duration;
 use std::{fs, thread};
 
 use super::site::{REQUIREMENTS, Site, rules, runs};
-use crate::harness::acquire_permit;
+use crate::harness::{acquire_permit, wait_until};
 
 #[test]
 #[ignore = "needs root"]
@@ -122,4 +123,22 @@ fn node_without_shared_configuration_blocks_an_apply_unless_it_is_forced() {
     site.nodes[2].run("apply blue.yaml").expect(false, &["does not use shared configuration"]);
     site.nodes[0].run("apply blue.yaml --force").expect(true, &[expected, "active on 2 of 3"]);
     assert_eq!(site.nodes[2].backend().as_deref(), Ok("green"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn minority_that_restarts_alone_stays_unconfirmed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(4);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    for node in &site.nodes[..2] {
+        wait_until("the peers are saved", Duration::from_secs(60), || {
+            let state = fs::read_to_string(node.dir.path().join("state/state.json")).ok()?;
+            (state.matches("seen_ms").count() == 3).then_some(())
+        });
+    }
+    site.nodes.iter_mut().for_each(|node| node.kill());
+    site.nodes[..2].iter_mut().for_each(|node| node.start());
+    site.nodes[0].wait_for(|status| runs(status, 1) && status["gossip"]["alive"] == 2);
+    site.nodes[0].run("apply green.yaml").expect(false, &["may be outdated"]);
 }

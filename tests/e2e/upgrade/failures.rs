@@ -102,3 +102,22 @@ fn pid_1_of_a_container_is_not_upgraded() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && error.contains("PID 1 of a container"), "{error}");
 }
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn enabling_shared_configuration_without_rules_keeps_the_listeners() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let backend = Backend::http("b");
+    let (config, web) = config(&backend);
+    let mut node = UpgradableNode::start("n", &config);
+    tidegate::cli::keys::generate(&node.path("keys")).unwrap();
+    let gossip = free_loopback_addr();
+    node.replace_config(&format!(
+        "cluster: {{ bind_addr: '{gossip}', keys_file: keys, state_dir: state, shared_config: true }}"
+    ));
+    for command in ["reload", "upgrade"] {
+        let error = node.command(command).unwrap_err();
+        assert!(error.contains("no rules"), "{error}");
+        assert_eq!(get(web, "/"), 200);
+    }
+}
