@@ -36,5 +36,5 @@ fn interface_name(text: &str) -> Result<(), Problem> {
         return Ok(());
     }
     let message = format!("{} is not an interface name", quote(text));
-    Err(Problem::new(message, "write a name that `ip link` lists, such as `eth0`"))
+    Err(Problem::new(message, "write the name of a network interface of this host, such as `eth0`"))
 }
