@@ -26,6 +26,6 @@ def reply(request_id: int, result: dict[str, object]) -> None:
 
 
 reply(read_request(), {"version": "9.9.9"})
-reply(read_request(), {"membership": {"label": "default", "address": sys.argv[1]}, "listeners": []})
+reply(read_request(), {"membership": {"label": "default", "address": sys.argv[1]}, "listeners": ["0.0.0.0:80"]})
 read_request()
 sys.exit(7)
