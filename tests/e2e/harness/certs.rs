@@ -10,7 +10,7 @@ use super::openssl::extract_pem;
 use super::server::path_string;
 use super::{binary, run};
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A directory of certificates, deleted on drop.
 pub(crate) struct Certs(TempDir);

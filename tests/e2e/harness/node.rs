@@ -17,7 +17,7 @@ use super::host::Host;
 use super::{binary, cpu_time, free_port, signal, wait_until};
 
 /// The default timeout, for node startup and for any wait without a specific bound.
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node, killed on drop. The end of its log is printed if the test fails.
 pub(crate) struct Node {

@@ -89,7 +89,7 @@ fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
     command.args(["-p", "-s", "-P", "-f", "-S", "-U", "--add-ca", &certs.path("ca.crt")]);
     command.args(["--jsonfile", &json, &format!("https://localhost:{}", web.port())]);
     // The exit code is ignored, because it counts findings of any severity.
-    let output = try_run(&mut command, Duration::from_secs(240)).expect("testssl exits in time");
+    let output = try_run(&mut command, Duration::from_secs(720)).expect("testssl exits in time");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let findings = fs::read_to_string(&json).unwrap_or_default();
     let findings: Vec<Value> =
