@@ -95,7 +95,7 @@ fn watchdog_pings_continue_when_descriptors_are_exhausted() {
     manager.0.set_nonblocking(true).unwrap();
     while manager.0.recv(&mut [0]).is_ok() {}
     manager.0.set_nonblocking(false).unwrap();
-    manager.0.set_read_timeout(Some(DEFAULT_TIMEOUT / 2)).unwrap();
+    manager.0.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
     for _ in 0..2 {
         manager.receive_until("WATCHDOG=1");
     }
