@@ -203,7 +203,7 @@ pub struct NodeRow {
     pub drift: bool,
     /// When the configuration drift began, if known.
     pub drift_since: Option<f64>,
-    /// Its revision; `None` if it does not use shared configuration or did not respond.
+    /// The node's revision; `None` if the node does not use shared configuration or did not respond.
     #[serde(default)]
     pub shared_config: Option<super::shared_config::SharedConfigStatus>,
     /// The floating IPs that the node holds.

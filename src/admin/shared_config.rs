@@ -126,11 +126,11 @@ pub struct Difference {
 pub struct NodeVerdict {
     /// The node's name.
     pub node: String,
-    /// Its result.
+    /// The node's result.
     pub result: NodeResult,
-    /// Its errors, one per line.
+    /// The node's errors, one per line.
     pub message: Option<String>,
-    /// Its warnings about the bundle.
+    /// The node's warnings about the bundle.
     pub warnings: Vec<String>,
 }
 
@@ -232,9 +232,9 @@ pub struct ConfigHistory {
 /// One committed revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionInfo {
-    /// Its number.
+    /// The revision number.
     pub revision: u64,
-    /// Its ID, in hexadecimal.
+    /// The revision ID, in hexadecimal.
     pub id: String,
     /// The ID of the revision that it replaced.
     pub parent_id: Option<String>,

@@ -106,7 +106,7 @@ impl Objection {
 pub struct PeerStatus {
     /// The reporting node.
     pub node: NodeId,
-    /// Its newest committed revision.
+    /// The node's newest committed revision.
     pub head: Option<Revision>,
     /// Whether it has compared that revision with the cluster since it started.
     pub confirmed: bool,

@@ -52,7 +52,7 @@ struct Attempt<'a> {
 impl Node {
     /// Starts `binary` and hands the node over to it. Returns `None` if this process keeps running
     /// the node. If `stop` resolves first, the upgrade is canceled. If it resolves too late for that,
-    /// the new process is told to stop instead.
+    /// the new process receives SIGTERM instead.
     pub(in crate::node) async fn upgrade(
         self: &Arc<Self>,
         request: UpgradeRequest,

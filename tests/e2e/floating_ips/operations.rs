@@ -168,7 +168,7 @@ fn failed_upgrade_keeps_the_address() {
     site.wait_holder(V4, |holder| holder == 0);
     let term = site.term(0);
 
-    // This successor exits when it is told to take over, after gossip has been suspended.
+    // This successor exits when it receives the takeover request, after gossip has been suspended.
     let successor = crate::harness::repo_root().join("tests/e2e/upgrade/crashing_successor.py");
     fs::remove_file(&path).unwrap();
     install_script(&site, "tidegate", &format!("exec python3 {successor:?} 10.0.0.1:9090"));
