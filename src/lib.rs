@@ -10,6 +10,7 @@
 //! 5  config      admin          configuration parsing         |  metrics, API and tables
 //! 4  proxy                      connection and request handling
 //! 3  upstream    cluster        pools and connecting          |  membership and gossip
+//!    acme                       certificates from an ACME CA
 //! 2  net                        sockets, listeners, TLS, relay, splice, DNS
 //! 1  balance  health  http  auth  traffic  crdt        decision logic without I/O
 //! 0  base                       types that all modules share
@@ -50,6 +51,9 @@ pub mod traffic;
 pub mod cache;
 pub mod net;
 
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod acme;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod cluster;

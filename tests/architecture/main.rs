@@ -24,6 +24,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("net", 2),
     ("upstream", 3),
     ("cluster", 3),
+    ("acme", 3),
     ("proxy", 4),
     ("config", 5),
     ("admin", 5),
