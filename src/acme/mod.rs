@@ -2,12 +2,16 @@
 //!
 //! This module knows nothing about listeners or peers. `node::acme` connects it to both.
 
+mod ca;
+mod connect;
+mod dns;
 mod order;
 
 mod plan;
 
 mod status;
 
+pub use ca::Ca;
 pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
     RenewalWindow,

@@ -203,6 +203,16 @@ impl Resolver {
         Err(ResolveError::NoAddress(Arc::clone(name)))
     }
 
+    /// Returns the target of the CNAME record of exactly this name, if it has one.
+    #[cfg(feature = "node")]
+    pub(crate) async fn alias_target(
+        &self,
+        name: &hickory_resolver::proto::rr::Name,
+    ) -> Result<Option<hickory_resolver::proto::rr::Name>, String> {
+        let servers = self.name_servers().map_err(|error| error.to_string())?;
+        servers.alias_target(name).await
+    }
+
     /// Returns the name servers, rebuilding them if the configuration file has changed.
     fn name_servers(&self) -> Result<Arc<NameServers>, ResolveError> {
         let (path, environment, port, current) = match &*self.servers {

@@ -82,6 +82,27 @@ impl NameServers {
         }
         DnsAnswer::Failed(errors.join("; "))
     }
+
+    /// Looks up the CNAME record of exactly this name, using the first server that answers.
+    #[cfg(feature = "node")]
+    pub(super) async fn alias_target(&self, name: &Name) -> Result<Option<Name>, String> {
+        use hickory_resolver::proto::rr::RData;
+
+        let mut last_error = String::new();
+        for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
+            match Box::pin(self.servers[index].lookup(name.clone(), RecordType::CNAME)).await {
+                Ok(found) => {
+                    return Ok(found.answers().iter().find_map(|record| match &record.data {
+                        RData::CNAME(target) if record.name == *name => Some(target.0.clone()),
+                        _ => None,
+                    }));
+                }
+                Err(error) if is_negative_answer(&error) => return Ok(None),
+                Err(error) => last_error = format!("{}: {error}", self.settings.servers[index]),
+            }
+        }
+        Err(last_error)
+    }
 }
 
 /// Whether the server gave a negative answer (NXDOMAIN or NODATA). A referral is not one: it only

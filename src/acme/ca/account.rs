@@ -1,0 +1,152 @@
+//! Account registration, and the public operations on an account.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use instant_acme::{Error, ExternalAccountKey, NewAccount};
+use parking_lot::Mutex;
+use rustls::pki_types::PrivatePkcs8KeyDer;
+
+use super::certificate::renewal_id;
+use super::error::failed;
+use super::http::Client;
+use super::issue::Issuance;
+use crate::acme::order::{
+    Account, Failure, FailureKind, Issued, Journal, PendingOrder, RenewalWindow,
+};
+use crate::acme::plan::{IssuerPlan, Secret};
+use crate::base::time;
+use crate::net::Resolver;
+
+/// The directory is fetched again after this time, because CAs add profiles and move endpoints.
+const DIRECTORY_TTL: Duration = Duration::from_secs(3600);
+
+/// One account at one CA. Cheap to clone. Every future may be dropped at any point.
+#[derive(Clone)]
+pub struct Ca(Arc<Shared>);
+
+struct Shared {
+    client: Client,
+    resolver: Resolver,
+    directory: String,
+    account: Account,
+    /// The library's handle, which contains the directory, and the time it was fetched.
+    session: Mutex<(instant_acme::Account, Instant)>,
+}
+
+impl Ca {
+    /// Creates an account with a new key, and agrees to the CA's terms of service.
+    pub async fn register(issuer: &IssuerPlan, resolver: &Resolver) -> Result<Account, Failure> {
+        let contact = issuer.email.as_deref().map(mailto);
+        let contact = contact.as_deref();
+        let request = NewAccount {
+            contact: contact.as_slice(),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let eab = issuer.eab.as_ref();
+        let eab = eab.map(|eab| ExternalAccountKey::new(eab.key_id.clone(), eab.key.expose()));
+        let client = Box::new(Client::new(issuer, resolver));
+        let builder = instant_acme::Account::builder_with_http(client);
+        let (account, credentials) =
+            Box::pin(builder.create(&request, issuer.directory.clone(), eab.as_ref()))
+                .await
+                .map_err(|error| failed("register an account", error))?;
+        let key = Secret::new(credentials.private_key().secret_pkcs8_der().to_vec());
+        Ok(Account { url: account.id().to_owned(), key })
+    }
+
+    /// Fetches the directory. The CA does not check `account` until it is used.
+    pub async fn open(
+        issuer: &IssuerPlan,
+        resolver: &Resolver,
+        account: &Account,
+    ) -> Result<Ca, Failure> {
+        let client = Client::new(issuer, resolver);
+        let session = open_session(&client, &issuer.directory, account).await?;
+        Ok(Ca(Arc::new(Shared {
+            client,
+            resolver: resolver.clone(),
+            directory: issuer.directory.clone(),
+            account: account.clone(),
+            session: Mutex::new((session, time::now())),
+        })))
+    }
+
+    /// Replaces or removes the account's contact address.
+    pub async fn update_contact(&self, email: Option<&str>) -> Result<(), Failure> {
+        let contact = email.map(mailto);
+        let contact = contact.as_deref();
+        let session = self.session().await?;
+        let result = session.update_contacts(contact.as_slice()).await;
+        result.map_err(|error| failed("update the account's email address", error))
+    }
+
+    /// Requests the renewal window of the PEM `chain`. Returns `None` if the CA does not provide
+    /// renewal information.
+    pub async fn renewal_window(&self, chain: &str) -> Result<Option<RenewalWindow>, Failure> {
+        let Some(id) = renewal_id(chain) else { return Ok(None) };
+        let session = self.session().await?;
+        let (info, retry_after) = match session.renewal_info(&id).await {
+            Ok(response) => response,
+            Err(Error::Unsupported(_)) => return Ok(None),
+            Err(error) => return Err(failed("fetch renewal information", error)),
+        };
+        let window = info.suggested_window;
+        // RFC 9773, section 4.2, requires treating such a window like a failed request.
+        if window.end <= window.start {
+            let message = "the CA's renewal window does not end after its start";
+            return Err(Failure::new(FailureKind::Rejected, message));
+        }
+        let millis = |nanos: i128| u64::try_from(nanos / 1_000_000).unwrap_or(0);
+        Ok(Some(RenewalWindow {
+            start_ms: millis(window.start.unix_timestamp_nanos()),
+            end_ms: millis(window.end.unix_timestamp_nanos()),
+            retry_after,
+        }))
+    }
+
+    /// Obtains a certificate for `name`. Resumes `pending` if possible, and otherwise creates an
+    /// order. If a challenge fails, the next type in `issuer.challenges` is attempted.
+    ///
+    /// `previous` is the certificate to replace. The order is saved to `journal` before validation
+    /// and before finalization. After a temporary failure it remains there and can be resumed.
+    pub async fn issue(
+        &self,
+        name: &str,
+        issuer: &IssuerPlan,
+        previous: Option<&Issued>,
+        pending: Option<PendingOrder>,
+        journal: &impl Journal,
+    ) -> Result<Issued, Failure> {
+        let session = self.session().await?;
+        let issuance = Issuance::new(&session, &self.0.resolver, name, issuer, previous, journal);
+        Box::pin(issuance.run(pending)).await
+    }
+
+    async fn session(&self) -> Result<instant_acme::Account, Failure> {
+        let (session, fetched) = self.0.session.lock().clone();
+        if time::now() < fetched + DIRECTORY_TTL {
+            return Ok(session);
+        }
+        let session = open_session(&self.0.client, &self.0.directory, &self.0.account).await?;
+        *self.0.session.lock() = (session.clone(), time::now());
+        Ok(session)
+    }
+}
+
+async fn open_session(
+    client: &Client,
+    directory: &str,
+    account: &Account,
+) -> Result<instant_acme::Account, Failure> {
+    let key = PrivatePkcs8KeyDer::from(account.key.expose());
+    let builder = instant_acme::Account::builder_with_http(Box::new(client.clone()));
+    let session =
+        Box::pin(builder.from_parts(account.url.clone(), key, directory.to_owned())).await;
+    session.map_err(|error| failed("fetch the CA's directory", error))
+}
+
+fn mailto(email: &str) -> String {
+    format!("mailto:{email}")
+}

@@ -1,0 +1,11 @@
+//! The ACME client: one account at one CA. `instant-acme` builds and signs the requests.
+
+mod account;
+mod certificate;
+mod error;
+mod http;
+mod issue;
+mod poll;
+mod validate;
+
+pub use account::Ca;
