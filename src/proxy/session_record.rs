@@ -2,7 +2,7 @@
 //! exactly once when it ends for any reason.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,8 @@ pub(super) struct SessionRecord {
     pub(super) attempts: u8,
     /// The PROXY header marks the session as a health check from a proxy in front, not a client.
     pub(super) is_health_check: bool,
+    /// The rule's shadow limit would have rejected the connection.
+    pub(super) is_shadow_rejected: AtomicBool,
     /// Whether the session reached the dial step.
     dialed: bool,
     finished: bool,
@@ -76,6 +78,7 @@ impl SessionRecord {
             connect_us: 0,
             attempts: 0,
             is_health_check: false,
+            is_shadow_rejected: AtomicBool::new(false),
             dialed: false,
             finished: false,
             serves_requests: false,
@@ -202,6 +205,10 @@ impl SessionRecord {
                 outcome,
                 tls: self.tls.take(),
                 request: None,
+                shadow_limits: self
+                    .is_shadow_rejected
+                    .load(Relaxed)
+                    .then(|| Box::from(&*self.rule.plan.name.0)),
             });
         }
     }

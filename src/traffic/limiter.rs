@@ -267,6 +267,16 @@ impl Limiter {
         self.finish(decision)
     }
 
+    /// Like [`Limiter::admit`] for a shadow limit, but returns whether it would have rejected `client`.
+    pub(crate) fn would_reject(&self, client: LimitSubject<'_>, now: Instant) -> bool {
+        let is_rejected = matches!(self.decide(client, now), Decision::Refuse { .. });
+        if is_rejected {
+            self.record_refusal(client, now);
+            self.count_rejection();
+        }
+        is_rejected
+    }
+
     /// The client for querying the owner after [`Decision::Ask`].
     pub fn asker(&self) -> &dyn OwnerClient {
         let owner_client = || self.owner_client.get().map(|owner_client| &**owner_client);

@@ -44,6 +44,7 @@ mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
 mod quotas;
+mod rate_limit_service;
 mod reload;
 mod sandbox;
 mod scale;

@@ -20,12 +20,14 @@ mod grpc;
 #[path = "../support/grpc.rs"]
 mod grpc_peers;
 mod keys;
+mod limit_rejections;
 mod limited_clients;
 mod memory;
 mod metrics;
 mod overrides;
 mod purges;
 mod queuing;
+mod raw_http;
 mod reload;
 mod retries;
 mod route_overrides;

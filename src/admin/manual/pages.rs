@@ -45,6 +45,7 @@ pub(super) static ALL: &[Document] = documents![
     "operations",
     "performance",
     "quick-start",
+    "rate-limit-service",
     "rate-limiting",
     "reference",
     "reloads",

@@ -23,6 +23,7 @@ section! {
         on_partition: OnPartition = OnPartition::Full => guard(OnPartition::KIND, FULL_RATE);
         on_isolated: OnIsolated = OnIsolated::LocalFull => guard(OnIsolated::KIND, FULL_RATE);
         action: Action = Action::Reject => optional(Action::KIND);
+        status: Option<u16> => optional(Int(400, 599)), omit_if "Option::is_none";
         delay_queue: Option<u32> => optional(COUNT);
         delay_max: Option<Scalar<Duration>> => optional(TIMEOUT);
         ipv6_prefix: u8 = traffic::IPV6_PREFIX => optional(Int(1, 128));

@@ -55,6 +55,7 @@ pub(super) fn rate_limits(
             header,
             per_user,
             advertise_quota,
+            status: limit.status.unwrap_or(429),
         });
     }
     plans
@@ -86,6 +87,7 @@ fn rate_limit(
             }
         }
     }
+    check_status(limit, context.rule.protocol, field_path, diagnostics);
     Some(LimitPlan {
         algorithm: algorithm(limit, context.rule.protocol, field_path, diagnostics)?,
         id: LimitId::of_rule(context.name),
@@ -115,6 +117,23 @@ fn rate_limit(
         max_keys: limit.max_keys,
         sharing: sharing(limit),
     })
+}
+
+/// Reports a `status` on a limit that never sends a response.
+fn check_status(
+    limit: &file::RateLimit,
+    protocol: Protocol,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let field = format!("{field_path}.status");
+    if limit.status.is_some() && protocol == Protocol::Tcp {
+        let hint = "write `protocol: http` in the rule, or remove it";
+        diagnostics.error(&field, "a TCP rule sends no HTTP responses", hint);
+    } else if limit.status.is_some() && limit.action == file::Action::Drop {
+        let message = "has no effect, because `action: drop` sends no response";
+        diagnostics.warn(&field, message, "remove one of them");
+    }
 }
 
 /// Converts the settings that control how cluster nodes share a rate limit.

@@ -48,6 +48,9 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
     if let Some(request) = &record.request {
         write_request_fields(&mut line, request);
     }
+    if let Some(limits) = &record.shadow_limits {
+        line.text("shadow_rejected_by", Some(&**limits));
+    }
     line.finish();
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Record {
     pub(crate) tls: Option<Box<TlsDetails>>,
     /// `None` for a TCP session.
     pub(crate) request: Option<RequestDetails>,
+    /// The comma-separated names of the shadow limits that would have rejected the client.
+    pub(crate) shadow_limits: Option<Box<str>>,
 }
 
 /// The additional fields of an HTTP request.

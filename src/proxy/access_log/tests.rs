@@ -22,6 +22,7 @@ fn sample_record(reason: Reason, backend: Option<&str>) -> Record {
         outcome: Outcome::new(reason, Side::Client),
         tls: None,
         request: None,
+        shadow_limits: None,
     }
 }
 

@@ -44,6 +44,7 @@ pub(super) struct RequestRecord<'c> {
 struct LogFields {
     details: RequestDetails,
     client: ClientAddr,
+    shadow_limits: Option<Box<str>>,
     /// Body bytes. They are atomic because a relay counts them through a shared reference.
     up: AtomicU64,
     down: AtomicU64,
@@ -58,6 +59,7 @@ impl<'c> RequestRecord<'c> {
             Box::new(LogFields {
                 details: RequestDetails { strings, version, route, ..Default::default() },
                 client: request.client,
+                shadow_limits: None,
                 up: AtomicU64::new(0),
                 down: AtomicU64::new(0),
             })
@@ -81,6 +83,15 @@ impl<'c> RequestRecord<'c> {
     pub(super) fn set_user(&mut self, name: &str) {
         if let Some(log_fields) = &mut self.log_fields {
             log_fields.details.user = Some(name.into());
+        }
+    }
+
+    /// Sets the names of the shadow limits that would have rejected the request.
+    pub(super) fn set_shadow_limits<'n>(&mut self, names: impl Iterator<Item = &'n str>) {
+        if let Some(log_fields) = &mut self.log_fields {
+            let mut names = Vec::from_iter(names);
+            names.sort_unstable();
+            log_fields.shadow_limits = (!names.is_empty()).then(|| names.join(",").into());
         }
     }
 
@@ -162,7 +173,7 @@ impl<'c> RequestRecord<'c> {
             shard.record_request_failure(Reason::NoLocalPort);
         }
         let Some(log_fields) = self.log_fields.take() else { return };
-        let LogFields { mut details, client, up, down } = *log_fields;
+        let LogFields { mut details, client, shadow_limits, up, down } = *log_fields;
         (details.status, details.reason, details.first_byte) =
             (status, reason.label(), self.first_byte);
         details.grpc_status = grpc.map(GrpcStatus::name);
@@ -184,6 +195,7 @@ impl<'c> RequestRecord<'c> {
             outcome: Outcome::new(Reason::Ok, side),
             tls: self.session.tls.clone(),
             request: Some(details),
+            shadow_limits,
         });
     }
 }

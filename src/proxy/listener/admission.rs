@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -40,6 +41,20 @@ pub(in crate::proxy) async fn check_rate_limit(
         }
         decision => decision,
     }
+}
+
+/// Counts the connection if `limiter` is a shadow limit, and marks it in `record` if it is over that
+/// limit. Returns `false`, and counts nothing, for a limit that is enforced.
+pub(super) fn admit_in_shadow_mode(
+    limiter: &Limiter,
+    client: LimitSubject<'_>,
+    record: &SessionRecord,
+) -> bool {
+    let is_shadow = limiter.plan().shadow;
+    if is_shadow && limiter.would_reject(client, time::now()) {
+        record.is_shadow_rejected.store(true, Relaxed);
+    }
+    is_shadow
 }
 
 /// Admits a request under all of its rate limits or under none, and takes no token if cancelled. It
@@ -328,6 +343,7 @@ mod tests {
                 header: None,
                 per_user: false,
                 advertise_quota: false,
+                status: 429,
             };
             Arc::new(RequestLimit::new(plan, (1, 2), time::now(), |_| {}))
         }))

@@ -211,6 +211,7 @@ impl Client {
         if let Some(limiter) = &rule.limiter
             && rule.http.is_none()
             && limiter.plan().key != LimitKey::Identity
+            && !admission::admit_in_shadow_mode(limiter, ip.into(), record)
             && let Decision::Refuse { retry_after } =
                 admission::check_rate_limit(limiter, ip.into()).await
         {
@@ -305,6 +306,9 @@ impl Authenticated {
         record: &SessionRecord,
     ) -> Result<Authenticated, PendingClose> {
         let subject = LimitSubject { address: record.client.ip(), identity: record.identity() };
+        if admission::admit_in_shadow_mode(limiter, subject, record) {
+            return Ok(self);
+        }
         let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, subject).await
         else {
             return Ok(self);

@@ -159,7 +159,14 @@ mod tests {
             let algorithm = Algorithm::TokenBucket(Quota { rate: size / period, burst: size });
             let limit = LimitPlan { id: LimitId(position as u64), ..test_support::plan(algorithm) };
             let name = position.to_string().into();
-            RequestLimitPlan { name, limit, header: None, per_user: false, advertise_quota: false }
+            RequestLimitPlan {
+                name,
+                limit,
+                header: None,
+                per_user: false,
+                advertise_quota: false,
+                status: 429,
+            }
         };
         let plans: Vec<_> = limits.iter().enumerate().map(plan).collect();
         let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});

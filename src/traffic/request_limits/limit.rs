@@ -22,6 +22,8 @@ pub struct RequestLimitPlan {
     pub per_user: bool,
     /// Whether responses to admitted requests advertise the remaining quota. Rejections always do.
     pub advertise_quota: bool,
+    /// The status of a rejection.
+    pub status: u16,
 }
 
 impl RequestLimitPlan {

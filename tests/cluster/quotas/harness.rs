@@ -119,6 +119,7 @@ impl Harness {
                 header: None,
                 per_user: false,
                 advertise_quota: false,
+                status: 429,
             };
             let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
             load_limits(&plans, &previous, origin, |plan| {

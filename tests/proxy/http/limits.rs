@@ -57,6 +57,7 @@ async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: boo
         header: None,
         per_user: false,
         advertise_quota: advertise,
+        status: 429,
     };
     let limit = Arc::new(RequestLimit::new(limit, (1, 2), Instant::now(), |_| {}));
     let snapshot = proxy.snapshot.current();

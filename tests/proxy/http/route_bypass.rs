@@ -52,6 +52,7 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
         header,
         per_user: false,
         advertise_quota: false,
+        status: 429,
     };
     let snapshot = proxy.snapshot.current();
     let rule = &snapshot.rules[0];

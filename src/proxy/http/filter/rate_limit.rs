@@ -13,7 +13,9 @@ use crate::proxy::http::route::RouteParts;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::Reason;
-use crate::traffic::request_limits::{LimitExceeded, RemainingQuota, RequestLimits};
+use crate::traffic::request_limits::{
+    LimitExceeded, RemainingQuota, RequestLimits, ShadowRejections,
+};
 use crate::traffic::{Action, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
@@ -51,6 +53,7 @@ impl RateLimitFilter {
             Ok(shadow_rejections) if shadow_rejections.is_empty() => Ok(()),
             Ok(shadow_rejections) => {
                 shadow_rejections.limits().for_each(|limit| self.record_rejection(cx, limit));
+                self.log_shadow_rejections(cx, shadow_rejections);
                 Ok(())
             }
             Err(None) => Err(ProxyError::CLIENT_GONE.into()),
@@ -94,11 +97,21 @@ impl RateLimitFilter {
 
     /// The reply to a request that exceeded a limit.
     pub(super) fn reject(&self, exceeded: LimitExceeded) -> Reply {
-        if self.limits.get(exceeded.limit).limiter().plan().action == Action::Drop {
+        let plan = self.limits.get(exceeded.limit).plan();
+        if plan.limit.action == Action::Drop {
             return ProxyError::DROPPED.into();
         }
         let seconds = u32::try_from(exceeded.retry_after_seconds()).unwrap_or(u32::MAX);
-        ProxyError::client(429, Reason::RateLimited).with_retry_after(seconds).into()
+        ProxyError::client(plan.status, Reason::RateLimited).with_retry_after(seconds).into()
+    }
+
+    /// Names the shadow limits that would have rejected the request in its access log entry.
+    pub(super) fn log_shadow_rejections(
+        &self,
+        cx: &mut RequestContext<'_>,
+        limits: ShadowRejections,
+    ) {
+        cx.record.set_shadow_limits(limits.limits().map(|index| self.limits.get(index).name()));
     }
 
     /// Records that the limit at `index` rejected the request, or would have in shadow mode.

@@ -91,6 +91,7 @@ async fn charge_limits(
     match admitted {
         Ok(shadow_rejections) => {
             shadow_rejections.limits().for_each(record_rejection);
+            filter.log_shadow_rejections(cx, shadow_rejections);
             Ok(())
         }
         Err(Some(exceeded)) => {
