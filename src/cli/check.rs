@@ -81,9 +81,9 @@ pub(super) fn unwritable_path_errors(plan: &Plan, user: Option<&str>) -> Vec<Str
         log_path_error(&log, dir)
             .or_else(|| permission_error("access_log.output", &log, checked_path))
     });
-    let state_dir = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
+    let state_dir = plan.acme.state_dir.as_ref();
     let state_dir =
-        state_dir.and_then(|state_dir| permission_error("cluster.state_dir", state_dir, state_dir));
+        state_dir.and_then(|state_dir| permission_error(plan.state_dir_key, state_dir, state_dir));
     log.into_iter().chain(state_dir).collect()
 }
 

@@ -25,7 +25,7 @@ pub(super) fn digest(file: &File) -> String {
 fn canonical(file: &File) -> Value {
     // The file contains only values that JSON can represent.
     let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
-    remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin"]);
+    remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin", "state_dir"]);
     // Released versions lack this key, and must compute the same digest.
     remove_keys(&mut json, &["upgrade_timeout"]);
     if let Some(cluster) = json.get_mut("cluster") {
@@ -141,6 +141,12 @@ fn hide_tls_paths(rule: &mut Value) {
             tls["client_auth"] = "required".into();
         }
         mask_values(tls, &["cert", "key", "ocsp", "client_ca", "client_crl"]);
+        if let Some(acme) = tls.get_mut("acme") {
+            mask_values(acme, &["ca"]);
+            // Like passwords, these keys could be guessed from the digest.
+            mask_values(&mut acme["eab"], &["key"]);
+            mask_values(&mut acme["dns"], &["key"]);
+        }
         for certificate in tls["certificates"].as_array_mut().into_iter().flatten() {
             mask_values(certificate, &["cert", "key", "ocsp"]);
         }

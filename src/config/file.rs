@@ -8,6 +8,7 @@
 #[macro_use]
 mod macros;
 
+mod acme;
 mod admin;
 mod auth;
 mod authorization;
@@ -48,6 +49,7 @@ use super::schema::parsers::any;
 use super::schema::*;
 use crate::proxy::http_plan::HttpOptions;
 
+pub(super) use self::acme::*;
 pub(super) use admin::*;
 pub(super) use auth::*;
 pub(super) use authorization::*;
@@ -139,6 +141,8 @@ section! {
         drain_delay: Scalar<Duration> = seconds(0) => optional(DURATION);
         upgrade_timeout: Scalar<Duration> = seconds(3600) => optional(DURATION);
         max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto) => optional(Text(any::<MaxMemory>));
+        state_dir: Option<PathBuf>
+            => guard(PATH, "no state persists across restarts"), omit_if "Option::is_none";
         log: Log => optional(Section(Log::KEYS));
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS));
         admin: Admin => optional(Section(Admin::KEYS));

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 
 use super::max_memory::MaxMemory;
 use super::written::PlanSource;
+use crate::acme::AcmePlan;
 use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
@@ -45,6 +46,10 @@ pub struct Plan {
     pub rules: Vec<RulePlan>,
     /// The filter settings of each HTTP rule.
     pub filters: HashMap<RuleName, RuleFilterSettings>,
+    /// The certificates to obtain automatically, and the node's state directory.
+    pub acme: AcmePlan,
+    /// The key that sets the state directory, for messages: `state_dir` or `cluster.state_dir`.
+    pub state_dir_key: &'static str,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The floating IPs, in file order.
@@ -56,6 +61,14 @@ pub struct Plan {
     pub written: PlanSource,
     /// The rate limits as they were written, for display.
     pub rates: WrittenRates,
+}
+
+impl Plan {
+    /// Removes the rules, and with them the names that need certificates.
+    pub(crate) fn without_rules(self) -> Plan {
+        let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
+        Plan { rules: Vec::new(), acme, ..self }
+    }
 }
 
 /// The text of each rate limit, such as "10 per day".

@@ -10,6 +10,7 @@ use super::error::Problem;
 use super::file_set::FileFingerprints;
 use super::plan::Plan;
 use super::user_file;
+use crate::acme::IssuerPlan;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, OriginatePlan,
     RevocationLists, Roots, TlsMode, Trust,
@@ -160,6 +161,15 @@ enum Material<'a> {
 fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
     if let Some(certificate) = &mut plan.admin.tls {
         visit(Material::Certificate(certificate));
+    }
+    let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
+    for issuer in plan.acme.names.values_mut().filter(|issuer| issuer.ca.is_some()) {
+        let updated = visited_issuers.entry(Arc::as_ptr(issuer)).or_insert_with(|| {
+            let mut plan = IssuerPlan::clone(issuer);
+            plan.ca.iter_mut().for_each(|ca| visit(Material::Roots(ca)));
+            Arc::new(plan)
+        });
+        *issuer = Arc::clone(updated);
     }
     for rule in &mut plan.rules {
         if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {

@@ -1,6 +1,7 @@
 //! The types that describe a configuration key: whether it may be written, and the kind of its
 //! value. The keys themselves are declared in `file.rs` and `file/`.
 
+pub(super) mod acme;
 pub(super) mod parsers;
 pub(super) mod walk;
 

@@ -28,7 +28,8 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
             write!(out, "rule {name}: {} → {}", listen.join(", "), pluralize(backends, "backend"));
         let cache_size = plan.filters.get(name).and_then(|filters| filters.cache_size);
         let cache = cache_size.map(|size| format!("cache ({} MiB)", size >> 20));
-        for feature in features(rule, &plan.rates).into_iter().chain(cache) {
+        let acme_names = plan.acme.rules.get(name).map_or(0, Vec::len);
+        for feature in features(rule, acme_names, &plan.rates).into_iter().chain(cache) {
             let _ = write!(out, "; {feature}");
         }
         out.push('\n');
@@ -72,7 +73,7 @@ fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize 
 }
 
 /// Features of a rule beyond its listeners and backends.
-fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
+fn features(rule: &RulePlan, acme_names: usize, rates: &WrittenRates) -> Vec<String> {
     let mut features = Vec::new();
     features.extend(rule.http.as_ref().map(|http| match http.routes.len() {
         0 => "HTTP".to_owned(),
@@ -89,7 +90,7 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     if rule.proxy_from.is_some() {
         features.push("accepts PROXY headers".to_owned());
     }
-    features.extend(rule.tls.as_ref().map(client_tls_text));
+    features.extend(rule.tls.as_ref().map(|tls| client_tls_text(tls, acme_names)));
     features.extend(rule.authorization.as_ref().map(authorization_text));
     features.extend(backend_tls_text(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
@@ -148,11 +149,14 @@ fn rate_limit_text(
     format!("{unit} rate limit {rate} ({detail}) {scope}{shadow}")
 }
 
-fn client_tls_text(tls: &TlsPlan) -> String {
+fn client_tls_text(tls: &TlsPlan, acme_names: usize) -> String {
     let (mode, mut details) = match &tls.mode {
         TlsMode::Passthrough => ("TLS passthrough", Vec::new()),
         TlsMode::Terminate(plan) => {
-            let mut details = vec![pluralize(plan.certificates.len(), "certificate")];
+            let counts =
+                [(plan.certificates.len(), "certificate"), (acme_names, "ACME certificate")];
+            let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+            let mut details: Vec<_> = counts.map(|(count, noun)| pluralize(count, noun)).collect();
             details.extend(plan.clients.as_ref().map(|clients| match clients.required {
                 true => "client certificate required".to_owned(),
                 false => "client certificate optional".to_owned(),

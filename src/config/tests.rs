@@ -1,5 +1,6 @@
 //! Tests of the whole module: documented examples, complete error reporting, and no panics.
 
+mod acme;
 mod breaker;
 mod certs;
 mod checks;

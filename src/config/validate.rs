@@ -1,6 +1,7 @@
 //! Validates settings in combination and builds the plan. Each error is reported at the field that
 //! needs to be fixed.
 
+mod acme;
 mod authorization;
 mod backends;
 mod check;
@@ -17,6 +18,7 @@ mod pool;
 mod protocol;
 mod rates;
 mod rule;
+mod state_dir;
 mod tls;
 mod tls_files;
 mod workers;
@@ -41,6 +43,7 @@ use super::source::FileCopies;
 use super::url::Url;
 use super::written::PlanSource;
 use crate::base::file::{open, read_text};
+use crate::cluster::ClusterPlan;
 use crate::http::error_page::ErrorPage;
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
@@ -140,12 +143,17 @@ pub(super) fn plan(
     };
     foreign_syntax::check(written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
-    let cluster =
-        file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));
+    let state_dir = state_dir::plan(file, &mut diagnostics);
+    let has_state_dir = state_dir::is_set(file, &diagnostics);
+    let cluster = file.cluster.as_ref().map(|cluster| ClusterPlan {
+        state_dir: state_dir.clone(),
+        ..cluster::plan(cluster, has_state_dir, dir, &mut diagnostics)
+    });
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     let filters = filters::plans(file, &rules, &mut diagnostics);
+    let acme = acme::plan(file, &rules, state_dir, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -192,6 +200,8 @@ pub(super) fn plan(
         rates: rates::collect(file, &rules),
         rules: rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect(),
         filters,
+        acme,
+        state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         digest: digest(file),

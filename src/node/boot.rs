@@ -231,6 +231,7 @@ impl Node {
             pacers,
             close_notify: Arc::default(),
             tickets,
+            managed: Arc::default(),
             cookie_keys,
             caches,
             passwords: Arc::default(),

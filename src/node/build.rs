@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use tokio::sync::Notify;
 
+use crate::acme::AcmePlan;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::base::{RuleName, time};
@@ -14,7 +15,7 @@ use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
-use crate::net::tls::TicketKeys;
+use crate::net::tls::{ManagedCertificates, TicketKeys};
 use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
 use crate::proxy::http::filter::RuleFilterSettings;
@@ -44,6 +45,8 @@ pub(super) struct RuleDeps {
     pub(super) close_notify: Arc<Notify>,
     /// The secrets of session tickets.
     pub(super) tickets: Arc<TicketKeys>,
+    /// The certificates from ACME, and the responses to pending challenges.
+    pub(super) managed: Arc<ManagedCertificates>,
     /// The keys of sticky cookies.
     pub(super) cookie_keys: Arc<CookieKeys>,
     /// The HTTP caches.
@@ -141,18 +144,23 @@ fn build_rule_tls(
     }
     let tickets = deps.tickets.ticketer(&ticket_context(plan, tls));
     let rule_tls = RuleTls::new(tls, tickets);
-    let rule_tls = rule_tls.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
+    let mut rule_tls =
+        rule_tls.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
+    if let Some(terminator) = &mut rule_tls.terminator {
+        terminator.set_managed(Arc::clone(&deps.managed));
+    }
     Ok(Some(Arc::new(rule_tls)))
 }
 
 /// Puts each rule's certificates into its terminator. A terminator may be shared with the running
 /// snapshot, so call this only when `next` is about to be published.
-pub(super) fn install_certificates(next: &Snapshot) {
+pub(super) fn install_certificates(next: &Snapshot, acme: &AcmePlan) {
     for rule in &next.rules {
         if let Some(TlsPlan { mode: TlsMode::Terminate(plan), .. }) = &rule.plan.tls
             && let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref())
         {
-            terminator.replace_certificates(&plan.certificates);
+            let names = acme.rules.get(&rule.plan.name).map_or(&[][..], Vec::as_slice);
+            terminator.replace_all_certificates(&plan.certificates, names);
         }
     }
 }
@@ -195,6 +203,7 @@ fn build_rule(
     };
     let http = plan.http.as_ref().map(|http| {
         let built = http::build(plan, http, filters, &pool, old.map(|old| &**old), deps);
+        let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
     Ok(Arc::new(Rule {
@@ -390,6 +399,7 @@ mod tests {
             pacers: Arc::default(),
             close_notify: Arc::default(),
             tickets: Arc::default(),
+            managed: Arc::default(),
             cookie_keys: Arc::default(),
             caches: Arc::default(),
             passwords: Arc::default(),
@@ -461,7 +471,7 @@ mod tests {
 
         let terminator = running.terminator.as_ref().unwrap();
         assert_eq!(presented_certificate(terminator, "a.test").await, old);
-        install_certificates(&next);
+        install_certificates(&next, &AcmePlan::default());
         assert_eq!(presented_certificate(terminator, "a.test").await, new);
 
         let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &deps).unwrap();

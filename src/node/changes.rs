@@ -83,6 +83,11 @@ pub(super) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
         (None, None) => {}
         _ => keys.push("cluster".to_owned()),
     }
+    let is_top_level = [boot, new].iter().any(|plan| plan.state_dir_key == "state_dir");
+    if is_top_level && boot.acme.state_dir != new.acme.state_dir {
+        keys.retain(|key| key != "cluster.state_dir");
+        keys.push("state_dir".to_owned());
+    }
     keys
 }
 
@@ -173,6 +178,20 @@ mod tests {
     fn reported_changes(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
         let ConfigChanges { rules, keys } = ConfigChanges::between(&plan(old), &plan(new));
         (rules.iter().map(ToString::to_string).collect(), keys)
+    }
+
+    #[test]
+    fn top_level_state_dir_requires_a_restart() {
+        let with =
+            |keys: &str| plan(&format!("rules: [{{ listen: 1, backends: [\"b:1\"] }}]\n{keys}"));
+        for (boot, new, expected) in [
+            ("", "state_dir: a", &["state_dir"][..]),
+            ("state_dir: a\ncluster: {}", "state_dir: b\ncluster: {}", &["state_dir"]),
+            ("cluster: { state_dir: a }", "cluster: { state_dir: b }", &["cluster.state_dir"]),
+            ("cluster: { state_dir: a }", "state_dir: a\ncluster: {}", &[]),
+        ] {
+            assert_eq!(keys_requiring_restart(&with(boot), &with(new)), expected, "{new}");
+        }
     }
 
     #[test]

@@ -31,6 +31,7 @@ use crate::cluster::overrides::{BackendRef, Overrides};
 use crate::cluster::purges::Purges;
 use crate::config::{FileFingerprints, Plan};
 use crate::net::socket_registry::SocketRegistry;
+use crate::net::tls::ManagedCertificates;
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
 
@@ -128,6 +129,11 @@ impl Node {
         &self.sockets
     }
 
+    /// The ACME certificates and challenge responses that the rules serve.
+    pub fn managed_certificates(&self) -> &ManagedCertificates {
+        &self.rule_deps.managed
+    }
+
     /// The current plan.
     pub fn plan(&self) -> Arc<Plan> {
         self.plan.load_full()
@@ -176,7 +182,7 @@ impl Node {
         self.rule_deps.limiters.replace(build::limiters(&next));
         let plan = self.plan();
         self.sync_pool_overrides(&plan, &next);
-        build::install_certificates(&next);
+        build::install_certificates(&next, &plan.acme);
         if !self.is_superseded() {
             super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         }

@@ -44,6 +44,8 @@ pub(super) struct SessionRecord {
     pub(super) is_health_check: bool,
     /// The rule's shadow limit would have rejected the connection.
     pub(super) is_shadow_rejected: AtomicBool,
+    /// The rule would reject this client, which may only validate an ACME challenge.
+    is_validation_only: AtomicBool,
     /// Whether the session reached the dial step.
     dialed: bool,
     finished: bool,
@@ -79,6 +81,7 @@ impl SessionRecord {
             attempts: 0,
             is_health_check: false,
             is_shadow_rejected: AtomicBool::new(false),
+            is_validation_only: AtomicBool::new(false),
             dialed: false,
             finished: false,
             serves_requests: false,
@@ -91,6 +94,15 @@ impl SessionRecord {
     /// The identity from the client certificate.
     pub(super) fn identity(&self) -> Option<&str> {
         self.tls.as_ref()?.identity.as_deref()
+    }
+
+    /// Allows the client nothing but the response to an ACME challenge.
+    pub(super) fn restrict_to_validation(&self) {
+        self.is_validation_only.store(true, Relaxed);
+    }
+
+    pub(super) fn is_validation_only(&self) -> bool {
+        self.is_validation_only.load(Relaxed)
     }
 
     /// The account for the memory that the connection holds. It is created on first use.

@@ -44,10 +44,12 @@ impl Bundle {
             Draft::read(texts, name, environment)
         });
         let mut draft = draft?;
-        // The rules will run in a cluster. Each node checks them against its own ports.
+        // The rules will run in a cluster. Each node checks them against its own ports and state
+        // directory.
         let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
         draft.file.admin.listen = any_port.clone();
         draft.file.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
+        draft.file.state_dir = Some("state".into());
         let mut paths = Vec::new();
         for_each_text(&draft.written, |value| {
             if matches!(value.kind, Kind::Path) {

@@ -226,3 +226,19 @@ fn shared_config_requires_keys_and_state_and_makes_rules_optional() {
         assert!(errors(text).contains("rules: is missing"), "{text}");
     }
 }
+
+#[test]
+fn acme_rules_carry_their_ca_and_use_the_state_dir_of_the_node() {
+    let rules = "rules: [{ listen: 443, backends: [\"b:1\"], tls: { acme: { domains: [a.test], \
+                 directory: \"https://127.0.0.1:14000/dir\", ca: pages/busy.html } } }]";
+    let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert;
+    let node = TestNode::new();
+    let plan = node.load(&build(rules, &ca.pem(), &[]).unwrap()).unwrap();
+    let roots = plan.acme.names["a.test"].ca.as_ref().unwrap();
+    assert_eq!(roots.der().collect::<Vec<_>>(), [&ca.der()[..]]);
+    assert_eq!(plan.acme.state_dir, Some(node.dir.path().join("state")));
+    assert!(plan.without_rules().acme.names.is_empty());
+
+    let error = build(&format!("{rules}\nstate_dir: a"), &ca.pem(), &[]).err().unwrap();
+    assert!(error.contains("`state_dir` cannot be applied to the cluster"), "{error}");
+}

@@ -1,4 +1,4 @@
-//! Redacts possible secrets: health check passwords, and credentials in headers and URLs.
+//! Redacts possible secrets: health check passwords, ACME keys, and credentials in headers and URLs.
 //!
 //! Each secret is replaced by a placeholder that is valid in the same position. Equal secrets get
 //! the same placeholder, so settings that differ only in a secret remain distinct. Any environment
@@ -85,9 +85,21 @@ impl Secrets {
 
     /// Returns `(hidden N)`. Equal secrets get the same number.
     fn placeholder(&self, secret: &str) -> String {
+        format!("(hidden {})", self.placeholder_number(secret))
+    }
+
+    /// Like `redact`, but the placeholder is valid Base64.
+    pub(super) fn redact_base64(&self, secret: &str) -> String {
+        match self.reveal_secrets || variables::find_first(secret).is_some() {
+            true => self.redact(secret),
+            false => format!("hidden-{:05}", self.placeholder_number(secret)),
+        }
+    }
+
+    fn placeholder_number(&self, secret: &str) -> usize {
         let mut placeholder_numbers = self.placeholder_numbers.borrow_mut();
         let next = placeholder_numbers.len() + 1;
-        format!("(hidden {})", placeholder_numbers.entry(secret.to_owned()).or_insert(next))
+        *placeholder_numbers.entry(secret.to_owned()).or_insert(next)
     }
 
     /// The unexpanded text of the value at `position`, if it uses variables.

@@ -233,6 +233,7 @@ impl Walker<'_> {
     /// The display form of `text`, with secrets redacted. `value` is its canonical form.
     fn text(&self, kind: &'static Kind, text: &str, value: &Yaml, field: &str) -> String {
         match kind {
+            Kind::Secret(_) if field.contains(".tls.acme.") => self.secrets.redact_base64(text),
             Kind::Secret(_) => self.secrets.redact(text),
             Kind::Path => self.path(text, value.as_str().unwrap_or_default(), field),
             _ if field.ends_with("health_check.send") => self.secrets.redact_payload(text),

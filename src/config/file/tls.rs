@@ -12,6 +12,7 @@ section! {
         key: Option<PathBuf> => optional(PATH);
         ocsp: Option<PathBuf> => optional(PATH);
         certificates: Items<Certificate> => optional(List(&Section(Certificate::KEYS)));
+        acme: Option<Acme> => optional(Section(Acme::KEYS)), omit_if "Option::is_none";
         client_ca: Option<PathBuf> => guard(PATH, NO_CLIENT_AUTH);
         client_auth: Option<ClientAuth>
             => guard_unless(ClientAuth::KIND, ("client_ca", None), NO_CLIENT_AUTH);

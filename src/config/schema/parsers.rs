@@ -22,7 +22,10 @@ pub(in crate::config) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem>
 }
 
 /// Reads a duration with hints that are valid for a key limited to `range`.
-fn read_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, Problem> {
+pub(super) fn read_duration(
+    text: &str,
+    range: RangeInclusive<Duration>,
+) -> Result<Duration, Problem> {
     match text.starts_with(|first: char| first.is_ascii_digit()) {
         true => duration_within(text, range),
         false => Duration::read(text),
@@ -364,7 +367,7 @@ pub(in crate::config) fn tls_name(text: &str) -> Result<(), Problem> {
 }
 
 /// A name that may be in a certificate; underscores occur in practice and do no harm.
-fn is_dns_name(text: &str) -> bool {
+pub(super) fn is_dns_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     text.len() <= 253
         && !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')

@@ -147,7 +147,9 @@ impl Secrets {
             }
         }
         let is_marked = SECRET_MARKERS.iter().any(|marker| value.contains(marker));
-        if is_marked || names_secret(key) && looks_secret(value) {
+        // `eab` and `dns` are sections, but their key may be written there by mistake.
+        let may_be_secret = names_secret(key) || matches!(key, "eab" | "dns");
+        if is_marked || may_be_secret && looks_secret(value) {
             self.add(value, MASK.to_owned());
         }
     }

@@ -31,6 +31,8 @@ rule.rate_limit.exempt rule.rate_limit.shadow rule.rate_limit.max_keys rule.rate
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.handshake_timeout
 rule.tls.routes
+rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
+rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay
 rule.routes rule.backends rule.groups rule.groups.weight rule.redirect rule.redirect.status rule.respond
 rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefix rule.rewrite_prefix
 rule.request_headers rule.request_headers.set rule.request_headers.add rule.request_headers.remove

@@ -21,14 +21,16 @@ fn cache_address(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> 
 }
 
 /// Whether `shared_config` is enabled. Reports the settings that it requires.
-fn shared_config(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> bool {
+fn shared_config(
+    cluster: &file::Cluster,
+    has_state_dir: bool,
+    diagnostics: &mut Diagnostics<'_>,
+) -> bool {
     const FIELD: &str = "cluster.shared_config";
     if cluster.shared_config && !has_keys(cluster, diagnostics) {
         let message = "requires cluster keys, which authenticate and encrypt the replication";
         diagnostics.error(FIELD, message, ENCRYPTION_HINT);
     }
-    let has_state_dir =
-        cluster.state_dir.is_some() || diagnostics.positions.has("cluster.state_dir");
     if cluster.shared_config && !has_state_dir {
         let message = "requires `state_dir`, where the node stores the revisions";
         diagnostics.error(FIELD, message, "add `state_dir: /var/lib/tidegate`");
@@ -36,10 +38,11 @@ fn shared_config(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> 
     cluster.shared_config
 }
 
-/// Builds the cluster plan. Without gossip keys, public addresses are errors unless `insecure`
-/// is set.
+/// Builds the cluster plan, except for its state directory. Without gossip keys, public addresses
+/// are errors unless `insecure` is set.
 pub(super) fn plan(
     cluster: &file::Cluster,
+    has_state_dir: bool,
     dir: &Path,
     diagnostics: &mut Diagnostics<'_>,
 ) -> ClusterPlan {
@@ -96,8 +99,7 @@ pub(super) fn plan(
         },
         traffic_cap: cluster.traffic_cap.0.0,
         insecure: cluster.insecure,
-        state_dir: cluster.state_dir.as_ref().map(|path| resolve(dir, path)),
-        shared_config: shared_config(cluster, diagnostics),
+        shared_config: shared_config(cluster, has_state_dir, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
         plaintext_until: plaintext_until(cluster, diagnostics),
         keys,
@@ -106,11 +108,11 @@ pub(super) fn plan(
 }
 
 /// The hint for errors about plaintext gossip.
-const ENCRYPTION_HINT: &str =
+pub(super) const ENCRYPTION_HINT: &str =
     "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
 /// Whether `keys_file` is set. A rejected value already has its own error.
-fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
+pub(super) fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
     cluster.keys_file.is_some() || diagnostics.positions.has("cluster.keys_file")
 }
 

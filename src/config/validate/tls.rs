@@ -39,6 +39,7 @@ fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagno
         ("key", tls.key.is_some()),
         ("ocsp", tls.ocsp.is_some()),
         ("certificates", !tls.certificates.is_empty()),
+        ("acme", tls.acme.is_some()),
         ("client_ca", tls.client_ca.is_some()),
         ("client_auth", tls.client_auth.is_some()),
         ("client_crl", tls.client_crl.is_some()),
@@ -162,9 +163,11 @@ fn certificates(
         }
         served.push(ServedPlan { server_name, certificate });
     }
-    if tls.cert.is_none() && tls.key.is_none() && tls.certificates.is_empty() {
-        let hint = "add `cert:` and `key:`, or `certificates:`; `tidegate certs` generates test \
-             certificates";
+    let has_acme =
+        tls.acme.is_some() || diagnostics.positions.is_rejected(&format!("{field_path}.acme"));
+    if tls.cert.is_none() && tls.key.is_none() && tls.certificates.is_empty() && !has_acme {
+        let hint = "add `cert:` and `key:`, `certificates:` or `acme:`; `tidegate certs` generates \
+             test certificates";
         diagnostics.error(field_path, "has no certificate", hint);
     }
     served

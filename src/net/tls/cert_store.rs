@@ -1,43 +1,125 @@
 //! The server certificates of a terminator, selected by server name (SNI).
 //!
-//! The store does not know where its certificates come from. A source builds the complete list and
-//! swaps it in, so a handshake sees either the old list or the new one and never takes a lock.
+//! A source builds the complete list and swaps it in, so a handshake sees either the old list or the
+//! new one and never takes a lock. Managed certificates are renewed individually, in their slots.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
+use super::managed::Slot;
 use super::material::Certificate;
 use super::plan::ServedPlan;
 use crate::base::time;
 
 /// A replaceable set of server certificates. Full handshakes fail while the store is empty.
 #[derive(Debug, Default)]
-pub(super) struct CertificateStore(ArcSwap<NameIndex>);
+pub(super) struct CertificateStore(ArcSwap<(NameIndex, ManagedIndex)>);
 
 impl CertificateStore {
-    /// Atomically replaces all certificates. The first one becomes the default.
-    pub(super) fn replace(&self, certificates: &[ServedPlan]) {
-        self.0.store(Arc::new(NameIndex::new(certificates)));
+    /// Atomically replaces all certificates. The default is the first of `files`, or else the first
+    /// of `managed`.
+    pub(super) fn replace(&self, files: &[ServedPlan], managed: Vec<(String, Slot)>) {
+        self.0.store(Arc::new((NameIndex::new(files), ManagedIndex::new(managed))));
+    }
+
+    /// Whether the certificate for clients without SNI depends on the address they connect to.
+    pub(super) fn has_several_addresses(&self) -> bool {
+        self.0.load().1.addresses.len() > 1
+    }
+
+    /// Selects by exact name, then by wildcard, then the default. At each step, a certificate file
+    /// takes precedence over a managed certificate.
+    fn select(&self, hello: &ClientHello<'_>, local: Option<IpAddr>) -> Option<Arc<CertifiedKey>> {
+        let index = self.0.load();
+        let (files, managed) = &**index;
+        let schemes = hello.signature_schemes();
+        let is_supported =
+            |cert: &&Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
+        let from_files = |candidates: &Vec<Arc<Certificate>>| {
+            let selected = candidates.iter().find(is_supported).or_else(|| candidates.first())?;
+            Some(Arc::clone(selected.certified_key_at(time::unix_ms())))
+        };
+        let by_name = match hello.server_name().map(str::to_ascii_lowercase) {
+            None => managed.for_address(local).and_then(|slot| slot.load_full()),
+            Some(name) => {
+                let suffix = name.find('.').map(|dot| &name[dot..]);
+                (files.exact.get(&name).and_then(from_files))
+                    .or_else(|| managed.exact.get(&name)?.load_full())
+                    .or_else(|| from_files(files.wildcard.get(suffix?)?))
+                    .or_else(|| managed.wildcard.get(suffix?)?.load_full())
+            }
+        };
+        by_name
+            .or_else(|| from_files(&files.default))
+            .or_else(|| managed.default.as_ref()?.load_full())
     }
 }
 
 impl ResolvesServerCert for CertificateStore {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let index = self.0.load();
-        let schemes = hello.signature_schemes();
-        let candidates = index.candidates(hello.server_name());
-        let is_supported =
-            |cert: &&Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
-        let selected = candidates.iter().find(is_supported).or_else(|| candidates.first())?;
-        Some(Arc::clone(selected.certified_key_at(time::unix_ms())))
+        self.select(&hello, None)
     }
 }
 
-/// Certificates by lowercase server name. A name can have one certificate per key type.
+/// Selects the certificate for one connection, whose local address is known.
+#[derive(Debug)]
+pub(super) struct StoreAtAddress(pub(super) Arc<CertificateStore>, pub(super) IpAddr);
+
+impl ResolvesServerCert for StoreAtAddress {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.select(&hello, Some(self.1))
+    }
+}
+
+/// The slots of a rule's managed certificates.
+#[derive(Debug, Default)]
+struct ManagedIndex {
+    exact: HashMap<String, Slot>,
+    /// Keyed by the suffix after the `*`, including the dot.
+    wildcard: HashMap<String, Slot>,
+    addresses: HashMap<IpAddr, Slot>,
+    first_ipv4: Option<Slot>,
+    first_ipv6: Option<Slot>,
+    default: Option<Slot>,
+}
+
+impl ManagedIndex {
+    fn new(slots: Vec<(String, Slot)>) -> ManagedIndex {
+        let default = slots.first().map(|(_, slot)| Arc::clone(slot));
+        let mut index = ManagedIndex { default, ..ManagedIndex::default() };
+        for (name, slot) in slots {
+            if let Ok(address) = name.parse::<IpAddr>() {
+                let first =
+                    if address.is_ipv4() { &mut index.first_ipv4 } else { &mut index.first_ipv6 };
+                first.get_or_insert_with(|| Arc::clone(&slot));
+                index.addresses.insert(address, slot);
+            } else if let Some(suffix) = name.strip_prefix('*') {
+                index.wildcard.insert(suffix.to_owned(), slot);
+            } else {
+                index.exact.insert(name, slot);
+            }
+        }
+        index
+    }
+
+    /// The slot for a client without SNI. Behind NAT, `local` is not among the names, and the first
+    /// address of its family is the best guess.
+    fn for_address(&self, local: Option<IpAddr>) -> Option<&Slot> {
+        let (same_family, other_family) = match local {
+            Some(IpAddr::V6(_)) => (&self.first_ipv6, &self.first_ipv4),
+            _ => (&self.first_ipv4, &self.first_ipv6),
+        };
+        let exact = local.and_then(|local| self.addresses.get(&local));
+        exact.or(same_family.as_ref()).or(other_family.as_ref())
+    }
+}
+
+/// Certificate files by lowercase server name. A name can have one certificate per key type.
 #[derive(Debug, Default)]
 struct NameIndex {
     exact: HashMap<String, Vec<Arc<Certificate>>>,
@@ -69,14 +151,6 @@ impl NameIndex {
         }
         index
     }
-
-    /// Returns the certificates for `name` in order of preference.
-    fn candidates(&self, name: Option<&str>) -> &[Arc<Certificate>] {
-        let Some(name) = name else { return &self.default };
-        let name = name.to_ascii_lowercase();
-        let wildcard = || name.find('.').and_then(|dot| self.wildcard.get(&name[dot..]));
-        self.exact.get(&name).or_else(wildcard).unwrap_or(&self.default)
-    }
 }
 
 /// Returns the configured server name, or else the certificate's DNS names, or else its common name.
@@ -95,7 +169,9 @@ mod tests {
 
     use super::*;
     use crate::net::tls::testing::{presented_certificate, write_self_signed};
-    use crate::net::tls::{CertificateFiles, TerminatePlan, Terminator, TicketKeys, TlsVersion};
+    use crate::net::tls::{
+        CertificateFiles, ManagedCertificates, TerminatePlan, Terminator, TicketKeys, TlsVersion,
+    };
 
     fn issue_certificate(names: &[&str]) -> (ServedPlan, CertificateDer<'static>) {
         let dir = tempfile::tempdir().unwrap();
@@ -109,6 +185,81 @@ mod tests {
         let min_version = TlsVersion::Tls12;
         let plan = TerminatePlan { certificates, clients: None, min_version, alpn: Vec::new() };
         Terminator::new(&plan, TicketKeys::new().ticketer(b"")).unwrap()
+    }
+
+    /// Installs a new managed certificate for `name`.
+    fn install(managed: &ManagedCertificates, name: &str) -> CertificateDer<'static> {
+        let (plan, der) = issue_certificate(&[name]);
+        managed.install(name, Arc::clone(plan.certificate.certified_key_at(0)));
+        der
+    }
+
+    fn managed_terminator(
+        managed: &Arc<ManagedCertificates>,
+        files: &[ServedPlan],
+        names: &[&str],
+    ) -> Terminator {
+        let mut terminator = build_terminator(Vec::new());
+        terminator.set_managed(Arc::clone(managed));
+        let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+        terminator.replace_all_certificates(files, &names);
+        terminator
+    }
+
+    #[tokio::test]
+    async fn files_take_precedence_over_managed_certificates_for_the_same_name() {
+        let managed = Arc::new(ManagedCertificates::default());
+        let names = ["a.test", "*.a.test", "www.b.test", "*.b.test", "c.test"];
+        let [_, wildcard_a, www_b, _, c] = names.map(|name| install(&managed, name));
+        install(&managed, "other-rule.test");
+        let (default, default_der) = issue_certificate(&["default.test"]);
+        let (file, file_der) = issue_certificate(&["a.test", "*.b.test"]);
+        let terminator = managed_terminator(&managed, &[default, file], &names);
+        for (name, expected) in [
+            ("a.test", &file_der),
+            ("x.a.test", &wildcard_a),
+            ("www.b.test", &www_b),
+            ("x.b.test", &file_der),
+            ("C.Test", &c),
+            ("x.y.a.test", &default_der),
+            ("other-rule.test", &default_der),
+            ("127.0.0.1", &default_der),
+        ] {
+            assert_eq!(&presented_certificate(&terminator, name).await, expected, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn first_managed_name_is_the_default_and_addresses_serve_clients_without_sni() {
+        let managed = Arc::new(ManagedCertificates::default());
+        let [first, ipv6, public, local] =
+            ["b.test", "2001:db8::1", "192.0.2.1", "127.0.0.1"].map(|name| install(&managed, name));
+        for (names, without_sni) in [
+            (&["b.test", "a.test"][..], &first),
+            (&["b.test", "2001:db8::1"], &ipv6),
+            (&["b.test", "2001:db8::1", "192.0.2.1"], &public),
+            (&["b.test", "192.0.2.1", "127.0.0.1"], &local),
+        ] {
+            let terminator = managed_terminator(&managed, &[], names);
+            assert_eq!(presented_certificate(&terminator, "unknown.test").await, first);
+            let presented = presented_certificate(&terminator, "127.0.0.1").await;
+            assert_eq!(&presented, without_sni, "{names:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn renewal_reaches_running_rules_and_removal_releases_the_certificate() {
+        let managed = Arc::new(ManagedCertificates::default());
+        let terminator = managed_terminator(&managed, &[], &["a.test"]);
+        for _ in 0..2 {
+            let renewed = install(&managed, "a.test");
+            assert_eq!(presented_certificate(&terminator, "a.test").await, renewed);
+            managed.retain(|_| false);
+        }
+        let slot = Arc::downgrade(&managed.slot("a.test"));
+        terminator.replace_all_certificates(&[], &[]);
+        managed.retain(|_| false);
+        assert!(slot.upgrade().is_none());
     }
 
     #[tokio::test]

@@ -3,10 +3,12 @@
 
 mod cert_info;
 mod cert_store;
+mod challenge;
 mod client_verifier;
 mod crl;
 mod expiry;
 mod handshake_error;
+mod managed;
 mod material;
 #[cfg(test)]
 #[path = "../../../tests/support/ocsp.rs"]
@@ -32,9 +34,12 @@ use std::sync::{Arc, OnceLock};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 pub use cert_info::CertInfo;
+pub(crate) use challenge::respond_to_challenge;
 pub use crl::RevocationLists;
 pub use expiry::{Expiring, ExpiringKind};
 pub use handshake_error::HandshakeFault;
+#[doc(hidden)]
+pub use managed::{ChallengeResponses, ManagedCertificates};
 pub use material::{Certificate, CertificateFiles, FileRole, MaterialError};
 pub use originate::Originator;
 pub use plan::{

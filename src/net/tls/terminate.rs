@@ -10,9 +10,10 @@ use rustls::server::{NoServerSessionStorage, ProducesTickets, UnbufferedServerCo
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
 use tokio::net::TcpStream;
 
-use super::cert_store::CertificateStore;
+use super::cert_store::{CertificateStore, StoreAtAddress};
 use super::client_verifier::{self, ClientVerifier};
 use super::handshake_error::HandshakeFault;
+use super::managed::ManagedCertificates;
 use super::plan::{ServedPlan, TerminatePlan, TlsVersion};
 use super::provider;
 use super::session::Session;
@@ -27,6 +28,7 @@ pub struct Terminator {
     certificates: Arc<CertificateStore>,
     client_verifier: Option<Arc<ClientVerifier>>,
     min_version: TlsVersion,
+    managed: Option<Arc<ManagedCertificates>>,
 }
 
 impl Terminator {
@@ -62,6 +64,7 @@ impl Terminator {
             certificates,
             client_verifier: verifier,
             min_version: plan.min_version,
+            managed: None,
         };
         terminator.replace_certificates(&plan.certificates);
         Ok(terminator)
@@ -70,7 +73,24 @@ impl Terminator {
     /// Replaces the certificates that new handshakes present. Established connections and session
     /// tickets are not affected.
     pub(crate) fn replace_certificates(&self, certificates: &[ServedPlan]) {
-        self.certificates.replace(certificates);
+        self.replace_all_certificates(certificates, &[]);
+    }
+
+    /// Like [`Terminator::replace_certificates`], and also serves the managed certificates of
+    /// `managed_names`.
+    pub(crate) fn replace_all_certificates(&self, files: &[ServedPlan], managed_names: &[String]) {
+        let slot = |name: &String| Some((name.clone(), self.managed()?.slot(name)));
+        self.certificates.replace(files, managed_names.iter().filter_map(slot).collect());
+    }
+
+    /// Sets the source of managed certificates and of tls-alpn-01 responses.
+    #[cfg(any(test, feature = "node"))]
+    pub(crate) fn set_managed(&mut self, managed: Arc<ManagedCertificates>) {
+        self.managed = Some(managed);
+    }
+
+    pub(crate) fn managed(&self) -> Option<&ManagedCertificates> {
+        self.managed.as_deref()
     }
 
     /// Performs the server handshake on `stream`. `buffered` contains any bytes that were already
@@ -87,7 +107,15 @@ impl Terminator {
         stream: &mut TcpStream,
         buffered: Vec<u8>,
     ) -> Result<(Box<Session>, Option<Identity>), HandshakeFault> {
-        let new_connection = |config| UnbufferedServerConnection::new(Arc::clone(config));
+        let local = self.certificates.has_several_addresses().then(|| stream.local_addr().ok());
+        let new_connection = |config: &Arc<ServerConfig>| {
+            let mut config = Arc::clone(config);
+            if let Some(Some(local)) = local {
+                let (store, address) = (Arc::clone(&self.certificates), local.ip().to_canonical());
+                Arc::make_mut(&mut config).cert_resolver = Arc::new(StoreAtAddress(store, address));
+            }
+            UnbufferedServerConnection::new(config)
+        };
         let mut session = Box::new(Session::from(new_connection(&self.config)?));
         if self.client_verifier.is_some() {
             let fallback = |state: &CommonState| match self.reverified_identity(state) {

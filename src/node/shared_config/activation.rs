@@ -158,7 +158,7 @@ impl<'a> Context<'a> {
         Ok(match desired {
             // The node's own rules may be long outdated, so they do not replace a damaged revision.
             None if self.shared.was_damaged => {
-                (Plan { rules: Vec::new(), ..self.shared.file_plan() }, ActiveRules::Nothing)
+                (self.shared.file_plan().without_rules(), ActiveRules::Nothing)
             }
             None => (self.shared.file_plan(), ActiveRules::File),
             Some(revision) => {

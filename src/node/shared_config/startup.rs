@@ -80,7 +80,7 @@ impl Context<'_> {
     fn suspend_rules(self, error: String) -> Plan {
         *self.shared.active.lock() = ActiveRules::Nothing;
         self.record_activation(&Err(error));
-        Plan { rules: Vec::new(), ..self.node.boot_plan.clone() }
+        self.node.boot_plan.clone().without_rules()
     }
 
     /// Fetches the cluster's newest revision, or gives up after `PEER_TIMEOUT`.

@@ -171,7 +171,7 @@ impl SharedConfig {
         match active {
             ActiveRules::File => Ok(file_plan.clone()),
             ActiveRules::Revision(_, rules) => Ok(file_plan.with_shared_rules(&rules)?.0),
-            ActiveRules::Nothing => Ok(Plan { rules: Vec::new(), ..file_plan.clone() }),
+            ActiveRules::Nothing => Ok(file_plan.clone().without_rules()),
         }
     }
 

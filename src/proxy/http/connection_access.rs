@@ -48,7 +48,8 @@ fn check_addresses(
     {
         return Err(Reason::ProxyUntrusted);
     }
-    if rule.access.allows(client) {
+    // CAs validate from unpublished addresses.
+    if rule.access.allows(client) || request.acme_response.is_some() {
         return Ok(());
     }
     // The client of a request that could not be parsed is unknown if a proxy sent it.

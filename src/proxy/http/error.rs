@@ -122,6 +122,8 @@ macro_rules! request_reasons {
 
 request_reasons! {
     Redirect = "redirect",
+    /// The request fetched the token of an http-01 challenge.
+    AcmeChallenge = "acme_challenge",
     HeaderTimeout = "header_timeout",
     /// An HTTP/2 request is malformed, so its stream was reset.
     StreamRefused = "stream_refused",

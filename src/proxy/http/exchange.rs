@@ -60,7 +60,11 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
     if let Some(error) = cx.request.rejection {
         return Err(error.into());
     }
-    let Some(route) = cx.request.route.clone() else { return Ok(Disposition::Close) };
+    let Some(route) = cx.request.route.clone() else {
+        let Some(response) = cx.request.acme_response.take() else { return Ok(Disposition::Close) };
+        cx.request.is_last |= cx.session.is_validation_only();
+        return Err(Reply::AcmeChallenge(response));
+    };
     // Only forwarded requests are rejected, because a local response costs no more than a 503.
     if route.is_forwarding() && !cx.session.listener.worker.memory.admit() {
         // Closing an HTTP/1 connection frees its memory too.

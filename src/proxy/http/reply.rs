@@ -17,6 +17,8 @@ pub(super) enum Reply {
         location: Box<[u8]>,
     },
     Fixed(Arc<FixedResponse>),
+    /// The key authorization of an http-01 challenge.
+    AcmeChallenge(Box<str>),
     /// The response of another service, such as the auth service.
     Relayed(Box<BufferedResponse>),
 }
@@ -47,6 +49,7 @@ impl Reply {
             Reply::Error(error) => (error.status, error.reason, error.side),
             Reply::Redirect { status, .. } => (*status, RequestReason::Redirect, Side::Proxy),
             Reply::Fixed(fixed) => (fixed.status, Reason::Ok.into(), Side::Proxy),
+            Reply::AcmeChallenge(_) => (200, RequestReason::AcmeChallenge, Side::Proxy),
             Reply::Relayed(relayed) => Reply::Error(relayed.cause).outcome(),
         }
     }

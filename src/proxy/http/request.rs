@@ -69,6 +69,8 @@ pub(super) struct Request {
     pub(super) route: Option<Arc<Route>>,
     /// Set if the request was rejected while it was read.
     pub(super) rejection: Option<ProxyError>,
+    /// The key authorization, if the request fetches an http-01 token. It then has no route.
+    pub(super) acme_response: Option<Box<str>>,
     /// Set by the rate limit filter.
     pub(super) limit_keys: Option<RequestKeys>,
     /// Set by the sticky session filter.
@@ -129,6 +131,7 @@ impl Request {
             grpc: head.is_grpc.then(|| GrpcCall::new(head.fields)),
             route: None,
             rejection: None,
+            acme_response: None,
             limit_keys: None,
             binding: None,
             coding: None,

@@ -252,6 +252,9 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
             ResponseSource::Local(Reply::Fixed(fixed)) => {
                 LocalResponse::fixed(fixed.status, &fixed.content_type, &fixed.body)
             }
+            ResponseSource::Local(Reply::AcmeChallenge(response)) => {
+                LocalResponse::fixed(200, "application/octet-stream", response.as_bytes())
+            }
         };
         let body = self.encode_local(out, local);
         let framing = Framing::Length(body.len() as u64);

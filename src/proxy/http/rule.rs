@@ -11,6 +11,7 @@ use crate::cache::Store;
 use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};
+use crate::net::tls::ManagedCertificates;
 use crate::proxy::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
 };
@@ -43,6 +44,8 @@ pub struct HttpRule {
     pub(super) response_edits: RouteEdits,
     pub(super) filters: RuleFilters,
     filter_settings: RuleFilterSettings,
+    /// The source of http-01 responses.
+    managed: Option<Arc<ManagedCertificates>>,
     /// The counters for requests without a route. They persist across reloads.
     pub unrouted: Arc<RequestStats>,
 }
@@ -113,8 +116,19 @@ impl HttpRule {
             response_edits: RouteEdits::new(&plan.response_headers)?,
             filters,
             filter_settings: settings.clone(),
+            managed: None,
             unrouted: Arc::default(),
         })
+    }
+
+    /// Makes the rule respond to the http-01 challenges of `managed`.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_managed(self, managed: Arc<ManagedCertificates>) -> HttpRule {
+        HttpRule { managed: Some(managed), ..self }
+    }
+
+    pub(in crate::proxy) fn managed(&self) -> Option<&ManagedCertificates> {
+        self.managed.as_deref()
     }
 
     /// The settings that the rule was built with, in addition to its plan.

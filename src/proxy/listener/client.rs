@@ -16,6 +16,7 @@ use crate::traffic::{ClientPacer, Decision, LimitKey, LimitSubject, Limiter, Per
 use super::admission::{self, RateLimitedClient};
 use super::context::{EvictionNotice, HandshakeSlot};
 use super::handshake::{self, ClientTls, PROXY_HEADER_TIMEOUT, PartialHandshake};
+use super::validation::PendingChallenges;
 use crate::proxy::access_log::TlsDetails;
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
@@ -72,7 +73,10 @@ impl Accepted {
             (None, Some(http)) => http.is_trusted_proxy(ip),
             (proxy_from, _) => proxy_from.is_some(),
         };
-        let allowed = if is_proxy { !access.denies(ip) } else { access.allows(ip) };
+        let allowed = match is_proxy {
+            true => !access.denies(ip),
+            false => access.allows(ip) || defer_rejection(record),
+        };
         self.admit_address(record, allowed)
     }
 
@@ -152,7 +156,7 @@ impl Peer {
         }
         if !record.is_health_check {
             // Bans and access lists also apply to the address in the header.
-            let allowed = record.rule.access.allows(record.client.ip());
+            let allowed = record.rule.access.allows(record.client.ip()) || defer_rejection(record);
             peer = peer.0.admit_address(record, allowed)?;
         }
         Ok(Client { address: record.client, peer, destination: header.destination, peeked })
@@ -170,14 +174,38 @@ impl Client {
         }
     }
 
-    /// Applies the rule's connection and rate limits. A health check from a proxy in front is not a
-    /// client and is exempt.
+    /// Whether this client, which is about to be rejected, is a CA that validates a pending ACME
+    /// challenge. If so, its connection is restricted to that validation.
+    async fn is_validation(&mut self, record: &SessionRecord) -> bool {
+        let Some(challenges) = PendingChallenges::for_rule(&record.rule) else { return false };
+        let Accepted { stream, handshake } = &mut self.peer.0;
+        // This wait has its own bound, so that rejected clients cannot occupy the slots of others.
+        drop(handshake.take());
+        let is_validation = Box::pin(challenges.is_validation(stream, &mut self.peeked)).await;
+        if is_validation {
+            record.restrict_to_validation();
+        }
+        is_validation
+    }
+
+    fn exempt_from_limits(self) -> Admitted {
+        Admitted { client: self, permit: None, pacer: None }
+    }
+
+    /// Applies the rule's connection and rate limits. A health check from a proxy in front and an
+    /// ACME validation are exempt.
     pub(in crate::proxy) async fn admit_client(
         mut self,
         record: &SessionRecord,
     ) -> Result<Admitted, PendingClose> {
         if record.is_health_check {
-            return Ok(Admitted { client: self, permit: None, pacer: None });
+            return Ok(self.exempt_from_limits());
+        }
+        if record.is_validation_only() {
+            return match self.is_validation(record).await {
+                true => Ok(self.exempt_from_limits()),
+                false => Err(self.peer.0.reject(Outcome::new(Reason::AccessDenied, Side::Client))),
+            };
         }
         let (rule, ip) = (&record.rule, self.address.ip());
         // An HTTP rule rejects each request instead, with a response.
@@ -202,6 +230,9 @@ impl Client {
                     // Boxed, because most rules have no connection limit and need no permit.
                     Ok(permit) => Some(Box::new(permit)),
                     Err(outcome) => {
+                        if self.is_validation(record).await {
+                            return Ok(self.exempt_from_limits());
+                        }
                         admission::record_cap_rejection(caps, ip, outcome.reason);
                         return Err(self.peer.0.reject(outcome));
                     }
@@ -215,6 +246,9 @@ impl Client {
             && let Decision::Refuse { retry_after } =
                 admission::check_rate_limit(limiter, ip.into()).await
         {
+            if self.is_validation(record).await {
+                return Ok(self.exempt_from_limits());
+            }
             let received = self.received(rule.tls.is_some());
             let Accepted { stream, handshake } = &mut self.peer.0;
             let (watch, client) = (ClientWatch::new(stream, received), ip.into());
@@ -263,7 +297,15 @@ impl Admitted {
         let mut partial = PartialHandshake::default();
         let stream = &mut peer.0.stream;
         let started_at = record.age();
-        let result = handshake::tls_handshake(tls, stream, peeked, eviction, &mut partial);
+        let is_validation_only = record.is_validation_only();
+        let result = handshake::tls_handshake(
+            tls,
+            is_validation_only,
+            stream,
+            peeked,
+            eviction,
+            &mut partial,
+        );
         let result = record.with_activity(Activity::Handshake, pin!(result)).await;
         record.add_handshake_time(started_at);
         let client_tls = match result {
@@ -349,6 +391,16 @@ impl Authenticated {
     pub(in crate::proxy) fn reject(self, outcome: Outcome) -> PendingClose {
         PendingClose::graceful(self.into_stream(), outcome)
     }
+}
+
+/// Lets a client that the access lists reject continue to [`Client::admit_client`] if it may be a
+/// CA. Returns whether it continues.
+fn defer_rejection(record: &SessionRecord) -> bool {
+    let may_be_validation = PendingChallenges::for_rule(&record.rule).is_some();
+    if may_be_validation {
+        record.restrict_to_validation();
+    }
+    may_be_validation
 }
 
 /// Compares addresses, ignoring IPv4-mapped notation. In PROXY protocol version 1, a health check

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::base::Identity;
 use crate::net::client_hello::{ClientHello, ClientHelloError, read_hello};
 use crate::net::proxy_header::{self, Header, HeaderFault};
-use crate::net::tls::{HandshakeFault, Session, Terminator};
+use crate::net::tls::{HandshakeFault, Session, Terminator, respond_to_challenge};
 
 use super::context::EvictionNotice;
 use crate::proxy::access_log::TlsDetails;
@@ -107,8 +107,12 @@ impl PartialHandshake {
 /// Reads the ClientHello and, with TLS termination, completes the handshake. `peeked` contains the
 /// bytes already read, and afterwards the bytes to forward. `partial` receives the details to log
 /// on failure.
+///
+/// A tls-alpn-01 validation ends here, with [`Reason::Ok`] as the error. If `is_validation_only`
+/// is set, any other client is rejected.
 pub(super) async fn tls_handshake(
     tls: &RuleTls,
+    is_validation_only: bool,
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
     eviction: EvictionNotice,
@@ -119,6 +123,23 @@ pub(super) async fn tls_handshake(
         match &hello {
             Ok(hello) => partial.server_name.clone_from(&hello.server_name),
             Err(error) => partial.error = Some(error.to_string()),
+        }
+        if let Ok(hello) = &hello
+            && let Some(managed) = tls.terminator.as_ref().and_then(Terminator::managed)
+            && let Some(response) = managed.tls_response(hello.server_name.as_deref(), &hello.alpn)
+        {
+            // Boxed, so that other handshakes do not pay for its size.
+            let responding = respond_to_challenge(response, stream, std::mem::take(peeked));
+            return Err(match Box::pin(responding).await {
+                Ok(()) => Outcome::new(Reason::Ok, Side::Proxy),
+                Err(error) => {
+                    partial.error = Some(error.to_string());
+                    handshake_error_outcome(&error)
+                }
+            });
+        }
+        if is_validation_only {
+            return Err(Outcome::new(Reason::AccessDenied, Side::Client));
         }
         match &tls.terminator {
             None => accept_passthrough(hello, stream),

@@ -6,3 +6,4 @@ pub(super) mod admission;
 pub(super) mod client;
 pub(super) mod context;
 mod handshake;
+mod validation;

@@ -43,7 +43,9 @@ pub(super) fn on_response(response: &mut Response<'_>) {
                 head.status != 101
                     && (response.edits.replaces("Cache-Control") || !is_private(head.fields))
             }
-            ResponseSource::Local(Reply::Redirect { .. } | Reply::Fixed(_)) => true,
+            ResponseSource::Local(
+                Reply::Redirect { .. } | Reply::Fixed(_) | Reply::AcmeChallenge(_),
+            ) => true,
             // These already have `no-store`.
             ResponseSource::Local(Reply::Error(_) | Reply::Relayed(_)) => false,
         };

@@ -145,6 +145,12 @@ impl RequestReader<'_> {
         if self.snapshot.bans.load().refuses(origin.client) {
             return Err(ProxyError::client(403, Reason::Banned));
         }
+        if let Some(managed) = self.http.managed()
+            && let Some(response) = managed.http_response(head.method, head.path)
+        {
+            request.acme_response = Some(response);
+            return Ok(());
+        }
         let normal_path = path::normalize(head.path)
             .map_err(|_| ProxyError::client(400, RequestReason::BadPath))?;
         let (trusted_fields, mut routed_head);

@@ -1,0 +1,54 @@
+//! The `tls.acme:` section.
+
+use super::*;
+use crate::base::Endpoint;
+use crate::config::schema::acme::{
+    base64_key, directory, domain, email, identifier, key_name, normalize_domain, propagation_delay,
+};
+
+section! {
+    struct Acme {
+        domains: Items<Domain> => required(OneOrMore(&Text(domain)));
+        directory: String = "letsencrypt".to_owned()
+            => guard(Text(directory), "certificates are ordered from Let's Encrypt");
+        ca: Option<PathBuf> => guard(PATH, "every system CA is trusted");
+        email: Option<String> => optional(Text(email));
+        profile: Option<String> => optional(Text(identifier));
+        challenges: Option<Items<ChallengeType>> => optional(Kind::NonEmptyList(&ChallengeType::KIND));
+        eab: Option<Eab> => optional(Section(Eab::KEYS));
+        dns: Option<AcmeDns> => optional(Section(AcmeDns::KEYS));
+    }
+}
+
+section! {
+    struct Eab {
+        key_id: Option<String> => required(Text(identifier));
+        key: Option<String> => required(Kind::Secret(base64_key));
+    }
+}
+
+section! {
+    struct AcmeDns {
+        server: Option<Scalar<Endpoint>> => required(Text(any::<Endpoint>));
+        key_name: Option<String> => required(Text(key_name));
+        key: Option<String> => required(Kind::Secret(base64_key));
+        algorithm: KeyAlgorithm = KeyAlgorithm::Sha256 => optional(KeyAlgorithm::KIND);
+        propagation_delay: Scalar<Duration> = seconds(10) => optional(Text(propagation_delay));
+    }
+}
+
+keywords! { enum ChallengeType { Http = "http-01", TlsAlpn = "tls-alpn-01", Dns = "dns-01" } }
+keywords! {
+    enum KeyAlgorithm { Sha256 = "hmac-sha256", Sha384 = "hmac-sha384", Sha512 = "hmac-sha512" }
+}
+
+/// The name of a certificate, in canonical form.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "String")]
+pub(in crate::config) struct Domain(pub(in crate::config) String);
+
+impl From<String> for Domain {
+    fn from(name: String) -> Self {
+        Domain(normalize_domain(&name))
+    }
+}

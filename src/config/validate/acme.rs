@@ -1,0 +1,167 @@
+//! Validation of `tls.acme` across all rules: prerequisites, and conflicts between rules.
+
+mod issuer;
+
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use self::issuer::Listeners;
+use super::Diagnostics;
+use crate::acme::{
+    AcmePlan, ChallengeKind, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES,
+};
+use crate::config::error::quote;
+use crate::config::file::{self, File, Mode};
+use crate::proxy::RulePlan;
+
+/// Top-level domains that do not exist in the public DNS.
+const PRIVATE_SUFFIXES: [&str; 8] =
+    ["localhost", "local", "internal", "lan", "home", "test", "example", "invalid"];
+
+/// Builds the ACME settings of `rules`, each of which is paired with its index in the file.
+pub(super) fn plan(
+    file: &File,
+    rules: &[(usize, RulePlan)],
+    state_dir: Option<PathBuf>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> AcmePlan {
+    let mut plan = AcmePlan { state_dir, ..AcmePlan::default() };
+    let listeners = Listeners::new(rules);
+    let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
+    let mut rule_by_name: HashMap<&str, usize> = HashMap::new();
+    for (index, rule) in rules {
+        let tls = file.rules[*index].as_ref().and_then(|rule| rule.tls.as_ref());
+        let tls = tls.filter(|tls| tls.mode == Mode::Terminate);
+        let Some(acme) = tls.and_then(|tls| tls.acme.as_ref()) else { continue };
+        let field = format!("rules[{index}].tls.acme");
+        if plan.rules.is_empty() {
+            check_prerequisites(file, &field, diagnostics);
+        }
+        plan.rules.insert(rule.name.clone(), Vec::new());
+        let Some(issuer) = issuer::plan(acme, &listeners, &field, diagnostics) else { continue };
+        let issuer = Arc::new(issuer);
+        let account = accounts.entry(issuer.directory.clone());
+        let (first, account) = account.or_insert_with(|| (*index, Arc::clone(&issuer)));
+        let has_account_conflict = check_account(&issuer, account, *first, &field, diagnostics);
+
+        let had_room = plan.names.len() <= MAX_NAMES;
+        let mut names = Vec::with_capacity(acme.domains.len());
+        for (name, name_field) in unique_names(acme, &field, diagnostics) {
+            check_name(name, &issuer, &name_field, diagnostics);
+            let first = *rule_by_name.entry(name).or_insert(*index);
+            let existing = plan.names.entry(name.to_owned()).or_insert_with(|| Arc::clone(&issuer));
+            if first != *index && **existing != *issuer && !has_account_conflict {
+                let message =
+                    format!("{} has different `acme` settings in rules[{first}]", quote(name));
+                let hint =
+                    "use the same settings in both rules, because they share one certificate";
+                diagnostics.error(&name_field, message, hint);
+            }
+            names.push(name.to_owned());
+        }
+        if had_room && plan.names.len() > MAX_NAMES {
+            let message = format!("the rules have more than {MAX_NAMES} names in total");
+            let hint = "use wildcard names, or split the names between clusters";
+            diagnostics.error(&format!("{field}.domains"), message, hint);
+        }
+        listeners.check(&issuer, &names, &field, diagnostics);
+        plan.rules.insert(rule.name.clone(), names);
+    }
+    plan
+}
+
+/// Reports the node settings that ACME requires. A rejected value already has its own error.
+fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    if !super::state_dir::is_set(file, diagnostics) {
+        let message = "requires `state_dir`, where the node stores its account and certificates";
+        diagnostics.error(field, message, "add `state_dir: /var/lib/tidegate` at the top level");
+    }
+    // The `cluster` section of a bundle is implied. Each node checks its own keys.
+    let cluster = file.cluster.as_ref().filter(|_| diagnostics.positions.has("cluster"));
+    if cluster.is_some_and(|cluster| !super::cluster::has_keys(cluster, diagnostics)) {
+        let message = "requires `cluster.keys_file`, because nodes send private keys to each other";
+        diagnostics.error(field, message, super::cluster::ENCRYPTION_HINT);
+    }
+}
+
+/// Reports the account settings in which `issuer` differs from `account`, which belongs to the rule
+/// at index `first`. Returns whether there are any.
+fn check_account(
+    issuer: &IssuerPlan,
+    account: &IssuerPlan,
+    first: usize,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> bool {
+    let differences = [
+        ("ca", issuer.ca != account.ca),
+        ("email", issuer.email != account.email),
+        ("eab", issuer.eab != account.eab),
+    ];
+    for (key, _) in differences.iter().filter(|(_, differs)| *differs) {
+        let message = format!("differs from rules[{first}], which uses the same directory");
+        let hint = format!("use the same `{key}` in both rules, because they share one account");
+        diagnostics.error(&format!("{field}.{key}"), message, hint);
+    }
+    differences.iter().any(|(_, differs)| *differs)
+}
+
+/// The names of a section with their fields, in file order. Warns about duplicates.
+fn unique_names<'a>(
+    acme: &'a file::Acme,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Vec<(&'a str, String)> {
+    let (mut seen, mut names) = (HashSet::new(), Vec::new());
+    for (index, name) in acme.domains.iter().enumerate() {
+        let Some(file::Domain(name)) = name else { continue };
+        let field = format!("{field}.domains[{index}]");
+        if seen.insert(name) {
+            names.push((name.as_str(), field));
+        } else {
+            diagnostics.warn(
+                &field,
+                format!("{} appears twice", quote(name)),
+                "remove one of them",
+            );
+        }
+    }
+    names
+}
+
+/// Reports a name that `issuer` cannot validate, and warns about one that Let's Encrypt rejects.
+fn check_name(name: &str, issuer: &IssuerPlan, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let is_address = name.parse::<IpAddr>().is_ok();
+    if name.starts_with('*') && !issuer.challenges.contains(&ChallengeKind::Dns01) {
+        let message = format!("the wildcard {} requires the dns-01 challenge", quote(name));
+        let hint = match issuer.dns {
+            Some(_) => "add `dns-01` to `challenges`",
+            None => "add `dns:` with a server that accepts dynamic updates, or list each name",
+        };
+        diagnostics.error(field, message, hint);
+    }
+    if is_address && issuer.challenges == [ChallengeKind::Dns01] {
+        let message = format!("dns-01 cannot validate the IP address {}", quote(name));
+        diagnostics.error(field, message, "add `http-01` or `tls-alpn-01` to `challenges`");
+    }
+    if ![LETSENCRYPT, LETSENCRYPT_STAGING].contains(&issuer.directory.as_str()) {
+        return;
+    }
+    let is_private = match name.parse() {
+        Ok(address) => !crate::cluster::is_public(address),
+        Err(_) => name.rsplit_once('.').is_none_or(|(_, last)| PRIVATE_SUFFIXES.contains(&last)),
+    };
+    if is_private {
+        let message = format!("{} is not public, so Let's Encrypt will reject it", quote(name));
+        diagnostics.warn(
+            field,
+            message,
+            "set `directory` to a private CA, or use `cert` and `key`",
+        );
+    } else if is_address && issuer.profile.as_deref() != Some("shortlived") {
+        let message = "Let's Encrypt issues only short-lived certificates for IP addresses";
+        diagnostics.warn(field, message, "add `profile: shortlived`");
+    }
+}
