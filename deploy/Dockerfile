@@ -24,7 +24,8 @@ COPY src src
 # The built-in manual.
 COPY docs/*.md docs/
 RUN touch src/lib.rs src/main.rs \
-    && cp "$(deploy/build-static)" /tidegate
+    && cp "$(deploy/build-static)" /tidegate \
+    && mkdir /state
 
 FROM scratch
 ARG VERSION=unreleased
@@ -34,8 +35,12 @@ LABEL org.opencontainers.image.title="tidegate" \
       org.opencontainers.image.version="$VERSION"
 COPY --from=builder /tidegate /tidegate
 
-# The default trust store for `backend_tls`. It is as old as the builder image, so rebuild regularly or mount a newer one.
+# The default trust store for `backend_tls` and ACME. It is as old as the builder image, so rebuild regularly or mount a
+# newer one.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+
+# For `state_dir`. A named volume that is mounted here gets this owner, so the node can write to it.
+COPY --from=builder --chown=65532:65532 /state /var/lib/tidegate
 
 # An unprivileged numeric user, because the image has no /etc/passwd.
 USER 65532:65532

@@ -15,6 +15,9 @@ rules:
   #   backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
   #   health_check: { type: http, path: /healthz }
 
+# For an HTTPS site with a certificate from Let's Encrypt, replace this file:
+# `tidegate init /etc/tidegate/lb.yaml --domain example.com --backend 10.0.0.11:8080 --force`
+
 # Example: a cluster that shares limits and health checks. Each node lists some of its peers.
 # `tidegate init /etc/tidegate/lb.yaml --join HOST --force` replaces this file with a cluster configuration.
 # cluster:

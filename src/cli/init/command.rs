@@ -25,9 +25,16 @@ pub(in crate::cli) struct InitArgs {
     /// Write the configuration to this file, or to standard output with `-`
     #[arg(value_name = "FILE", default_value = "lb.yaml")]
     file: PathBuf,
-    /// Accept clients on this address
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8080", value_parser = parse_listen_address)]
-    listen: SocketAddr,
+    /// Accept clients on this address [default: 0.0.0.0:8080, or 0.0.0.0:443 with --domain]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_listen_address)]
+    listen: Option<SocketAddr>,
+    /// Serve this name over HTTPS with a certificate from Let's Encrypt, and redirect port 80 to it.
+    /// May be repeated
+    #[arg(long = "domain", value_name = "NAME")]
+    domains: Vec<String>,
+    /// Register this contact address with Let's Encrypt
+    #[arg(long, value_name = "ADDRESS", requires = "domains")]
+    email: Option<String>,
     /// Proxy to this backend. May be repeated. Without a backend, the node serves a placeholder
     /// response
     #[arg(long = "backend", value_name = "HOST:PORT")]
@@ -83,8 +90,19 @@ fn parse_member(text: &str) -> Result<Endpoint, String> {
 /// Runs `tidegate init`: writes or prints the configuration, then checks that the `--join`
 /// members are reachable.
 pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
-    let InitArgs { file, listen, backends, http, cluster, join, node_name, keys, force } =
-        args.clone();
+    let InitArgs {
+        file,
+        listen,
+        domains,
+        email,
+        backends,
+        http,
+        cluster,
+        join,
+        node_name,
+        keys,
+        force,
+    } = args.clone();
     let cluster = cluster || !join.is_empty();
     if let (false, Some(option)) =
         (cluster, node_name.as_ref().map(|_| "--node-name").or(keys.as_ref().map(|_| "--keys")))
@@ -93,9 +111,12 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
             format!("`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`");
         return Err(CliError::Usage(message));
     }
+    let default_port = if domains.is_empty() { 8080 } else { 443 };
     let mut options = InitOptions {
         file,
-        listen,
+        listen: listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], default_port))),
+        domains,
+        email,
         backends,
         http,
         cluster,
@@ -110,6 +131,13 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
         print_note(format_args!(
             "warning: the cluster provides the rules, so `--backend` and `--http` are ignored"
         ));
+    }
+    if options.shared_config && !options.domains.is_empty() {
+        print_note(format_args!(
+            "warning: the cluster provides the rules, so `--domain` is ignored; add the name with \
+             `tidegate apply`"
+        ));
+        options.domains.clear();
     }
     if options.file == Path::new(STANDARD_INPUT) {
         // The output is valid input for `run -c -`.

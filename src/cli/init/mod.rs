@@ -28,6 +28,9 @@ const KEYS_FILE_NAME: &str = "cluster.keys";
 /// Maximum number of backups per file.
 const MAX_BACKUPS: u32 = 1000;
 
+const ACME_NOTE: &str = "point the DNS records of each name to this host, and open ports 80 and 443; \
+    starting the node orders the certificates and accepts the Let's Encrypt Subscriber Agreement";
+
 /// The options of `tidegate init`.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
@@ -35,6 +38,10 @@ pub struct InitOptions {
     pub file: PathBuf,
     /// The rule's listen address.
     pub listen: SocketAddr,
+    /// The names to serve over HTTPS, with certificates from Let's Encrypt.
+    pub domains: Vec<String>,
+    /// The contact address of the ACME account.
+    pub email: Option<String>,
     /// The rule's backends. Without any, it serves a placeholder response.
     pub backends: Vec<Endpoint>,
     /// Whether the rule proxies HTTP.
@@ -77,6 +84,12 @@ pub enum InitError {
          with `tidegate keys generate`), or join through a private address"
     )]
     PublicPeer(IpAddr),
+    /// A cluster node has domains, and there are no keys.
+    #[error(
+        "`--domain` requires cluster keys, because nodes send private keys to each other; create \
+         them once for all nodes with `tidegate keys generate`, and pass the file with `--keys FILE`"
+    )]
+    DomainWithoutKeys,
     /// The generated configuration is invalid.
     #[error("these options produce an invalid configuration:\n{0}")]
     InvalidConfig(config::ConfigErrors),
@@ -132,6 +145,9 @@ fn render_validated(
     let keys = if options.cluster { find_keys_file(options, dir)? } else { None };
     if let (None, Some(public)) = (&keys, options.join.iter().find_map(public_address)) {
         return Err(InitError::PublicPeer(public));
+    }
+    if options.cluster && keys.is_none() && !options.domains.is_empty() {
+        return Err(InitError::DomainWithoutKeys);
     }
     let name = options.file.display().to_string();
     let text = text::render(options, location.state_dir, keys.as_deref());
@@ -195,6 +211,9 @@ fn write_config(options: &InitOptions, location: &Location) -> Result<String, In
     replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(write_error)?;
     output.insert(0, format!("wrote {name}"));
     output.extend(backup.map(|backup| format!("saved the previous file as {}", backup.display())));
+    if !options.domains.is_empty() {
+        output.push(ACME_NOTE.to_owned());
+    }
     output.push(match location.state_dir {
         Some(_) => "start the node with: systemctl restart tidegate".to_owned(),
         None => format!("start the node with: tidegate run {name}"),

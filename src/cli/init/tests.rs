@@ -7,6 +7,8 @@ fn options(dir: &Path) -> InitOptions {
     InitOptions {
         file: dir.join("lb.yaml"),
         listen: ([127, 0, 0, 1], 8080).into(),
+        domains: Vec::new(),
+        email: None,
         backends: Vec::new(),
         http: false,
         cluster: false,
@@ -41,6 +43,10 @@ fn option_combinations(dir: &Path) -> Vec<InitOptions> {
                 });
             }
         }
+    }
+    for backends in all_backends {
+        let (domains, backends) = (vec!["example.com".to_owned()], endpoints(backends));
+        combinations.push(InitOptions { domains, backends, force: true, ..options(dir) });
     }
     combinations
 }
@@ -176,4 +182,42 @@ fn package_directory_uses_the_package_state_dir() {
     );
     assert_eq!(Location::for_file(Path::new("/etc/lb.yaml")).state_dir, None);
     assert_eq!(Location::for_file(Path::new("lb.yaml")).state_dir, None);
+}
+
+#[test]
+fn domain_combines_with_cluster_options_and_the_package_layout() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = InitOptions {
+        listen: "[::]:8443".parse().unwrap(),
+        domains: vec!["example.com".to_owned(), "203.0.113.7".to_owned()],
+        cluster: true,
+        ..options(dir.path())
+    };
+    assert!(matches!(init(&options), Err(InitError::DomainWithoutKeys)));
+    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
+    let location = Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: None };
+    let output = write_config(&options, &location).unwrap();
+    assert!(output.contains("ports 80 and 443") && !output.contains("warning"), "{output}");
+    let plan = config::load(&options.file).unwrap().plan;
+    assert_eq!(plan.cluster.unwrap().state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
+    assert_eq!(plan.acme.names["203.0.113.7"].profile.as_deref(), Some("shortlived"));
+    assert_eq!(plan.rules[1].listen, ["[::]:80".parse().unwrap()]);
+    let text = fs::read_to_string(&options.file).unwrap();
+    assert!(text.contains("\"https://{host}:8443{path}{query}\""), "{text}");
+    assert_eq!(text.matches("state_dir").count(), 1, "{text}");
+}
+
+#[test]
+fn invalid_domain_is_explained_and_nothing_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, expected) in [
+        ("https://example.com", "a scheme or a path"),
+        ("*.example.com", "requires the dns-01 challenge"),
+        ("a\"], ${HOME}", "is not a domain name"),
+    ] {
+        let options = InitOptions { domains: vec![name.to_owned()], ..options(dir.path()) };
+        let error = init(&options).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

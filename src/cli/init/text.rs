@@ -1,9 +1,13 @@
 //! Renders the starter configuration. Every commented-out setting is valid when uncommented.
 
 use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::InitOptions;
+
+/// The state directory outside the package's layout, for settings that require one.
+const DEFAULT_STATE_DIR: &str = "./state";
 
 const HEADER: &str = "\
 # Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
@@ -53,18 +57,26 @@ pub(super) fn render(
 ) -> String {
     if options.shared_config {
         let mut text = format!("{HEADER}\n{SHARED_RULES}");
-        add_cluster(&mut text, options, state_dir.or(Some("./state")), keys);
+        add_cluster(&mut text, options, state_dir.or(Some(DEFAULT_STATE_DIR)), keys);
         return text + "  shared_config: true\n";
     }
     let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
-    let mut text = format!(
-        "{HEADER}\n{note}rules:\n  - name: web\n    listen: {}\n",
-        yaml_quote(&options.listen.to_string())
-    );
+    let is_https = !options.domains.is_empty();
+    let is_http = options.http || is_https || options.backends.is_empty();
+    let mut text = format!("{HEADER}\n");
+    if is_https {
+        let dir = yaml_quote(state_dir.unwrap_or(DEFAULT_STATE_DIR));
+        let _ = writeln!(text, "state_dir: {dir}   # stores the certificates and their keys\n");
+    }
+    let listen = yaml_quote(&options.listen.to_string());
+    let _ = writeln!(text, "{note}rules:\n  - name: web\n    listen: {listen}");
+    if is_https {
+        add_acme(&mut text, options);
+    }
     if options.backends.is_empty() {
         text += PLACEHOLDER_ROUTE;
     } else {
-        if options.http {
+        if is_http {
             text += "    protocol: http\n";
         }
         text += "    backends:\n";
@@ -72,14 +84,46 @@ pub(super) fn render(
             let _ = writeln!(text, "      - {}", yaml_quote(&backend.to_string()));
         }
     }
-    let is_http = options.http || options.backends.is_empty();
     text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
+    if is_https {
+        add_redirect(&mut text, options.listen);
+    }
     if options.cluster {
         add_cluster(&mut text, options, state_dir, keys);
     } else {
         text += NO_CLUSTER_NOTE;
     }
     text
+}
+
+/// Appends the `tls:` section of an HTTPS site.
+fn add_acme(text: &mut String, options: &InitOptions) {
+    let domains: Vec<_> = options.domains.iter().map(|name| yaml_quote(name)).collect();
+    let _ = writeln!(text, "    tls:\n      acme:\n        domains: [{}]", domains.join(", "));
+    match &options.email {
+        Some(email) => _ = writeln!(text, "        email: {}", yaml_quote(email)),
+        None => *text += "        # email: ops@example.com\n",
+    }
+    if options.domains.iter().any(|name| name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()) {
+        *text += "        profile: shortlived                # required for IP addresses\n";
+    }
+    *text += "        # directory: letsencrypt-staging   # for testing: higher rate limits, but untrusted certificates\n";
+}
+
+/// Appends a rule that redirects port 80 to the HTTPS listener at `https`.
+fn add_redirect(text: &mut String, https: SocketAddr) {
+    let listen = yaml_quote(&SocketAddr::new(https.ip(), 80).to_string());
+    let port = if https.port() == 443 { String::new() } else { format!(":{}", https.port()) };
+    let _ = writeln!(
+        text,
+        "
+  # Redirects HTTP to HTTPS, and responds to the CA's http-01 challenges.
+  - name: redirect
+    listen: {listen}
+    protocol: http
+    routes:
+      - redirect: \"https://{{host}}{port}{{path}}{{query}}\""
+    );
 }
 
 /// Appends the `cluster:` section to `text`, with unset options as commented examples.
@@ -113,6 +157,8 @@ fn add_cluster(
         }
     }
     match state_dir {
+        // An HTTPS site has the top-level key.
+        _ if !options.domains.is_empty() => {}
         Some(dir) => _ = writeln!(text, "  state_dir: {}", yaml_quote(dir)),
         None => {
             *text += "  # state_dir: ./state                   # persists bans, drains and the node identity across restarts\n"
