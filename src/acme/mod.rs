@@ -3,21 +3,36 @@
 //! This module knows nothing about listeners or peers. `node::acme` connects it to both.
 
 mod ca;
+mod certificates;
 mod connect;
 mod dns;
+mod entry;
+pub mod message;
 mod order;
-
+mod peers;
 mod plan;
-
+mod record;
+mod replica;
+mod schedule;
 mod status;
+mod store;
+#[cfg(test)]
+mod testing;
 
 pub use ca::Ca;
+pub use certificates::{CertificateError, LoadedCertificate, SelfSigner, challenge_server_name};
+pub use entry::{Entry, Managed, Task};
 pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
     RenewalWindow,
 };
+pub use peers::{Candidacy, PeerTable};
 pub use plan::{
     AcmePlan, DnsPlan, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, Secret,
     TsigAlgorithm,
 };
+pub use record::{Backoff, Obtained, Record, RecordId, RecordKey, Registration, Renewal, Version};
+pub use replica::{Agenda, Replica};
+pub use schedule::{Settings, Validity, back_off, update_renewal};
 pub use status::{CertificateStatus, FailureStatus, OrderCounts, RenewalSource, ServedCertificate};
+pub use store::Store;

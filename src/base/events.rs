@@ -74,6 +74,8 @@ kinds! {
     CertificateExpiring = "certificate_expiring",
     /// A node loaded new certificates.
     CertificatesRenewed = "certificates_renewed",
+    /// An ACME order or account registration failed.
+    CertificateOrderFailed = "certificate_order_failed",
     /// A node took a further step to stay within its memory limit.
     MemoryPressure = "memory_pressure",
     /// A node's memory usage returned to normal.

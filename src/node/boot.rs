@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::acme::{Acme, AcmeDeps};
 use super::admin_view::AdminView;
 use super::backend_overrides;
 use super::build::{self, RuleDeps};
@@ -22,6 +23,7 @@ use super::memory::{MemoryMonitor, MemorySource, SystemMemory};
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
+use super::peer_channels;
 use super::reload_status::ReloadStatus;
 use super::round_robin::round_robin_start;
 use super::shared_config::{SharedConfig, SharedConfigError};
@@ -82,6 +84,14 @@ pub enum BootError {
     /// The shared configuration.
     #[error(transparent)]
     SharedConfig(#[from] SharedConfigError),
+    /// The TLS library rejected the derived keys.
+    #[error("cannot derive the keys for replication: {0}")]
+    ReplicationKeys(rustls::Error),
+    /// ACME was enabled by a reload, together with the cluster keys that it needs.
+    #[error(
+        "`tls.acme` needs `cluster.keys_file`, and this node was started without it; restart the node"
+    )]
+    AcmeWithoutKeys,
     /// The worker threads.
     #[error("cannot start workers: {0}")]
     Workers(std::io::Error),
@@ -168,6 +178,9 @@ impl Node {
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
         let shared_config = SharedConfig::open(&plan)?;
+        let acme_channel =
+            peer_channels::acme_channel(&plan).map_err(BootError::ReplicationKeys)?;
+        let (tls_stream_sender, tls_streams) = peer_channels::connection_queue();
         let elections = Arc::new(FloatingIps::default());
         let has_keys = plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some());
         let floating_ips =
@@ -191,7 +204,7 @@ impl Node {
                     floating_ips: elections,
                     cache_addr: cache_listener.as_ref().map(|listener| listener.address),
                     queries: query_sender,
-                    tls_streams: shared_config.as_ref().map(SharedConfig::stream_sender),
+                    tls_streams: has_keys.then_some(tls_stream_sender),
                     events: event_sink.clone(),
                     config_digest: digest_view,
                     resolver: resolver.clone(),
@@ -259,6 +272,14 @@ impl Node {
         )
         .map_err(BootError::Workers)?;
 
+        let acme = Acme::new(AcmeDeps {
+            node_name: name.clone(),
+            channel: acme_channel,
+            served: Arc::clone(&rule_deps.managed),
+            resolver: rule_deps.resolver.clone(),
+            events: rule_deps.events.clone(),
+        });
+
         let node = Arc::new(Node {
             name,
             started,
@@ -276,6 +297,7 @@ impl Node {
             memory,
             cluster,
             shared_config,
+            acme,
             overrides,
             purges,
             floating_ips,
@@ -312,6 +334,8 @@ impl Node {
         }
         let purging = Arc::clone(&node.purges).apply_continuously(node.rule_deps.caches.clone());
         node.tasks.lock().push(spawn_supervised("purges", purging));
+        node.accept_peer_channels(tls_streams);
+        node.serve_acme_peers();
         let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
         node.tasks.lock().push(spawn_supervised("peer calls", peer_queries));
         let closing = close_connections_on_notify(
@@ -347,6 +371,7 @@ impl Node {
             cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
         node.serving.store(true, Relaxed);
         node.follow_shared_config();
+        node.maintain_certificates();
         if let Some(listeners) = control_listeners {
             node.serve_control_listeners(listeners);
         }
@@ -395,6 +420,7 @@ impl Node {
         } else if let Some(cluster) = &self.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.publish_bans();
+            Box::pin(self.fetch_certificates()).await;
         }
         listeners.open(pending, &self.workers);
         self.floating_ips.resume();
@@ -407,6 +433,10 @@ impl Node {
         plan: Plan,
         listeners: &mut Listeners,
     ) -> Result<PendingListeners, BootError> {
+        if !plan.acme.names.is_empty() && self.cluster.is_some() && self.acme.deps.channel.is_none()
+        {
+            return Err(BootError::AcmeWithoutKeys);
+        }
         let previous = self.snapshot.current();
         let pending = {
             let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
@@ -419,6 +449,7 @@ impl Node {
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
         self.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
+        self.acme.configure(&plan.acme).await;
 
         // Connections in the accept queue of a closing listener are still served by its old rule.
         listeners.close_removed(&pending, &self.workers).await;
@@ -427,6 +458,7 @@ impl Node {
         self.plan.store(Arc::new(plan));
         self.floating_ips.configure(&self.plan().floating_ips);
         self.publish_snapshot(next, &previous);
+        self.acme.release_removed_names(&self.plan().acme);
         Ok(pending)
     }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::acme::Acme;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
@@ -65,6 +66,7 @@ pub struct Node {
     pub(super) cluster: Option<Cluster>,
     /// Set with `cluster.shared_config`.
     pub(super) shared_config: Option<SharedConfig>,
+    pub(super) acme: Arc<Acme>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) purges: Arc<Purges>,
     pub(super) floating_ips: FloatingIpService,

@@ -10,6 +10,7 @@
 //! Only `run` touches process-wide state (signals and logging), so the demo and the tests can run
 //! several nodes in one process.
 
+mod acme;
 mod admin_view;
 mod backend_overrides;
 mod boot;
@@ -36,6 +37,7 @@ mod metrics;
 mod overrides;
 mod overview;
 mod peer_calls;
+mod peer_channels;
 mod pool_group;
 mod problems;
 mod purges;

@@ -296,14 +296,14 @@ impl Node {
     }
 
     /// Passes new gossip keys to the cluster. If they changed, also updates the keys of sticky
-    /// cookies, of cache peers and of shared configuration, which are derived from them.
+    /// cookies, of cache peers and of replication, which are derived from them.
     fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), KeyringError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {
             self.rule_deps.cookie_keys.publish(ring.roots());
             let label = self.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
             super::cache::install_keys(&self.rule_deps.caches, ring, label);
-            self.shared_config.iter().for_each(|shared| shared.rekey(ring));
+            self.rekey_peer_channels(ring);
             tracing::info!(seals = %ring.primary().id, keys = ?ring.ids(), "gossip keys changed");
         }
         Ok(())

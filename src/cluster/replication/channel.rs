@@ -11,15 +11,17 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use rustls::server::Acceptor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::message;
 use crate::cache::peer::PeerKeys;
@@ -56,6 +58,9 @@ pub struct Channel {
     label: String,
     keys: ArcSwap<PeerKeys>,
     source_ip: Option<IpAddr>,
+    /// Authenticated connections that wait for [`Channel::serve`].
+    queue: Sender<Box<TlsStream<TcpStream>>>,
+    accepted: Mutex<Receiver<Box<TlsStream<TcpStream>>>>,
 }
 
 impl Channel {
@@ -70,7 +75,10 @@ impl Channel {
         keyring: &Keyring,
         local_ip: IpAddr,
     ) -> Result<Channel, rustls::Error> {
+        let (queue, accepted) = mpsc::channel(MAX_REQUESTS);
         Ok(Channel {
+            queue,
+            accepted: Mutex::new(accepted),
             protocol,
             label: label.to_owned(),
             keys: ArcSwap::from_pointee(derive_keys(protocol, label, keyring)?),
@@ -114,38 +122,50 @@ impl Channel {
         within(response_timeout, exchange).await.map_err(Error::Transfer)
     }
 
-    /// Serves the `incoming` connections until that channel closes. `handler` receives each
+    /// Serves the connections that [`accept`] passes to this channel. `handler` receives each
     /// request, or `None` for a request that this version does not know.
     pub async fn serve<Q, R, F>(
         &self,
-        mut incoming: Receiver<std::net::TcpStream>,
         handler: impl Fn(Option<Q>, Bytes) -> F + Clone + Send + 'static,
     ) where
         Q: DeserializeOwned + Send + 'static,
         R: Serialize + Send + Sync + 'static,
         F: Future<Output = (R, Bytes)> + Send + 'static,
     {
-        let (mut handshakes, mut requests) = (JoinSet::new(), JoinSet::new());
-        let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
+        let (mut accepted, mut requests) = (self.accepted.lock().await, JoinSet::new());
         loop {
             tokio::select! {
-                socket = incoming.recv() => {
-                    let Some(socket) = socket else { return };
-                    by_age.retain(|handshake| !handshake.is_finished());
-                    if by_age.len() >= MAX_HANDSHAKES {
-                        by_age.pop_front().inspect(AbortHandle::abort);
+                Some(stream) = accepted.recv() => {
+                    if requests.len() < MAX_REQUESTS {
+                        requests.spawn(respond(*stream, handler.clone()));
                     }
-                    let acceptor = TlsAcceptor::from(Arc::clone(&self.keys.load().server));
-                    by_age.push_back(handshakes.spawn(accept(acceptor, socket)));
                 }
-                Some(result) = handshakes.join_next() => match result {
-                    Ok(Ok(stream)) if requests.len() < MAX_REQUESTS => {
-                        requests.spawn(respond(stream, handler.clone()));
-                    }
-                    Ok(Err(error)) => tracing::debug!(%error, "replication handshake failed"),
-                    _ => {}
-                },
                 Some(_) = requests.join_next() => {}
+            }
+        }
+    }
+}
+
+/// Authenticates each `incoming` connection, and passes it to the channel that its ALPN name selects.
+/// Returns when `incoming` closes.
+pub async fn accept(mut incoming: Receiver<std::net::TcpStream>, channels: Arc<[Arc<Channel>]>) {
+    let mut handshakes = JoinSet::new();
+    let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        tokio::select! {
+            socket = incoming.recv() => {
+                let Some(socket) = socket else { return };
+                by_age.retain(|handshake| !handshake.is_finished());
+                if by_age.len() >= MAX_HANDSHAKES {
+                    by_age.pop_front().inspect(AbortHandle::abort);
+                }
+                let handshake = Box::pin(authenticate(socket, Arc::clone(&channels)));
+                by_age.push_back(handshakes.spawn(within(HANDSHAKE_TIMEOUT, handshake)));
+            }
+            Some(result) = handshakes.join_next() => {
+                if let Ok(Err(error)) = result {
+                    tracing::debug!(%error, "replication handshake failed");
+                }
             }
         }
     }
@@ -155,12 +175,21 @@ fn derive_keys(protocol: &[u8], label: &str, keyring: &Keyring) -> Result<PeerKe
     PeerKeys::for_protocol(protocol, keyring.roots().map(|(_, root)| root), label)
 }
 
-async fn accept(
-    acceptor: TlsAcceptor,
+async fn authenticate(
     socket: std::net::TcpStream,
-) -> io::Result<TlsStream<TcpStream>> {
+    channels: Arc<[Arc<Channel>]>,
+) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    within(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(TcpStream::from_std(socket)?))).await
+    let start = LazyConfigAcceptor::new(Acceptor::default(), TcpStream::from_std(socket)?).await?;
+    let is_offered = |channel: &&Arc<Channel>| {
+        start.client_hello().alpn().is_some_and(|mut names| names.any(|n| n == channel.protocol))
+    };
+    let channel = channels.iter().find(is_offered).ok_or(io::ErrorKind::Unsupported)?;
+    let config = Arc::clone(&channel.keys.load().server);
+    let stream = start.into_stream(config).await?;
+    // Dropping the stream closes the connection if the queue is full.
+    let _ = channel.queue.try_send(Box::new(stream));
+    Ok(())
 }
 
 async fn respond<Q: DeserializeOwned, R: Serialize, F: Future<Output = (R, Bytes)>>(

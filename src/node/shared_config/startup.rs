@@ -67,10 +67,9 @@ impl Node {
     /// Responds to peers. This starts early, so that nodes that start together can compare their
     /// revisions.
     fn serve_replication(self: &Arc<Self>, context: Context<'_>) {
-        let Some(streams) = context.shared.streams.lock().take() else { return };
         let (channel, node) = (Arc::clone(&context.shared.channel), Arc::downgrade(self));
         let handler = move |request, payload| participant::respond(node.clone(), request, payload);
-        let serving = async move { channel.serve(streams, handler).await };
+        let serving = async move { channel.serve(handler).await };
         self.tasks.lock().push(spawn_supervised("replication", serving));
     }
 }

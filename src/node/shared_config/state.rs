@@ -1,7 +1,6 @@
 //! The shared configuration state that a node owns.
 
 use std::collections::HashMap;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
@@ -10,20 +9,15 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::base::{Actor, RuleName};
 use crate::cluster::replication::channel::Channel;
 use crate::cluster::replication::{Objection, Replica, Revision, Store};
-use crate::cluster::transport::keyring::Keyring;
-use crate::cluster::transport::streams::TlsStreamSender;
 use crate::config::bundle::{FileDir, REPLICATION_PROTOCOL};
 use crate::config::{ConfigErrors, Plan, SharedRules};
 
 /// The subdirectory of `state_dir`.
 const DIR_NAME: &str = "shared-config";
-/// Capacity of the queue of accepted connections.
-const ACCEPT_QUEUE: usize = 64;
 
 /// A shared configuration error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -40,10 +34,7 @@ pub enum SharedConfigError {
 pub(in crate::node) struct SharedConfig {
     pub(super) store: Store,
     pub(super) files: FileDir,
-    pub(super) channel: Arc<Channel>,
-    stream_sender: TlsStreamSender,
-    /// Taken by the server task.
-    pub(super) streams: Mutex<Option<Receiver<TcpStream>>>,
+    pub(in crate::node) channel: Arc<Channel>,
     pub(super) replica: Mutex<Replica<Staged>>,
     pub(super) active: Mutex<ActiveRules>,
     /// The plan of the node's own file, with its own rules.
@@ -122,7 +113,6 @@ impl SharedConfig {
         };
         // The node's own rules may be long outdated, so they do not replace a damaged revision.
         let has_revision = history.is_some() || store_error.is_some();
-        let (stream_sender, streams) = channel(ACCEPT_QUEUE);
         Ok(Some(SharedConfig {
             files: FileDir::new(&store.dir().join("files"), keys.keyring.salt()),
             store,
@@ -132,8 +122,6 @@ impl SharedConfig {
                 &keys.keyring,
                 cluster.sync_bind.ip(),
             )?),
-            stream_sender,
-            streams: Mutex::new(Some(streams)),
             replica: Mutex::new(Replica::new(history)),
             active: Mutex::new(if has_revision { ActiveRules::Nothing } else { ActiveRules::File }),
             file_plan: ArcSwap::from_pointee(plan.clone()),
@@ -147,18 +135,6 @@ impl SharedConfig {
             needs_cleanup: AtomicBool::new(true),
             counters: Counters::default(),
         }))
-    }
-
-    /// The destination for TLS connections to the push/pull port.
-    pub(in crate::node) fn stream_sender(&self) -> TlsStreamSender {
-        self.stream_sender.clone()
-    }
-
-    /// Switches the channel to new cluster keys.
-    pub(in crate::node) fn rekey(&self, keyring: &Keyring) {
-        if let Err(error) = self.channel.rekey(keyring) {
-            tracing::error!(%error, "cannot derive the keys for shared configuration");
-        }
     }
 
     /// Returns the plan to run for a reloaded `file_plan`: its settings with the active rules. The

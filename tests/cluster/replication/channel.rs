@@ -5,17 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use tidegate::cluster::replication::channel::Channel;
+use tidegate::cluster::replication::channel::{Channel, accept};
 use tidegate::cluster::transport::keyring::{Key, KeyId, Keyring};
 use tokio::net::TcpListener;
 
 fn channel(label: &str, secret: u8) -> Channel {
+    channel_for(b"test/1", label, secret)
+}
+
+fn channel_for(protocol: &'static [u8], label: &str, secret: u8) -> Channel {
     let keyring = Keyring::new([1; _], Key::new(KeyId::MIN, [secret; _]));
-    Channel::new(b"test/1", label, &keyring, Ipv4Addr::LOCALHOST.into()).unwrap()
+    Channel::new(protocol, label, &keyring, Ipv4Addr::LOCALHOST.into()).unwrap()
 }
 
 #[tokio::test]
-async fn only_a_peer_with_the_same_key_and_label_is_served() {
+async fn only_a_peer_with_the_same_key_label_and_protocol_is_served() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, incoming) = tokio::sync::mpsc::channel(1);
@@ -30,10 +34,12 @@ async fn only_a_peer_with_the_same_key_and_label_is_served() {
         counter.fetch_add(1, Relaxed);
         std::future::ready((request, payload))
     };
-    tokio::spawn(async move { channel("a", 1).serve(incoming, echo).await });
+    let [other, server] = [channel_for(b"other/1", "a", 1), channel("a", 1)].map(Arc::new);
+    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into()));
+    tokio::spawn(async move { server.serve(echo).await });
 
     let (payload, timeout) = (vec![7; 100_000], Duration::from_secs(60));
-    for client in [channel("a", 2), channel("b", 1)] {
+    for client in [channel("a", 2), channel("b", 1), channel_for(b"unknown/1", "a", 1)] {
         assert!(client.request::<u8>(address, &5, &payload, timeout).await.is_err());
     }
     let response = channel("a", 1).request::<u8>(address, &5, &payload, timeout).await.unwrap();

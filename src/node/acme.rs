@@ -1,0 +1,21 @@
+//! Automatic certificates: connects the ACME records to the CA, the peers, the disk and the
+//! listeners. `docs/internals/acme.md` explains the protocol.
+//!
+//! ```text
+//! scheduler ─▶ job ── CA ──┐                 ┌─▶ served certificates and challenges
+//!                          ├─▶ Acme::merge ──┼─▶ state_dir
+//! peers ─────▶ sync ───────┘                 └─▶ peers
+//! ```
+
+mod account;
+mod claim;
+mod context;
+mod job;
+mod order;
+mod persistence;
+mod scheduler;
+mod startup;
+mod state;
+mod sync;
+
+pub(super) use state::{Acme, AcmeDeps, RenewError};

@@ -1,0 +1,102 @@
+//! Registers, connects and replaces the account of a directory.
+
+use std::sync::Arc;
+
+use super::job::{Job, superseded};
+use super::state::Session;
+use crate::acme::{Ca, Failure, FailureKind, Record, Registration, back_off};
+use crate::base::time;
+
+/// An account that the CA rejects within this time of its registration is replaced only after a
+/// delay, so that such a CA does not cause a loop of registrations.
+const NEW_ACCOUNT_MS: u64 = 3_600_000;
+
+impl Job<'_> {
+    pub(super) async fn register(&self) -> Result<(), Failure> {
+        let (issuer, resolver) = (&self.managed.issuer, &self.context.acme.deps.resolver);
+        // Some external account keys work only once, so find out first whether the result can be
+        // stored.
+        self.commit(|_| ()).await?;
+        let account = Ca::register(issuer, resolver).await?;
+        tracing::info!(directory = issuer.directory, url = account.url, "ACME account registered");
+        let registration =
+            Registration { account, email: issuer.email.clone(), created_ms: time::unix_ms() };
+        self.publish_result(|record| {
+            (record.registration, record.backoff) = (Some(registration), None)
+        })
+        .await;
+        Ok(())
+    }
+
+    /// Returns the connected account of this job's directory.
+    pub(super) async fn connect(&self) -> Result<Session, Failure> {
+        let (acme, issuer) = (&self.context.acme, &self.managed.issuer);
+        let (registration, cached) = {
+            let state = acme.state.lock();
+            let account = state.replica.account(&issuer.directory);
+            let registration = account.and_then(|entry| entry.record.registration.clone());
+            (registration.ok_or_else(superseded)?, state.sessions.get(&issuer.directory).cloned())
+        };
+        let is_current = |session: &Session| {
+            session.account_url == registration.account.url
+                && (&session.issuer.ca, &session.issuer.email) == (&issuer.ca, &issuer.email)
+        };
+        if let Some(session) = cached.filter(is_current) {
+            return Ok(session);
+        }
+        let ca = Box::pin(Ca::open(issuer, &acme.deps.resolver, &registration.account)).await?;
+        if registration.email != issuer.email {
+            match Box::pin(ca.update_contact(issuer.email.as_deref())).await {
+                Ok(()) => {
+                    let edit = |record: &mut Record| {
+                        record
+                            .registration
+                            .iter_mut()
+                            .for_each(|r| r.email.clone_from(&issuer.email));
+                    };
+                    self.edit_account(&registration.account.url, edit).await;
+                }
+                Err(error) => tracing::warn!(%error, "cannot update the ACME contact address"),
+            }
+        }
+        let session =
+            Session { account_url: registration.account.url, issuer: Arc::clone(issuer), ca };
+        acme.state.lock().sessions.insert(issuer.directory.clone(), session.clone());
+        Ok(session)
+    }
+
+    /// Makes the next task read the directory again, and replaces the account if it is invalid.
+    pub(super) async fn disconnect(&self, session: &Session, failure: &Failure) {
+        self.context.acme.state.lock().sessions.remove(&self.managed.issuer.directory);
+        if failure.kind != FailureKind::AccountInvalid {
+            return;
+        }
+        let now_ms = time::unix_ms();
+        let discard = |record: &mut Record| {
+            let age =
+                record.registration.as_ref().map_or(0, |r| now_ms.saturating_sub(r.created_ms));
+            let is_repeated = record.generation > 0 && age < NEW_ACCOUNT_MS;
+            record.discard_account();
+            record.backoff = is_repeated.then(|| {
+                let failure = Failure { kind: FailureKind::Rejected, ..failure.clone() };
+                back_off(None, &failure, (None, self.managed.settings), now_ms, &mut rand::rng())
+            });
+        };
+        self.edit_account(&session.account_url, discard).await;
+    }
+
+    /// Changes the account's record, unless the account at `url` has already been replaced.
+    async fn edit_account(&self, url: &str, edit: impl FnOnce(&mut Record)) {
+        let (acme, id) = (&self.context.acme, self.account_id());
+        {
+            let mut state = acme.state.lock();
+            let record = state.replica.get(id).map(|entry| &entry.record);
+            let is_current =
+                |r: &&Record| r.registration.as_ref().is_some_and(|r| r.account.url == url);
+            let Some(record) = record.filter(is_current) else { return };
+            let edited = record.edited(acme.writer, time::unix_ms(), edit);
+            acme.merge_into(&mut state, edited);
+        }
+        self.context.push(id).await;
+    }
+}

@@ -1,0 +1,167 @@
+//! Starts the due tasks that belong to this node, and keeps the disk and the peers up to date.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::claim::Reservation;
+use super::context::{Context, Role, actor};
+use crate::acme::{RecordId, RecordKey};
+use crate::base::{Actor, NodeId, time};
+use crate::cluster::MemberView;
+
+/// Maximum number of concurrent tasks on one node.
+const MAX_JOBS: usize = 8;
+/// Maximum number of concurrent comparisons with peers.
+const MAX_COMPARISONS: usize = 8;
+/// Minimum interval between rounds. It bounds their cost while many records change.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between rounds while a task is due.
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum interval between rounds.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between rounds on a node without names, which only expires its peers' records.
+const UNUSED_INTERVAL: Duration = Duration::from_secs(3600);
+/// Interval between deletions of expired files.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Delay of the first deletion, which keeps it out of the way of the startup.
+const FIRST_PRUNE_DELAY: Duration = Duration::from_secs(600);
+
+/// Dropping the scheduler cancels its tasks.
+struct Scheduler {
+    context: Context,
+    jobs: JoinSet<()>,
+    /// At most one flush or deletion.
+    disk: JoinSet<()>,
+    pushes: JoinSet<()>,
+    comparisons: JoinSet<Actor>,
+    comparing: HashSet<Actor>,
+    prune_at: Instant,
+}
+
+/// Runs until it is cancelled.
+pub(super) async fn run(context: Context) {
+    let mut scheduler = Scheduler {
+        context,
+        jobs: JoinSet::new(),
+        disk: JoinSet::new(),
+        pushes: JoinSet::new(),
+        comparisons: JoinSet::new(),
+        comparing: HashSet::new(),
+        prune_at: time::now() + FIRST_PRUNE_DELAY,
+    };
+    loop {
+        let interval = scheduler.run_round();
+        sleep(MIN_INTERVAL).await;
+        tokio::select! {
+            () = sleep(interval) => {}
+            () = scheduler.context.acme.wake.notified() => {}
+            Some(_) = scheduler.jobs.join_next() => {}
+            Some(Ok(peer)) = scheduler.comparisons.join_next() => {
+                scheduler.comparing.remove(&peer);
+            }
+        }
+    }
+}
+
+impl Scheduler {
+    /// Returns the maximum time until the next round.
+    fn run_round(&mut self) -> Duration {
+        self.reap();
+        let (role, now_ms) = (self.context.role(), time::unix_ms());
+        let (agenda, has_names) = {
+            let mut state = self.context.acme.state.lock();
+            self.context.acme.expire(&mut state, now_ms);
+            let agenda = state.is_loaded.then(|| state.replica.agenda(now_ms));
+            (agenda, state.replica.managed().next().is_some())
+        };
+        if !role.is_candidate() {
+            // A peer or the next process resumes the orders.
+            self.jobs.abort_all();
+        }
+        if !has_names {
+            return UNUSED_INTERVAL;
+        }
+        let Some(agenda) = agenda.filter(|_| role != Role::Detached) else { return BUSY_INTERVAL };
+        let (local, peers) = self.context.members();
+        self.start_disk_work();
+        self.start_pushes();
+        self.start_comparisons(&peers, !agenda.due.is_empty());
+        if role == Role::Active {
+            self.start_jobs(&agenda.due, local, &peers);
+        }
+        match agenda.next_ms {
+            _ if !agenda.due.is_empty() => BUSY_INTERVAL,
+            Some(next_ms) => Duration::from_millis(next_ms - now_ms).min(IDLE_INTERVAL),
+            None => IDLE_INTERVAL,
+        }
+    }
+
+    fn reap(&mut self) {
+        for tasks in [&mut self.jobs, &mut self.disk, &mut self.pushes] {
+            while tasks.try_join_next().is_some() {}
+        }
+        while let Some(Ok(peer)) = self.comparisons.try_join_next() {
+            self.comparing.remove(&peer);
+        }
+    }
+
+    fn start_disk_work(&mut self) {
+        let acme = self.context.acme.clone();
+        let has_unsaved = !acme.state.lock().unsaved.is_empty();
+        if !self.disk.is_empty() {
+            return;
+        }
+        if has_unsaved {
+            self.disk.spawn(async move { acme.flush().await });
+        } else if time::now() >= self.prune_at {
+            self.prune_at = time::now() + PRUNE_INTERVAL;
+            self.disk.spawn(async move { acme.prune().await });
+        }
+    }
+
+    fn start_pushes(&mut self) {
+        let unsent = std::mem::take(&mut self.context.acme.state.lock().unsent);
+        for id in unsent {
+            let context = self.context.clone();
+            self.pushes.spawn(async move { context.push(id).await });
+        }
+    }
+
+    fn start_comparisons(&mut self, peers: &[MemberView], has_due_tasks: bool) {
+        let live: Vec<_> = peers.iter().map(actor).collect();
+        let due = self.context.acme.state.lock().peers.due(&live, has_due_tasks, time::now());
+        for peer in peers.iter().filter(|peer| due.contains(&actor(peer))) {
+            if self.comparisons.len() < MAX_COMPARISONS && self.comparing.insert(actor(peer)) {
+                let (context, peer) = (self.context.clone(), peer.clone());
+                self.comparisons.spawn(async move {
+                    context.compare(&peer).await;
+                    actor(&peer)
+                });
+            }
+        }
+    }
+
+    /// Starts the tasks for which this node seems to have the highest score. Each job confirms that
+    /// with the peers.
+    fn start_jobs(&mut self, due: &[RecordId], local: NodeId, peers: &[MemberView]) {
+        let (state, now) = (self.context.acme.state.lock(), time::now());
+        let is_startable = |id: &RecordId| {
+            let Some(entry) = state.replica.get(*id) else { return false };
+            let account = RecordKey::account(&entry.record.key.directory).id();
+            let mut candidates =
+                peers.iter().filter(|p| state.peers.is_candidate(actor(p), *id, now));
+            !state.running.contains(id)
+                && ![*id, account].iter().any(|id| state.paused.contains_key(id))
+                && candidates.all(|peer| entry.score(peer.node_id) <= entry.score(local))
+        };
+        let free = MAX_JOBS.saturating_sub(self.jobs.len());
+        let startable: Vec<_> = due.iter().copied().filter(is_startable).take(free).collect();
+        drop(state);
+        for id in startable {
+            self.jobs.spawn(Reservation::new(&self.context, id).run());
+        }
+    }
+}

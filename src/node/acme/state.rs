@@ -1,0 +1,266 @@
+//! The ACME state that a node owns, and its effect on the listeners.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use rustls::sign::CertifiedKey;
+use tokio::sync::Notify;
+
+use crate::acme::{
+    Ca, CertificateError, CertificateStatus, ChallengeKind, FailureKind, FailureStatus, IssuerPlan,
+    OrderCounts, PeerTable, Record, RecordId, RecordKey, Replica, SelfSigner, Store,
+    challenge_server_name,
+};
+use crate::base::events::EventSink;
+use crate::base::{NodeName, time};
+use crate::cluster::replication::channel::Channel;
+use crate::net::Resolver;
+use crate::net::tls::{ChallengeResponses, ManagedCertificates};
+
+/// Why a renewal cannot be requested.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum RenewError {
+    /// No rule has the name in `tls.acme.domains`.
+    #[error("no rule has this name in `tls.acme.domains`")]
+    UnknownName,
+    /// The CA's `Retry-After` has not passed.
+    #[error("the CA accepts no new attempt before {}: {message}", time::rfc3339(*.until_ms))]
+    RateLimited { until_ms: u64, message: String },
+}
+
+/// The parts of the node that ACME uses.
+pub(in crate::node) struct AcmeDeps {
+    pub(in crate::node) node_name: NodeName,
+    /// `None` unless the node is in a cluster with keys.
+    pub(in crate::node) channel: Option<Arc<Channel>>,
+    pub(in crate::node) served: Arc<ManagedCertificates>,
+    pub(in crate::node) resolver: Resolver,
+    pub(in crate::node) events: EventSink,
+}
+
+/// The automatic certificates of a node.
+pub(in crate::node) struct Acme {
+    pub(in crate::node) deps: AcmeDeps,
+    /// Identifies this process's changes to records.
+    pub(super) writer: u64,
+    /// Set by the first plan that has names.
+    pub(super) store: OnceLock<Store>,
+    pub(super) state: Mutex<State>,
+    /// Serializes writes to the store. Only blocking threads take it.
+    pub(super) write_lock: Mutex<()>,
+    /// Wakes the scheduler.
+    pub(super) wake: Notify,
+    pub(super) issued: AtomicU64,
+    pub(super) failed: AtomicU64,
+    signer: OnceLock<Result<SelfSigner, CertificateError>>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) replica: Replica,
+    pub(super) peers: PeerTable,
+    /// Whether the stored records of all managed names have been read.
+    pub(super) is_loaded: bool,
+    /// Records that have changed since they were stored.
+    pub(super) unsaved: HashSet<RecordId>,
+    /// Why the last write failed.
+    pub(super) store_error: Option<String>,
+    /// Records that an operator has changed, and that peers have not been sent yet.
+    pub(super) unsent: HashSet<RecordId>,
+    /// Records for which this process is running a task.
+    pub(super) running: HashSet<RecordId>,
+    /// Records for which no task starts before the given Unix time in milliseconds. An account's
+    /// entry applies to its whole directory.
+    pub(super) paused: HashMap<RecordId, u64>,
+    /// The connected account of each directory.
+    pub(super) sessions: HashMap<String, Session>,
+    challenges: HashMap<RecordId, ServedChallenge>,
+}
+
+/// A connected account, and what it was connected with.
+#[derive(Clone)]
+pub(super) struct Session {
+    pub(super) account_url: String,
+    pub(super) issuer: Arc<IssuerPlan>,
+    pub(super) ca: Ca,
+}
+
+enum ServedChallenge {
+    Http { token: String, key_authorization: String },
+    TlsAlpn { server_name: String, certificate: Arc<CertifiedKey> },
+}
+
+impl Acme {
+    pub(in crate::node) fn new(deps: AcmeDeps) -> Arc<Acme> {
+        Arc::new(Acme {
+            deps,
+            writer: rand::random(),
+            store: OnceLock::new(),
+            state: Mutex::default(),
+            write_lock: Mutex::default(),
+            wake: Notify::new(),
+            issued: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            signer: OnceLock::new(),
+        })
+    }
+
+    /// The status of each name, sorted by name.
+    pub(in crate::node) fn statuses(&self) -> Vec<CertificateStatus> {
+        let state = self.state.lock();
+        let mut statuses = state.replica.statuses();
+        let Some(message) = &state.store_error else { return statuses };
+        let now_ms = time::unix_ms();
+        for status in statuses.iter_mut().filter(|status| status.failure.is_none()) {
+            let id = RecordKey::certificate(&status.directory, &status.name).id();
+            status.failure = state.unsaved.contains(&id).then(|| FailureStatus {
+                kind: FailureKind::Local,
+                message: message.clone(),
+                count: 1,
+                at_ms: now_ms,
+                retry_at_ms: now_ms,
+            });
+        }
+        statuses
+    }
+
+    /// The orders that this process has run.
+    pub(in crate::node) fn counts(&self) -> OrderCounts {
+        OrderCounts { issued: self.issued.load(Relaxed), failed: self.failed.load(Relaxed) }
+    }
+
+    /// Makes the cluster renew the certificate for `name` now, or retry a failed order now.
+    ///
+    /// # Errors
+    /// The name is unknown, or the CA has sent a `Retry-After` that has not passed.
+    pub(in crate::node) fn renew(&self, name: &str) -> Result<(), RenewError> {
+        let (mut state, now_ms) = (self.state.lock(), time::unix_ms());
+        let records = state.replica.managed().map(|(_, entry)| &entry.record);
+        let mut matching = records.filter(|record| record.key.name.as_deref() == Some(name));
+        let certificate = matching.next().cloned().ok_or(RenewError::UnknownName)?;
+        drop(matching);
+        let account = state.replica.account(&certificate.key.directory).map(|e| e.record.clone());
+        let failed_account = account.filter(|account| account.backoff.is_some());
+        // A change would make the ordering node abandon an order that is going well.
+        let is_progressing = certificate.order.is_some() && certificate.backoff.is_none();
+        let records = failed_account.into_iter().chain((!is_progressing).then_some(certificate));
+        let records: Vec<_> = records.collect();
+        let mut backoffs = records.iter().filter_map(|record| record.backoff.as_ref());
+        if let Some(backoff) = backoffs.find(|b| b.not_before_ms > now_ms.max(b.at_ms)) {
+            let (until_ms, message) = (backoff.not_before_ms, backoff.message.clone());
+            return Err(RenewError::RateLimited { until_ms, message });
+        }
+        for record in records {
+            state.unsent.insert(record.key.id());
+            let edited = record.edited(self.writer, now_ms, |record| {
+                record.is_renewal_requested = record.certificate.is_some();
+                record.backoff.iter_mut().for_each(|backoff| backoff.retry_at_ms = now_ms);
+            });
+            self.merge_into(&mut state, edited);
+        }
+        Ok(())
+    }
+
+    /// Adopts each of `records` that is newer than the known version.
+    pub(super) fn merge(&self, records: impl IntoIterator<Item = Record>) {
+        for record in records {
+            self.merge_into(&mut self.state.lock(), record);
+        }
+    }
+
+    /// Adopts `record` if it is newer, and serves its certificate and its challenge.
+    pub(super) fn merge_into(&self, state: &mut State, record: Record) {
+        let (id, name) = (record.key.id(), record.key.name.clone());
+        match state.replica.merge(record) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => return tracing::error!(name, %error, "ignoring an unusable certificate"),
+        }
+        let Some(entry) = state.replica.get(id) else { return };
+        if entry.managed.is_some() {
+            state.unsaved.insert(id);
+        }
+        if let (Some(name), Some(loaded)) = (&name, entry.served()) {
+            self.deps.served.install(name, Arc::clone(&loaded.certified_key));
+        }
+        let has_changed = match self.respond_to_challenge(&entry.record) {
+            Some(challenge) => {
+                state.challenges.insert(id, challenge);
+                true
+            }
+            None => state.challenges.remove(&id).is_some(),
+        };
+        if has_changed {
+            self.publish_challenges(state);
+        }
+        self.wake.notify_one();
+    }
+
+    /// Serves the certificate of the managed record `id`, or else a self-signed one.
+    pub(super) fn install(&self, state: &State, id: RecordId) {
+        let Some(entry) = state.replica.get(id) else { return };
+        let Some(name) = &entry.record.key.name else { return };
+        let certificate = match entry.served() {
+            Some(loaded) => Some(Arc::clone(&loaded.certified_key)),
+            None => self.self_sign(|signer| signer.placeholder(name)),
+        };
+        if let Some(certificate) = certificate {
+            self.deps.served.install(name, certificate);
+        }
+    }
+
+    /// Forgets the old records of names that this node does not manage.
+    pub(super) fn expire(&self, state: &mut State, now_ms: u64) {
+        state.paused.retain(|_, until_ms| now_ms < *until_ms);
+        let before = state.challenges.len();
+        for id in state.replica.expire(now_ms) {
+            state.challenges.remove(&id);
+        }
+        if state.challenges.len() != before {
+            self.publish_challenges(state);
+        }
+    }
+
+    fn respond_to_challenge(&self, record: &Record) -> Option<ServedChallenge> {
+        let (name, challenge) =
+            (record.key.name.as_ref()?, record.order.as_ref()?.challenge.as_ref()?);
+        let key_authorization = &challenge.key_authorization;
+        match challenge.kind {
+            ChallengeKind::Http01 => Some(ServedChallenge::Http {
+                token: challenge.token.clone(),
+                key_authorization: key_authorization.clone(),
+            }),
+            ChallengeKind::TlsAlpn01 => Some(ServedChallenge::TlsAlpn {
+                server_name: challenge_server_name(name),
+                certificate: self.self_sign(|signer| signer.challenge(name, key_authorization))?,
+            }),
+            ChallengeKind::Dns01 => None,
+        }
+    }
+
+    fn publish_challenges(&self, state: &State) {
+        let mut responses = ChallengeResponses::default();
+        for challenge in state.challenges.values() {
+            match challenge {
+                ServedChallenge::Http { token, key_authorization } => {
+                    responses.http.insert(token.clone(), key_authorization.clone());
+                }
+                ServedChallenge::TlsAlpn { server_name, certificate } => {
+                    responses.tls_alpn.insert(server_name.clone(), Arc::clone(certificate));
+                }
+            }
+        }
+        self.deps.served.set_challenges(responses);
+    }
+
+    fn self_sign(
+        &self,
+        sign: impl FnOnce(&SelfSigner) -> Result<Arc<CertifiedKey>, CertificateError>,
+    ) -> Option<Arc<CertifiedKey>> {
+        let signer = self.signer.get_or_init(SelfSigner::new).as_ref().map_err(Clone::clone);
+        let result = signer.and_then(sign);
+        result.inspect_err(|error| tracing::error!(%error, "cannot self-sign a certificate")).ok()
+    }
+}
