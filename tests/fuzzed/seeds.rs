@@ -26,6 +26,7 @@ use crate::targets::datagram::{Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, 
 use crate::targets::stream::{self, encode_piece, framing};
 use crate::targets::usage::RESTART_MS;
 
+mod acme;
 mod floating_ips;
 mod http;
 mod shared_config;
@@ -33,6 +34,7 @@ mod shared_config;
 /// Seeds of a target.
 pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
     match target {
+        "acme" => acme::records(),
         "bundle" => shared_config::bundles(),
         "codec" => swim_messages(),
         "config" => config_files(),

@@ -6,6 +6,7 @@
 
 use std::fmt::Debug;
 
+pub mod acme;
 pub mod bundle;
 pub mod codec;
 pub mod config;
@@ -36,7 +37,8 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 24] = [
+pub const ALL: [Target; 25] = [
+    ("acme", acme::fuzz),
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
     ("config", config::fuzz),
