@@ -50,7 +50,7 @@ impl Validity {
 }
 
 /// Returns when to renew the certificate of `record`, and why then.
-pub fn renewal_time(record: &Record, validity: Validity) -> (u64, RenewalSource) {
+pub(super) fn renewal_time(record: &Record, validity: Validity) -> (u64, RenewalSource) {
     if record.is_renewal_requested {
         return (record.updated_ms, RenewalSource::Operator);
     }
@@ -67,7 +67,7 @@ pub fn renewal_time(record: &Record, validity: Validity) -> (u64, RenewalSource)
 
 /// Returns when to retry. Settings that have changed since the failure are tried immediately,
 /// unless the CA has sent `Retry-After`.
-pub fn retry_time(backoff: &Backoff, settings: Settings) -> u64 {
+pub(super) fn retry_time(backoff: &Backoff, settings: Settings) -> u64 {
     // Without the time check, nodes with different settings would retry in turn without a pause.
     if settings.hash != backoff.settings && settings.since_ms > backoff.at_ms {
         backoff.not_before_ms
