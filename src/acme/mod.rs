@@ -14,6 +14,7 @@ mod plan;
 mod record;
 mod replica;
 mod schedule;
+mod secret;
 mod status;
 mod store;
 #[cfg(test)]
@@ -28,11 +29,12 @@ pub use order::{
 };
 pub use peers::{Candidacy, PeerTable};
 pub use plan::{
-    AcmePlan, DnsPlan, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, Secret,
+    AcmePlan, DnsPlan, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES,
     TsigAlgorithm,
 };
 pub use record::{Backoff, Obtained, Record, RecordId, RecordKey, Registration, Renewal, Version};
 pub use replica::{Agenda, Replica};
 pub use schedule::{Settings, Validity, back_off, update_renewal};
+pub use secret::Secret;
 pub use status::{CertificateStatus, FailureStatus, OrderCounts, RenewalSource, ServedCertificate};
 pub use store::Store;

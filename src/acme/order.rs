@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::Secret;
+use super::secret::Secret;
 
 /// A registered ACME account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,9 @@ use std::time::Duration;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::order::{Account, ChallengeKind, Issued};
-use super::plan::{IssuerPlan, Secret};
+use super::plan::IssuerPlan;
 use super::record::{Obtained, Registration};
+use super::secret::Secret;
 
 pub(super) const DIRECTORY: &str = "https://ca.test/directory";
 pub(super) const HOUR_MS: u64 = 3_600_000;

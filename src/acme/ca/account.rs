@@ -14,7 +14,8 @@ use super::issue::Issuance;
 use crate::acme::order::{
     Account, Failure, FailureKind, Issued, Journal, PendingOrder, RenewalWindow,
 };
-use crate::acme::plan::{IssuerPlan, Secret};
+use crate::acme::plan::IssuerPlan;
+use crate::acme::secret::Secret;
 use crate::base::time;
 use crate::net::Resolver;
 

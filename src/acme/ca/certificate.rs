@@ -9,7 +9,7 @@ use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 
 use crate::acme::order::{Failure, FailureKind};
-use crate::acme::plan::Secret;
+use crate::acme::secret::Secret;
 use crate::net::tls::provider;
 
 /// Generates a P-256 key.

@@ -143,7 +143,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::acme::plan::Secret;
+    use crate::acme::secret::Secret;
 
     /// Sends an update to a server that returns `code`, signed with `secret`.
     async fn update(code: ResponseCode, secret: Option<&'static [u8]>) -> Result<(), String> {
