@@ -1956,7 +1956,7 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
         cut: {type: boolean, description: Also close the live connections.}
@@ -1967,7 +1967,7 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
 
@@ -1976,7 +1976,7 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`.'}
+        backend: {type: string, description: '`host:port` or `srv:NAME`. `unix:PATH` only restores a configured backend.'}
         rule: {type: string, description: Required unless there is only one rule.}
         route: {type: string, description: Defaults to the rule's own backends.}
         weight: {type: integer, minimum: 0, maximum: 65535}
@@ -1986,7 +1986,7 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
@@ -1996,7 +1996,7 @@ components:
       additionalProperties: false
       required: [backend, weight]
       properties:
-        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
         weight: {type: integer, minimum: 0, maximum: 65535}

@@ -381,9 +381,8 @@ fn parse_ban_duration(text: &str) -> Result<Duration, CommandError> {
 }
 
 fn parse_selector(body: BackendBody) -> Result<BackendSelector, CommandError> {
-    let backend: Endpoint =
-        body.backend.parse().map_err(|error| CommandError::Invalid(format!("{error}")))?;
-    if backend.port == 0 {
+    let backend = Endpoint::parse_backend(&body.backend).map_err(CommandError::Invalid)?;
+    if backend.port == 0 && backend.unix_path().or(backend.srv_name()).is_none() {
         return Err(CommandError::Invalid(format!(
             "`{backend}` has port 0; specify the backend's port"
         )));

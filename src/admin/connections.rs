@@ -150,7 +150,7 @@ impl ConnectionFilter {
     pub fn to_selector(&self) -> Result<ConnectionSelector, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| CommandError::Invalid(error.to_string());
         let id = self.id.as_deref().map(str::parse::<ConnectionId>).transpose();
-        let backend = self.backend.as_deref().map(str::parse::<Endpoint>).transpose();
+        let backend = self.backend.as_deref().map(Endpoint::parse_backend).transpose();
         Ok(ConnectionSelector {
             id: id.map_err(|error| invalid(&format_args!("`id`: {error}")))?,
             client: self.client.as_deref().map(parse_client).transpose()?,

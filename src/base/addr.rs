@@ -6,8 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::unix_address;
+
 macro_rules! role {
-    ($(#[$doc:meta])* $name:ident) => {
+    ($(#[$doc:meta])* $name:ident $(, displayed_as $alias:path)?) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub struct $name(pub SocketAddr);
@@ -21,6 +23,9 @@ macro_rules! role {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                $(if let Some(alias) = $alias(self.0) {
+                    return f.pad(&alias);
+                })?
                 // Rebuild only mapped addresses, because rebuilding would drop an IPv6 scope ID.
                 match self.ip() == self.0.ip() {
                     true => self.0.fmt(f),
@@ -40,8 +45,10 @@ role!(
     ListenAddr
 );
 role!(
-    /// The resolved address of a backend.
-    BackendAddr
+    /// The resolved address of a backend. A Unix socket has a stand-in address with port 0, and is
+    /// displayed as `unix:PATH`.
+    BackendAddr,
+    displayed_as unix_address::name_of
 );
 role!(
     /// A node's gossip address (UDP).
@@ -80,7 +87,7 @@ pub enum Host {
 pub struct Endpoint {
     /// An IP address or DNS name.
     pub host: Host,
-    /// The port. It is never 0 for a backend or a peer.
+    /// The port. It is never 0 for a TCP backend or a peer.
     pub port: u16,
 }
 
@@ -119,6 +126,14 @@ impl Endpoint {
             Host::Name(_) => None,
         }
     }
+
+    /// The whole text of a Unix socket or an SRV name, which `backend_name` defines.
+    pub(super) fn prefixed_name(&self) -> Option<&str> {
+        match &self.host {
+            Host::Name(name) if self.port == 0 && name.contains(':') => Some(name),
+            _ => None,
+        }
+    }
 }
 
 impl From<SocketAddr> for Endpoint {
@@ -154,7 +169,7 @@ impl FromStr for Endpoint {
 
 /// Whether `host` is an RFC 1123 hostname. Underscores are allowed for Docker Compose and SRV
 /// names. A host of only digits and dots is rejected as a mistyped IP address.
-fn is_dns_name(host: &str) -> bool {
+pub(super) fn is_dns_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     !host.is_empty()
         && host.len() <= 253
@@ -172,6 +187,7 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
             Host::Ip(ip) => SocketAddr::new(*ip, self.port).fmt(f),
+            Host::Name(name) if self.prefixed_name().is_some() => f.write_str(name),
             Host::Name(name) => write!(f, "{name}:{}", self.port),
         }
     }

@@ -2,6 +2,8 @@
 //! signal. This module imports no other module.
 
 pub mod addr;
+#[doc(hidden)]
+pub mod backend_name;
 pub mod cell;
 pub mod drain;
 pub mod duration;
@@ -26,6 +28,7 @@ pub mod tasks;
 pub mod text;
 pub mod time;
 pub(crate) mod timer;
+pub(crate) mod unix_address;
 pub mod whole_file;
 
 pub use self::hex::hex;

@@ -154,6 +154,9 @@ fn hide_tls_paths(rule: &mut Value) {
     if let Some(tls) = rule.get_mut("backend_tls") {
         mask_values(tls, BACKEND_TLS_PATHS);
     }
+    if let Some(tls) = rule.pointer_mut("/health_check/tls") {
+        mask_values(tls, BACKEND_TLS_PATHS);
+    }
     for backend in rule["backends"].as_array_mut().into_iter().flatten() {
         if let Some(tls) = backend.get_mut("tls") {
             mask_values(tls, BACKEND_TLS_PATHS);

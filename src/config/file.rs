@@ -41,7 +41,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::max_memory::MaxMemory;
-use super::scalars::{ConfigScalar, Size};
+use super::scalars::{ConfigScalar, Size, SrvName};
 use super::schema::Kind::{
     AnyOf, Bool, Int, List, OneOrMore, Section, Shorthand, Text, Verbatim, Words,
 };
@@ -188,7 +188,7 @@ impl File {
             rule.tls = rule.tls.take().filter(|tls| tls.enabled);
             rule.backend_tls = rule.backend_tls.take().filter(|tls| tls.enabled);
             let rule_uses_tls = rule.backend_tls.is_some();
-            normalize_backend_tls(rule.backends.iter_mut().flatten(), rule_uses_tls);
+            normalize_backends(rule.backends.iter_mut().flatten(), rule_uses_tls);
             rule.auth = rule.auth.take().filter(|auth| auth.enabled);
             rule.compression = rule.compression.take().filter(|compression| compression.enabled);
             Cors::remove_disabled(rule);
@@ -213,7 +213,7 @@ impl File {
                 let groups = route.groups.iter_mut().flatten().flatten();
                 let backends =
                     route.backends.iter_mut().chain(groups.flat_map(|g| &mut g.backends));
-                normalize_backend_tls(backends.flatten(), route_uses_tls);
+                normalize_backends(backends.flatten(), route_uses_tls);
             }
         }
         self
@@ -229,11 +229,17 @@ fn normalize_limits(limits: &mut Items<RateLimit>) {
 }
 
 /// Enables TLS for `https://` backends that do not inherit it, and normalizes disabled sections.
-fn normalize_backend_tls<'a>(
+fn normalize_backends<'a>(
     backends: impl Iterator<Item = &'a mut Option<Backend>>,
     inherits_tls: bool,
 ) {
     for backend in backends.flatten() {
+        // `address: srv:NAME` and `srv: NAME` have the same digest.
+        if backend.srv.is_none() {
+            let address =
+                backend.address.take_if(|address| address.0.endpoint.srv_name().is_some());
+            backend.srv = address.map(|address| Scalar(SrvName(address.0.endpoint)));
+        }
         let https = backend.address.as_ref().is_some_and(|address| address.0.tls == Some(true));
         if https && !inherits_tls && backend.tls.is_none() {
             backend.tls = Some(BackendTls::default());

@@ -118,7 +118,10 @@ impl Builder {
             Kind::AnyOf(required_any, keys) => vec![self.section(keys, required_any, scope)],
             Kind::Shorthand(keys) => {
                 let mut forms = vec![self.section(keys, &[], scope)];
-                if let Presence::Required(first) | Presence::Optional(first) = &keys[0].presence {
+                if let Presence::Required(first)
+                | Presence::RequiredUnless(first, _)
+                | Presence::Optional(first) = &keys[0].presence
+                {
                     forms.extend(self.forms(first, scope));
                 }
                 forms

@@ -18,6 +18,7 @@ use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
 use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{AccessLogPlan, RulePlan};
+use crate::upstream::PoolSettings;
 
 /// A valid configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +51,8 @@ pub struct Plan {
     pub acme: AcmePlan,
     /// The key that sets the state directory, for messages: `state_dir` or `cluster.state_dir`.
     pub state_dir_key: &'static str,
+    /// The settings that a `PoolPlan` has no field for, by pool name. Defaults are omitted.
+    pub pools: HashMap<RuleName, PoolSettings>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The floating IPs, in file order.

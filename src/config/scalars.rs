@@ -10,7 +10,7 @@ mod time;
 
 use super::error::Problem;
 
-pub(super) use self::address::BackendAddress;
+pub(super) use self::address::{BackendAddress, BackendName, SrvName};
 pub(super) use self::escape::unescape;
 pub(super) use self::http::{RetryCause, RetryMethod, Statuses};
 pub(super) use self::size::Size;

@@ -43,7 +43,7 @@ pub(super) enum Presence {
     Guard(Kind, Guard),
     /// Required. A list must not be empty.
     Required(Kind),
-    /// A possibly empty list that is required unless the named key is set.
+    /// Required unless the named key is set. A list may be empty.
     RequiredUnless(Kind, &'static str),
     /// Reserved for a later release and rejected by name.
     Reserved,

@@ -140,7 +140,10 @@ impl Checker {
     /// Checks a scalar that stands for a mapping with only `key`, and expands it. For example,
     /// `"127.0.0.1:8081"` becomes `{ address: "127.0.0.1:8081" }`.
     fn shorthand(&mut self, key: &'static Key, node: &SpannedNode, field: &str) -> Option<Yaml> {
-        let (Presence::Required(kind) | Presence::Optional(kind)) = &key.presence else {
+        let (Presence::Required(kind)
+        | Presence::RequiredUnless(kind, _)
+        | Presence::Optional(kind)) = &key.presence
+        else {
             return None;
         };
         let checked = self.value(kind, node, field)?;

@@ -1,6 +1,7 @@
 //! Tests of the whole module: documented examples, complete error reporting, and no panics.
 
 mod acme;
+mod backends;
 mod breaker;
 mod certs;
 mod checks;

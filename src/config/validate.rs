@@ -15,6 +15,7 @@ mod limits;
 mod listeners;
 mod originate;
 mod pool;
+mod pool_settings;
 mod protocol;
 mod rates;
 mod rule;
@@ -154,6 +155,7 @@ pub(super) fn plan(
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     let filters = filters::plans(file, &rules, &mut diagnostics);
     let acme = acme::plan(file, &rules, state_dir, &mut diagnostics);
+    let pools = pool_settings::plans(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -202,6 +204,7 @@ pub(super) fn plan(
         filters,
         acme,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
+        pools,
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         digest: digest(file),

@@ -13,6 +13,7 @@
 //!                                                                           select → Selection
 //! ```
 
+mod backups;
 mod breaker;
 mod check_sharing;
 mod circuit;
@@ -29,6 +30,8 @@ mod tracker;
 mod verdicts;
 mod votes;
 
+#[doc(hidden)]
+pub use backups::BackupPolicy;
 pub use breaker::{AnswerFault, BreakerPlan};
 pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
 pub use circuit::{Circuit, CircuitState, Stance};

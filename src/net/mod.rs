@@ -40,6 +40,7 @@ mod tcp_info;
 #[cfg(feature = "node")]
 mod timer;
 pub mod tls;
+pub(crate) mod unix;
 #[cfg(feature = "node")]
 mod user;
 

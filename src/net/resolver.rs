@@ -6,6 +6,7 @@
 //! /etc/resolv.conf -> settings     name servers, search domains, ndots
 //!                     name_servers queries servers in order, A and AAAA concurrently
 //!                     answer       combines both answers: found, not found or failed
+//!                     srv          queries SRV records over TCP
 //! interfaces       -> families     drops addresses that this host cannot reach
 //! ```
 //!
@@ -27,6 +28,7 @@ pub use self::families::Family;
 use self::families::HostConnectivity;
 use self::name_servers::NameServers;
 use self::settings::Settings;
+pub(crate) use self::srv::{SrvAnswer, SrvRecord};
 use crate::base::{Host, time};
 
 mod answer;
@@ -36,6 +38,7 @@ mod hosts;
 mod interfaces;
 mod name_servers;
 mod settings;
+mod srv;
 
 /// TTL of a result from `/etc/hosts`.
 const HOSTS_TTL: Duration = Duration::from_secs(30);
@@ -211,6 +214,15 @@ impl Resolver {
     ) -> Result<Option<hickory_resolver::proto::rr::Name>, String> {
         let servers = self.name_servers().map_err(|error| error.to_string())?;
         servers.alias_target(name).await
+    }
+
+    /// Looks up the SRV records of `name`, without a cache.
+    pub(crate) async fn resolve_srv(&self, name: &str) -> Result<SrvAnswer, ResolveError> {
+        let (servers, families) = (self.name_servers()?, (self.families)());
+        let no_ipv6 = servers.settings.no_ipv6;
+        let is_usable = move |ip: IpAddr| families.can_reach(ip) && !(no_ipv6 && ip.is_ipv6());
+        let answer = srv::lookup(&servers.settings, name, is_usable).await;
+        answer.map_err(|error| ResolveError::Failed { name: name.into(), error })
     }
 
     /// Returns the name servers, rebuilding them if the configuration file has changed.

@@ -25,6 +25,10 @@ pub(super) fn tcp_info(socket: &TcpStream) -> io::Result<libc::tcp_info> {
 
 /// Returns the number of bytes written to `socket` that the peer has not acknowledged.
 pub(super) fn unacknowledged_bytes(socket: &TcpStream) -> io::Result<usize> {
+    // A Unix socket delivers data as it is written, and `TIOCOUTQ` reports its memory instead.
+    if tcp_info(socket).is_err() {
+        return Ok(0);
+    }
     let mut bytes: libc::c_int = 0;
     // SAFETY: the kernel writes one integer, which lives through the call.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };

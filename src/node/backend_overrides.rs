@@ -102,6 +102,13 @@ fn active_overrides(
         |(key, register)| match key {
             OverrideKey::Client(_) => None,
             OverrideKey::Drain(target) => Some((target, register.version, &register.value, true)),
+            // Only the configuration may name a local socket, whatever a peer sends.
+            OverrideKey::Backend(target)
+                if target.backend.unix_path().is_some()
+                    && matches!(register.value.value, OverrideValue::Add { .. }) =>
+            {
+                None
+            }
             OverrideKey::Backend(target) => {
                 Some((target, register.version, &register.value, false))
             }
@@ -287,7 +294,10 @@ mod tests {
         let writer = Actor { node: NodeId(1), boot: BootId::new(0) };
         let mut store = OverrideStore::new(writer, &NodeName::from("n1"));
         for (pool, backend, value) in values {
-            let target = BackendRef { rule: (*pool).into(), backend: backend.parse().unwrap() };
+            let target = BackendRef {
+                rule: (*pool).into(),
+                backend: Endpoint::parse_backend(backend).unwrap(),
+            };
             let key = match value {
                 OverrideValue::Drain { .. } => OverrideKey::Drain(target),
                 _ => OverrideKey::Backend(target),
@@ -353,6 +363,14 @@ mod tests {
         // Removals and weights do not apply to backends that left the file.
         let reduced = plan("\"10.0.0.3:80\"");
         assert_eq!(applied(&reduced), ["10.0.0.3:80 1", "10.0.0.8:80 3", "10.0.0.9:80 2"]);
+    }
+
+    #[test]
+    fn peers_cannot_add_a_unix_socket() {
+        let (file, now) = (plan("\"10.0.0.1:80\""), time::now());
+        let store = store(&[("unix:/run/app.sock", OverrideValue::Add { weight: 1 })]);
+        assert_eq!(backends(&apply(&file, &store, now)), ["10.0.0.1:80 1"]);
+        assert!(added_backends(&file, &store, now).is_empty());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
 //! their state.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -26,10 +27,13 @@ use crate::traffic::{
     Access, Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
     ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
 };
-use crate::upstream::{Pool, PoolDeps, PoolPlan};
+use crate::upstream::{Pool, PoolDeps, PoolPlan, PoolSettings};
 
 mod auth;
 mod http;
+
+/// The settings of each pool that has any, by pool name.
+type SettingsByPool = HashMap<RuleName, PoolSettings>;
 
 /// Node-wide services that rules are built from. They persist across reloads.
 pub(super) struct RuleDeps {
@@ -88,7 +92,7 @@ pub(super) fn build_snapshot(
     let no_filters = RuleFilterSettings::default();
     let rules = rules.map(|(rule, tls)| {
         let filters = plan.filters.get(&rule.name).unwrap_or(&no_filters);
-        build_rule(rule, filters, tls, previous, deps)
+        build_rule(rule, filters, &plan.pools, tls, previous, deps)
     });
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
@@ -183,6 +187,7 @@ fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
 fn build_rule(
     plan: &RulePlan,
     filters: &RuleFilterSettings,
+    pools: &SettingsByPool,
     tls: Option<Arc<RuleTls>>,
     previous: &Snapshot,
     deps: &RuleDeps,
@@ -190,7 +195,8 @@ fn build_rule(
     let old = previous.rule(&plan.name);
     let same_filters =
         |old: &Rule| old.http.as_ref().is_none_or(|http| http.filter_settings() == filters);
-    if let Some(old) = old.filter(|old| old.plan == *plan && same_filters(old)) {
+    let same_pools = |old: &Rule| old.pools().all(|pool| has_settings(pool, pools));
+    if let Some(old) = old.filter(|old| old.plan == *plan && same_filters(old) && same_pools(old)) {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
@@ -198,11 +204,11 @@ fn build_rule(
         |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let pool = match if_unchanged(|old, new| old.pool == new.pool && can_keep_queue(old, new)) {
-        Some(old) => Arc::clone(&old.pool),
-        None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
+        Some(old) if has_settings(&old.pool, pools) => Arc::clone(&old.pool),
+        _ => start_pool(&plan.pool, pools, old.map(|old| &*old.pool), deps),
     };
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, filters, &pool, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, filters, pools, &pool, old.map(|old| &**old), deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
@@ -258,9 +264,19 @@ fn same_client_grouping(old: &RulePlan, new: &RulePlan) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
 }
 
+/// Whether `pool` already runs with the settings that `pools` has for it.
+fn has_settings(pool: &Pool, pools: &SettingsByPool) -> bool {
+    pool.settings() == pools.get(&pool.plan().rule).unwrap_or(&PoolSettings::default())
+}
+
 /// Starts a backend pool and its health checks. `previous` is the pool that it replaces. The seed
 /// has the round robin start index in its high 32 bits, and random low bits.
-fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
+fn start_pool(
+    plan: &PoolPlan,
+    pools: &SettingsByPool,
+    previous: Option<&Pool>,
+    deps: &RuleDeps,
+) -> Arc<Pool> {
     let pool_deps = PoolDeps {
         resolver: deps.resolver.clone(),
         verdicts: Arc::clone(&deps.verdicts),
@@ -272,7 +288,8 @@ fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<
         events: deps.events.clone(),
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
-    let pool = Pool::start(plan.clone(), pool_deps, previous, seed);
+    let settings = pools.get(&plan.rule).cloned().unwrap_or_default();
+    let pool = Pool::start_with_settings(plan.clone(), settings, pool_deps, previous, seed);
     pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }

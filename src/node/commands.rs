@@ -209,6 +209,9 @@ impl Node {
 
     /// Resolves a new backend. Returns no addresses if the lookup fails or times out.
     async fn resolve_backend(&self, backend: &Endpoint) -> Vec<SocketAddr> {
+        if backend.unix_path().or(backend.srv_name()).is_some() {
+            return Vec::new();
+        }
         let lookup = self.rule_deps.resolver.resolve(&backend.host);
         match timeout(RESOLVE_TIMEOUT, lookup).await {
             Ok(Ok(resolved)) => {
@@ -265,6 +268,12 @@ impl Node {
         // A backend that an override removed is still in the file, so restore it with its
         // configured weight or the new one.
         let value = match (pool.configured_backend(backend), weight) {
+            (None, _) if backend.unix_path().is_some() => {
+                return Err(CommandError::Invalid(format!(
+                    "{backend} cannot be added at run time, because that would let API clients \
+                     expose any local socket; add it to the configuration"
+                )));
+            }
             (None, weight) => OverrideValue::Add { weight: weight.unwrap_or(1) },
             (Some(configured), Some(weight)) if weight != configured.weight => {
                 OverrideValue::Weight {

@@ -108,7 +108,7 @@ impl Node {
     /// A backend's addresses: the literal address, even if it is no longer configured, or the
     /// current addresses of its hostname.
     fn backend_addresses(&self, backend: &Endpoint) -> Vec<SocketAddr> {
-        if let Some(address) = backend.literal() {
+        if let Some(address) = backend.fixed_address() {
             return vec![address];
         }
         let snapshot = self.snapshot.current();

@@ -21,7 +21,7 @@ impl Node {
         let names = pools.flat_map(|pool| {
             let named = pool.snapshot().backends.into_iter().filter_map(|backend| {
                 let (address, name) = (Endpoint::from(backend.address?.0), backend.name);
-                (name != address).then_some((name, address))
+                name.fixed_address().is_none().then_some((name, address))
             });
             let pool = &pool.plan().rule;
             named

@@ -210,7 +210,8 @@ pub(super) struct PoolBackend {
     /// A hash of the address, the same on every node.
     pub(super) id: u64,
     pub(super) weight: u32,
-    pub(super) backup: bool,
+    /// 0 for a primary. A backup is used only if no backend with a lower rank is usable.
+    pub(super) rank: u32,
     /// Maximum number of concurrent connections.
     pub(super) cap: Option<u32>,
     /// Lowers the limit when latency rises.
@@ -240,6 +241,10 @@ pub(super) struct PoolBackend {
 }
 
 impl PoolBackend {
+    pub(super) fn is_backup(&self) -> bool {
+        self.rank > 0
+    }
+
     /// Reserves a connection slot at this backend until the returned lease is dropped. Returns
     /// `None` if the backend's connection limit or the pool's request limit is reached.
     pub(super) fn try_acquire_slot(self: &Arc<Self>) -> Option<Lease> {
@@ -355,7 +360,7 @@ impl PoolBackend {
             name: self.name.clone(),
             id: self.id,
             weight: self.weight,
-            backup: self.backup,
+            rank: self.rank,
             cap: self.cap,
             shared_cap: self.shared_cap.clone(),
             tls: self.tls.clone(),

@@ -7,7 +7,7 @@ mod mysql;
 
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty};
@@ -80,13 +80,13 @@ impl From<io::Error> for CheckOutcome {
 #[derive(Clone, Copy)]
 pub(super) struct CheckTarget<'a> {
     pub(super) address: SocketAddr,
-    /// The endpoint as configured.
+    /// A Unix socket to connect to instead of `address`.
+    pub(super) socket_path: Option<&'a str>,
+    /// The default `Host` header.
     pub(super) name: &'a str,
     pub(super) tcp: &'a TcpOptions,
-    /// The same as for client traffic. A separate check port gets neither a PROXY header nor TLS.
     pub(super) send_proxy: Option<HeaderVersion>,
     pub(super) tls: Option<&'a Originator>,
-    /// The HTTP version. A separate check port uses HTTP/1.1.
     pub(super) protocol: BackendProtocol,
 }
 
@@ -98,14 +98,6 @@ pub(super) async fn run_check(
 ) -> CheckOutcome {
     let Some(kind) = &plan.kind else {
         return CheckOutcome::Healthy("health checks are disabled".to_owned());
-    };
-    let target = match plan.port {
-        None => target,
-        Some(port) => {
-            let address = SocketAddr::new(target.address.ip(), port);
-            let protocol = BackendProtocol::Http1;
-            CheckTarget { address, send_proxy: None, tls: None, protocol, ..target }
-        }
     };
     let mut outcome = None;
     let attempt = async {
@@ -153,9 +145,12 @@ pub(super) async fn run_check(
 
 /// Connects to the backend and sends the PROXY header, if it expects one.
 async fn connect(target: CheckTarget<'_>) -> io::Result<TcpStream> {
-    let mut stream = net::connect(target.address, target.tcp).await?;
+    let mut stream = match target.socket_path {
+        Some(path) => net::unix::connect(path).await?,
+        None => net::connect(target.address, target.tcp).await?,
+    };
     if let Some(version) = target.send_proxy {
-        let header = local_proxy_header(version, &stream)?;
+        let header = local_proxy_header(version, target, &stream)?;
         stream.write_all(&header).await?;
     }
     Ok(stream)
@@ -163,18 +158,21 @@ async fn connect(target: CheckTarget<'_>) -> io::Result<TcpStream> {
 
 /// The PROXY header for a connection that has no client. Version 2 has the `LOCAL` command. For
 /// version 1 the specification recommends the connection's own addresses, because some backends
-/// reject `UNKNOWN`.
-fn local_proxy_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>> {
+/// reject `UNKNOWN`. A Unix socket has no such addresses, so it reports the loopback address.
+fn local_proxy_header(
+    version: HeaderVersion,
+    target: CheckTarget<'_>,
+    stream: &TcpStream,
+) -> io::Result<Vec<u8>> {
     if version == HeaderVersion::V2 {
         return Ok(write_local(version));
     }
-    let info = ProxyInfo {
-        source: stream.local_addr()?,
-        destination: stream.peer_addr()?,
-        server_name: None,
-        alpn: None,
-        tls: None,
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let (source, destination) = match target.socket_path {
+        Some(_) => (loopback, loopback),
+        None => (stream.local_addr()?, stream.peer_addr()?),
     };
+    let info = ProxyInfo { source, destination, server_name: None, alpn: None, tls: None };
     Ok(write_header(version, &info))
 }
 

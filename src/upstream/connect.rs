@@ -82,12 +82,13 @@ impl Pool {
             backend.close_excess_idle();
             let address = BackendAddr(backend.counters.address);
             let attempt_timeout = plan.connect_timeout.min(remaining);
-            let result = if preamble.is_empty() && backend.tls.is_none() {
+            let is_plain_tcp = backend.tls.is_none() && backend.name.unix_path().is_none();
+            let result = if preamble.is_empty() && is_plain_tcp {
                 timeout(attempt_timeout, net::connect(address.0, &plan.tcp))
                     .await
                     .map(|connected| connected.map(|stream| (stream, None)))
             } else {
-                // Boxed, because most connections need neither a preamble nor TLS.
+                // Boxed, because most connections are plain TCP without a preamble.
                 let mut accepted = false;
                 let connecting = connect_with_preamble(backend, preamble, &plan.tcp, &mut accepted);
                 match timeout(attempt_timeout, Box::pin(connecting)).await {
@@ -123,7 +124,10 @@ async fn connect_with_preamble(
     tcp: &TcpOptions,
     accepted: &mut bool,
 ) -> io::Result<(TcpStream, Option<Box<Session>>)> {
-    let mut stream = net::connect(backend.counters.address, tcp).await?;
+    let mut stream = match backend.name.unix_path() {
+        Some(path) => net::unix::connect(path).await?,
+        None => net::connect(backend.counters.address, tcp).await?,
+    };
     *accepted = true;
     let Some(tls) = &backend.tls else {
         // Use one write, because some backends expect the complete header in their first read.

@@ -21,16 +21,18 @@ use super::plan::{OnDown, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
+use super::settings::PoolSettings;
 use super::state::{BackendEntry, PoolState};
 use super::subset::SetInputs;
 use crate::base::events::EventKind;
-use crate::base::{BackendKey, Publisher, time};
+use crate::base::{BackendAddr, BackendKey, Publisher, time};
 use crate::health::{Transition, Verdict, Vote};
 
 mod backends;
 mod checker;
 mod circuits;
 mod dns;
+mod srv;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
 
@@ -48,6 +50,7 @@ pub(super) type CountersByAddress = Arc<Mutex<HashMap<SocketAddr, Weak<BackendCo
 /// The state that a pool's dials and background tasks share.
 pub(super) struct PoolInner {
     pub(super) plan: PoolPlan,
+    pub(super) settings: PoolSettings,
     pub(super) deps: PoolDeps,
     pub(super) queue: SharedQueue,
     pub(super) counters_by_address: CountersByAddress,
@@ -126,14 +129,14 @@ impl PoolInner {
             entry.make_probe_due(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
-        let (address, state) = (entry.address(), verdict.label());
+        let (address, state) = (BackendAddr(entry.address()), verdict.label());
         // A new backend coming up is not an event.
         if verdict == Verdict::Down || !first {
             let kind = match verdict {
                 Verdict::Up => EventKind::BackendUp,
                 Verdict::Down => EventKind::BackendDown,
             };
-            self.emit_event(kind, address, &format!("is {state}: {reason}"));
+            self.emit_event(kind, address.0, &format!("is {state}: {reason}"));
         }
         match verdict {
             Verdict::Up => {
@@ -150,7 +153,7 @@ impl PoolInner {
 
     /// Publishes an event about a backend.
     pub(super) fn emit_event(&self, kind: EventKind, address: SocketAddr, description: &str) {
-        let rule = &self.plan.rule;
+        let (rule, address) = (&self.plan.rule, BackendAddr(address));
         let text = format!("backend {address} of {rule} {description}");
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
@@ -163,7 +166,7 @@ impl PoolInner {
             notify.notify_one();
         }
         if connections > 0 {
-            let (rule, address) = (&self.plan.rule, counters.address);
+            let (rule, address) = (&self.plan.rule, BackendAddr(counters.address));
             tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
         }
     }
@@ -216,7 +219,7 @@ impl PoolInner {
         tracing::warn!(
             target: LOG_TARGET,
             rule = %self.plan.rule,
-            address = %counters.address,
+            address = %BackendAddr(counters.address),
             failures = consecutive_failures,
             seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
@@ -239,7 +242,7 @@ impl PoolInner {
                     address,
                     "is back in service after its ejection",
                 );
-                tracing::info!(target: LOG_TARGET, %rule, %address, "backend ejection ended");
+                tracing::info!(target: LOG_TARGET, %rule, address = %BackendAddr(address), "backend ejection ended");
             }
         }
         self.tick_circuits(&mut state, now);
@@ -256,8 +259,15 @@ impl PoolInner {
         }
         // Call the vote source outside the lock, because its implementation is arbitrary.
         let sharing = self.deps.peers.check_sharing();
-        let keys: Vec<BackendKey> =
-            self.state.lock().backends().map(|entry| entry.verdict.key().clone()).collect();
+        // On another node, the same socket path is another server.
+        let is_shared = |entry: &&BackendEntry| entry.backend.name.unix_path().is_none();
+        let keys: Vec<BackendKey> = self
+            .state
+            .lock()
+            .backends()
+            .filter(is_shared)
+            .map(|entry| entry.verdict.key().clone())
+            .collect();
         let votes: HashMap<SocketAddr, (u64, Vec<Vote>)> = keys
             .into_iter()
             .map(|key| (key.address, (key.id(), self.deps.peers.votes(&key))))
@@ -316,6 +326,7 @@ impl PoolInner {
         let set = BackendSet::new(SetInputs {
             policy: self.plan.policy,
             panic_threshold: self.plan.panic_threshold,
+            backup_policy: self.settings.backup_policy,
             backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
             eligibility: eligibility.clone(),
             last_resort,
@@ -362,7 +373,7 @@ impl FailureObserver for PoolInner {
         reason: &dyn fmt::Display,
         consecutive_failures: u32,
     ) {
-        let (rule, address) = (&self.plan.rule, backend.address);
+        let (rule, address) = (&self.plan.rule, BackendAddr(backend.address));
         tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
         let excess = consecutive_failures.checked_sub(self.failure_threshold());
         if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {

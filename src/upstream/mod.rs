@@ -51,12 +51,14 @@ mod request_cap;
 mod selection;
 mod selection_order;
 mod session_health;
+mod settings;
 mod shared;
 mod source;
 mod state;
 mod status;
 mod sticky;
 mod subset;
+mod target;
 mod verdict_entry;
 
 pub use backend::Lease;
@@ -74,6 +76,8 @@ pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};
 pub(crate) use session_health::CutReason;
+#[doc(hidden)]
+pub use settings::{CheckTls, PoolSettings};
 #[doc(hidden)]
 pub use source::Source;
 pub use status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,12 +22,13 @@ use super::plan::{BackendPlan, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
+use super::settings::PoolSettings;
 use super::source::Source;
 use super::state::{AbortOnDropTask, BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
 use crate::balance::PickSeed;
-use crate::base::{Endpoint, View, publish_and_view, spawn_supervised, time};
+use crate::base::{BackendAddr, Endpoint, View, publish_and_view, spawn_supervised, time};
 use crate::traffic::{PermitStore, RetryBudget};
 
 /// Extra time for a timed-out check to deliver its result.
@@ -61,6 +63,17 @@ impl Pool {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(plan: PoolPlan, deps: PoolDeps, previous: Option<&Pool>, seed: u64) -> Arc<Pool> {
+        Pool::start_with_settings(plan, PoolSettings::default(), deps, previous, seed)
+    }
+
+    /// Like [`Pool::start`], with the settings that are not part of the plan.
+    pub(crate) fn start_with_settings(
+        plan: PoolPlan,
+        settings: PoolSettings,
+        deps: PoolDeps,
+        previous: Option<&Pool>,
+        seed: u64,
+    ) -> Arc<Pool> {
         let now = time::now();
         if let Some(old) = previous {
             old.replaced.store(true, Ordering::Relaxed);
@@ -68,19 +81,21 @@ impl Pool {
         let (publisher, view) = publish_and_view(BackendSet::new(SetInputs {
             policy: plan.policy,
             panic_threshold: plan.panic_threshold,
+            backup_policy: settings.backup_policy,
             backends: Vec::new(),
             eligibility: Vec::new(),
             last_resort: Vec::new(),
             unresolved: Vec::new(),
         }));
-        let inherited =
-            previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
+        let inherited = previous
+            .map_or_else(InheritedState::default, |old| old.inherited_state(&plan, &settings));
         let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
         let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
         let request_cap =
             max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
         let inner = Arc::new(PoolInner {
             plan,
+            settings,
             deps,
             queue: previous.map_or_else(SharedQueue::default, |old| Arc::clone(&old.inner.queue)),
             counters_by_address: previous
@@ -124,6 +139,11 @@ impl Pool {
     /// The plan that the pool was started with. It does not include backends from other sources.
     pub fn plan(&self) -> &PoolPlan {
         &self.inner.plan
+    }
+
+    /// The settings that the pool was started with, beyond its plan.
+    pub(crate) fn settings(&self) -> &PoolSettings {
+        &self.inner.settings
     }
 
     /// Replaces the backends that come from `source` with `backends`. The backends of other sources
@@ -230,9 +250,15 @@ impl Pool {
     }
 
     /// The state that the replacement pool, which will run `next_plan`, starts with.
-    fn inherited_state(&self, next_plan: &PoolPlan) -> InheritedState {
+    fn inherited_state(&self, next_plan: &PoolPlan, next: &PoolSettings) -> InheritedState {
         let (old, new) = (&self.plan().check, &next_plan.check);
-        let check_changed = old.kind != new.kind || old.port != new.port;
+        let settings = self.settings();
+        // Renewed TLS files do not make it a different check.
+        let all_changed = old.kind != new.kind
+            || discriminant(&settings.check_tls) != discriminant(&next.check_tls);
+        let check_changed = |backend: &Endpoint| {
+            all_changed || settings.check_port(old, backend) != next.check_port(new, backend)
+        };
         self.inner.state.lock().inherited_state(check_changed)
     }
 
@@ -324,7 +350,7 @@ impl Pool {
     /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
     pub(super) fn record_connect_failure(&self, counters: &BackendCounters, error: &DialError) {
         let consecutive_failures = counters.record_connect_failure();
-        tracing::debug!(rule = %self.plan().rule, address = %counters.address, fault = %error, "connect failed");
+        tracing::debug!(rule = %self.plan().rule, address = %BackendAddr(counters.address), fault = %error, "connect failed");
         let now = time::now();
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);

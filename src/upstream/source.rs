@@ -7,13 +7,17 @@
 //! ```
 //!
 //! Each source reports its complete list, which replaces only its own previous list. Any source may
-//! list host names: the pool starts a [`Source::Dns`] source for each of them.
+//! list host names: the pool starts a [`Source::Dns`] source for each of them. An SRV name is a host
+//! name whose records also supply ports, weights and priorities, and a Unix socket is treated like
+//! an IP address.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 
 use super::plan::BackendPlan;
+use super::target::Target;
 use crate::base::Endpoint;
+use crate::net::resolver::SrvRecord;
 
 /// The origin of some of a pool's backends. If two sources list the same endpoint, the settings of
 /// the earlier variant apply.
@@ -33,17 +37,34 @@ pub enum Source {
 #[derive(Debug, Default)]
 pub(super) struct Sources(BTreeMap<Source, Report>);
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct Report {
     backends: Vec<BackendPlan>,
-    /// The error of the last refresh. `backends` is then the last successful result.
+    /// Used instead of `backends` for an SRV name.
+    srv_records: Vec<SrvRecord>,
+    /// The error of the last refresh. The list is then the last successful result.
     error: Option<String>,
 }
 
 impl Sources {
     /// Replaces the list of `source` and clears its error. Returns whether anything changed.
     pub(super) fn set(&mut self, source: Source, backends: Vec<BackendPlan>) -> bool {
-        let report = Report { backends, error: None };
+        self.replace(source, Report { backends, ..Report::default() })
+    }
+
+    /// Replaces the records of the SRV name `name`. Returns whether anything changed.
+    pub(super) fn set_srv(&mut self, name: &Endpoint, srv_records: Vec<SrvRecord>) -> bool {
+        let unavailable = || "the SRV record declares the service unavailable".to_owned();
+        let error = srv_records.is_empty().then(unavailable);
+        self.replace(Source::Dns(name.clone()), Report { backends: Vec::new(), srv_records, error })
+    }
+
+    /// The last known records of the SRV name `name`.
+    pub(super) fn srv_records(&self, name: &Endpoint) -> &[SrvRecord] {
+        self.lookup(name).map_or(&[], |report| &report.srv_records)
+    }
+
+    fn replace(&mut self, source: Source, report: Report) -> bool {
         let changed = self.0.get(&source) != Some(&report);
         self.0.insert(source, report);
         changed
@@ -62,7 +83,7 @@ impl Sources {
 
     /// Whether `endpoint` is a host name whose first lookup has not finished.
     pub(super) fn is_pending(&self, endpoint: &Endpoint) -> bool {
-        endpoint.literal().is_none() && self.lookup(endpoint).is_none()
+        endpoint.fixed_address().is_none() && self.lookup(endpoint).is_none()
     }
 
     /// The error of the last lookup of the host name `endpoint`, if it failed.
@@ -70,13 +91,21 @@ impl Sources {
         self.lookup(endpoint)?.error.as_deref()
     }
 
-    /// The known addresses of `endpoint`, which is an IP address or a host name.
+    /// The known addresses of `endpoint`, which is an IP address, a Unix socket or a host name.
     pub(super) fn addresses(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
-        if let Some(address) = endpoint.literal() {
+        if let Some(address) = endpoint.fixed_address() {
             return vec![address];
         }
         let records = self.lookup(endpoint).into_iter().flat_map(|report| &report.backends);
         records.filter_map(|record| record.address.literal()).collect()
+    }
+
+    fn targets(&self, plan: &BackendPlan) -> Vec<Target> {
+        if plan.address.srv_name().is_some() {
+            return Target::from_srv(plan, self.srv_records(&plan.address));
+        }
+        let addresses = self.addresses(&plan.address).into_iter();
+        addresses.map(|address| Target::new(plan, address)).collect()
     }
 
     /// Every listed backend in order, with the addresses that it serves.
@@ -87,20 +116,20 @@ impl Sources {
     pub(super) fn merge<'a>(
         &self,
         owner: impl Fn(SocketAddr) -> Option<&'a Endpoint>,
-    ) -> Vec<(BackendPlan, Vec<SocketAddr>)> {
-        let with_addresses = |plan: &BackendPlan| (plan.clone(), self.addresses(&plan.address));
-        let mut merged: Vec<_> = self.listed().into_iter().map(with_addresses).collect();
+    ) -> Vec<(BackendPlan, Vec<Target>)> {
+        let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
+        let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
         let mut retained = HashMap::new();
-        for (index, (plan, addresses)) in merged.iter().enumerate() {
-            for &address in addresses {
+        for (index, (plan, targets)) in merged.iter().enumerate() {
+            for &Target { address, .. } in targets {
                 if owner(address) == Some(&plan.address) {
                     retained.entry(address).or_insert(index);
                 }
             }
         }
         let mut assigned = HashSet::new();
-        for (index, (_, addresses)) in merged.iter_mut().enumerate() {
-            addresses.retain(|address| {
+        for (index, (_, targets)) in merged.iter_mut().enumerate() {
+            targets.retain(|Target { address, .. }| {
                 retained.get(address).is_none_or(|owner| *owner == index)
                     && assigned.insert(*address)
             });
@@ -116,9 +145,12 @@ impl Sources {
     /// The lists that a replacement pool starts with. Errors and empty lists are left out, so that
     /// a reload waits for a new lookup of each unresolved name.
     pub(super) fn inherited(&self) -> Sources {
-        let non_empty = self.0.iter().filter(|(_, report)| !report.backends.is_empty());
+        let non_empty = self
+            .0
+            .iter()
+            .filter(|(_, report)| !report.backends.is_empty() || !report.srv_records.is_empty());
         let copy = |(source, report): (&Source, &Report)| {
-            (source.clone(), Report { backends: report.backends.clone(), error: None })
+            (source.clone(), Report { error: None, ..report.clone() })
         };
         Sources(non_empty.map(copy).collect())
     }

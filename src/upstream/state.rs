@@ -17,7 +17,7 @@ use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendAddr, Endpoint};
 use crate::health::{
-    BreakerPlan, CheckKind, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
+    BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
     HealthTracker, RequestTotals, SlowStart, may_eject, most_out,
 };
 use crate::http::RequestCounts;
@@ -58,6 +58,9 @@ pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
     pub(super) health: BackendHealth,
+    /// The health check does nothing but connect to the traffic port. A client's own connect then
+    /// tests the same thing, and is more recent.
+    pub(super) has_connect_check: bool,
     /// Triggers an immediate health check.
     pub(super) check_now: Arc<Notify>,
     pub(super) _checker: Option<AbortOnDropTask>,
@@ -135,17 +138,6 @@ impl BackendEntry {
         }
     }
 
-    /// Whether the health check does nothing but connect to the traffic port. A client's own connect
-    /// then tests the same thing, and is more recent.
-    fn has_connect_check(&self, plan: &PoolPlan) -> bool {
-        plan.check.kind == Some(CheckKind::Tcp)
-            && match plan.check.port {
-                Some(port) => port == self.address().port(),
-                // Without its own port, the check includes the TLS handshake.
-                None => self.backend.tls.is_none(),
-            }
-    }
-
     /// The state to show in the admin API. An open circuit appears as `Ejected`. A backend that
     /// only the peers report down (`Doubted`) still appears as `Up`.
     fn state(&self, plan: &PoolPlan) -> BackendState {
@@ -172,7 +164,7 @@ impl BackendEntry {
             address: Some(BackendAddr(counters.address)),
             state: self.state(plan),
             weight: self.backend.weight,
-            backup: self.backend.backup,
+            backup: self.backend.is_backup(),
             active: counters.active(),
             elsewhere: counters.load.elsewhere(),
             limit: self.backend.limit(),
@@ -232,7 +224,7 @@ impl PoolState {
     pub(super) fn unresolved_names(&self) -> Vec<Endpoint> {
         let empty = self.listed.iter().filter(|listed| listed.entries.is_empty());
         let endpoints = empty.map(|listed| &listed.plan.address);
-        endpoints.filter(|name| name.literal().is_none()).cloned().collect()
+        endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect()
     }
 
     /// The backend at `address`.
@@ -251,7 +243,7 @@ impl PoolState {
         let eligibility_of = |entry: &BackendEntry| Eligibility {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
-            backup: entry.backend.backup,
+            backup: entry.backend.is_backup(),
             condition: match is_listed(&self.dismissed, entry) && self.is_drained(entry) {
                 true => Condition::Out,
                 false => entry.condition(plan, now),
@@ -285,7 +277,7 @@ impl PoolState {
         let can_eject_all = most_out(&plan.outlier, total) >= total;
         let may_try = |entry: &BackendEntry| {
             entry.combined_verdict(plan) == CombinedVerdict::Bad
-                && entry.has_connect_check(plan)
+                && entry.has_connect_check
                 && !(can_eject_all && entry.state(plan) == BackendState::Ejected)
         };
         self.backends().map(may_try).collect()
@@ -401,12 +393,15 @@ pub(super) struct InheritedBackend {
 }
 
 impl PoolState {
-    /// The state for the replacement pool. With `check_changed`, the first result of the new check
-    /// decides each backend's health.
-    pub(super) fn inherited_state(&self, check_changed: bool) -> InheritedState {
+    /// The state for the replacement pool. If `check_changed` is true for a backend's name, the
+    /// first result of the new check decides its health.
+    pub(super) fn inherited_state(
+        &self,
+        check_changed: impl Fn(&Endpoint) -> bool,
+    ) -> InheritedState {
         let inherit = |entry: &BackendEntry| {
             let mut previous = entry.inherited_state();
-            if check_changed {
+            if check_changed(&entry.backend.name) {
                 previous.health.tracker.reset();
             }
             (entry.address(), previous)

@@ -15,7 +15,7 @@ use super::backend::PoolBackend;
 use super::selection_order::SelectionOrder;
 use crate::balance::Policy;
 use crate::base::{Endpoint, Ratio};
-use crate::health::{Condition, Eligibility, select};
+use crate::health::{BackupPolicy, Condition, Eligibility, select};
 
 /// Decides by configured name and address whether a backend may be used. An unresolved name is
 /// passed with the unspecified address.
@@ -29,6 +29,7 @@ const MAX_CACHED_SUBSETS: usize = 64;
 pub(super) struct SetInputs {
     pub(super) policy: Policy,
     pub(super) panic_threshold: Ratio,
+    pub(super) backup_policy: BackupPolicy,
     pub(super) backends: Vec<Arc<PoolBackend>>,
     /// Indexed like `backends`.
     pub(super) eligibility: Vec<Eligibility>,
@@ -61,7 +62,11 @@ impl SetInputs {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
         let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();
-        let selection = select(&eligibility, self.panic_threshold);
+        let select_from = |eligibility: &[Eligibility]| {
+            let selection = select(eligibility, self.panic_threshold);
+            self.backup_policy.apply(selection, |index| backends[index].rank)
+        };
+        let selection = select_from(&eligibility);
         if !selection.first.is_empty() {
             return SelectionOrder::new(self.policy, &backends, &selection);
         }
@@ -70,7 +75,7 @@ impl SetInputs {
             false => self.eligibility[index],
         };
         let eligibility: Vec<_> = allowed().map(as_unchecked).collect();
-        let selection = select(&eligibility, self.panic_threshold);
+        let selection = select_from(&eligibility);
         let mut order = SelectionOrder::new(self.policy, &backends, &selection);
         order.last_resort = !selection.first.is_empty();
         order

@@ -13,6 +13,7 @@
 
 mod access_log;
 mod alerts;
+mod backend_kinds;
 mod clients;
 mod cluster;
 mod command;

@@ -120,12 +120,17 @@ pub fn format_client(client: IpNet) -> String {
     }
 }
 
+/// Checksums hash this text, so it must be the same in all versions.
 impl fmt::Display for OverrideKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OverrideKey::Client(network) => write!(f, "client {network}"),
-            OverrideKey::Drain(target) => write!(f, "drain {} {}", target.rule, target.backend),
-            OverrideKey::Backend(target) => write!(f, "backend {} {}", target.rule, target.backend),
+            OverrideKey::Drain(target) => {
+                write!(f, "drain {} {}", target.rule, target.backend.to_wire())
+            }
+            OverrideKey::Backend(target) => {
+                write!(f, "backend {} {}", target.rule, target.backend.to_wire())
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ impl OverrideRow {
         value: OverrideValue,
         stamp: Stamp,
     ) -> Option<OverrideRow> {
-        let names = |target: &BackendRef| (target.rule.to_string(), target.backend.to_string());
+        let names = |target: &BackendRef| (target.rule.to_string(), target.backend.to_wire());
         Some(match (key, value) {
             (OverrideKey::Client(network), OverrideValue::Lifted) => {
                 OverrideRow::Ban(BanRow { client: network.to_string(), cut: None, stamp })

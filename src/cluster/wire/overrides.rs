@@ -150,7 +150,7 @@ impl BackendRow {
 
 fn parse_target(rule: &str, backend: &str) -> Option<(RuleName, Endpoint)> {
     let valid = !rule.is_empty() && is_safe_to_display(rule) && rule.len() <= MAX_NAME_LEN;
-    let backend = backend.parse::<Endpoint>().ok()?;
+    let backend = Endpoint::from_wire(backend)?;
     valid.then(|| (RuleName::from(rule), backend))
 }
 

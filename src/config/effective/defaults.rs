@@ -93,6 +93,9 @@ fn rule_default(key: &str, written: &Mapping, rule: &RulePlan) -> ShownDefault {
         "slow_start" => {
             ShownDefault::Derived(format!("{}ns", rule.pool.slow_start.as_nanos()).into())
         }
+        "backup_policy" if rule.pool.backends.iter().any(|backend| backend.backup) => {
+            ShownDefault::Value("all".into())
+        }
         // Hash-based sticky sessions determine the balancing algorithm.
         "balance" => match written.get("sticky").and_then(|sticky| sticky.get("by")) {
             Some(by) if by.as_str() != Some("cookie") => ShownDefault::Nothing,

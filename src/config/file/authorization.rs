@@ -1,7 +1,7 @@
 //! The `authorization:` section.
 
 use super::*;
-use crate::base::Endpoint;
+use crate::config::scalars::BackendName;
 use crate::config::schema::parsers::{identity, short_permission, sni_pattern};
 use crate::traffic::{self, ShorthandError, parse_short};
 
@@ -24,8 +24,8 @@ section! {
     struct AuthorizationRule {
         identity: Option<String> => required(Text(identity));
         action: Option<Permission> => required(Permission::KIND);
-        backend: Option<Scalar<Endpoint>>
-            => guard_unless(Text(any::<Endpoint>), DENIES, "this allows every backend");
+        backend: Option<Scalar<BackendName>>
+            => guard_unless(Text(any::<BackendName>), DENIES, "this allows every backend");
         route: Option<ServerName>
             => guard_unless(Text(sni_pattern), DENIES, "this allows every route");
     }
@@ -52,7 +52,7 @@ impl TryFrom<RawRule> for AuthorizationRule {
                     traffic::Permission::Allow => Permission::Allow,
                     traffic::Permission::Deny => Permission::Deny,
                 }),
-                backend: rule.backend.map(Scalar),
+                backend: rule.backend.map(|backend| Scalar(BackendName(backend))),
                 route: None,
             }),
             RawRule::Long(rule) => Ok(rule),

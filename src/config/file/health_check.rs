@@ -28,6 +28,10 @@ section! {
         password: Option<String> => optional(Kind::Secret(non_empty)), omit_if "Option::is_none";
         database: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
         service: Option<String> => optional(Text(grpc_service)), omit_if "Option::is_none";
+        tls: Option<BackendTls> => guard(
+            Shorthand(BackendTls::KEYS),
+            "checks use TLS only if client traffic to the same port does",
+        ), omit_if "Option::is_none";
     }
 }
 

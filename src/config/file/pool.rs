@@ -1,8 +1,8 @@
 //! Backend and pool settings.
 
 use super::*;
-use crate::base::Ratio;
-use crate::config::scalars::BackendAddress;
+use crate::base::{Endpoint, Ratio};
+use crate::config::scalars::{BackendAddress, SrvName};
 use crate::config::schema::parsers::tls_name;
 use crate::health::{BreakerPlan, OutlierPlan};
 
@@ -39,14 +39,25 @@ keywords! {
     }
 }
 
+keywords! { enum BackupPolicy { All = "all", First = "first" } }
+
+impl BackupPolicy {
+    pub(super) fn is_all(&self) -> bool {
+        *self == BackupPolicy::All
+    }
+}
+
 pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 
 section! {
     struct Backend {
-        address: Option<Scalar<BackendAddress>> => required(Text(any::<BackendAddress>));
+        address: Option<Scalar<BackendAddress>>
+            => required_unless(Text(any::<BackendAddress>), "srv");
+        srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>)), omit_if "Option::is_none";
         weight: u32 = 1 => optional(Int(0, 65_535));
         backup: bool => optional(Bool);
         max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");
+        check_port: Option<u16> => optional(PORT), omit_if "Option::is_none";
         server_name: Option<ServerName> => optional(Text(tls_name));
         tls: Option<BackendTls> => guard(
             Section(BackendTls::KEYS),
@@ -54,6 +65,14 @@ section! {
         );
         #[serde(skip)]
         _zone as "zone": Reserved => later();
+    }
+}
+
+impl Backend {
+    /// The value of `address` or `srv`, or `None` if it was rejected.
+    pub(in crate::config) fn endpoint(&self) -> Option<&Endpoint> {
+        let address = self.address.as_ref().map(|address| &address.0.endpoint);
+        address.or(self.srv.as_ref().map(|name| &name.0.0))
     }
 }
 

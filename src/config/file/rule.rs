@@ -19,6 +19,8 @@ rule_and_route! {
 
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
     rule backends: Option<Items<Backend>> => required_unless(BACKENDS, "routes");
+    inherited backup_policy: BackupPolicy = BackupPolicy::All
+        => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
     inherited health_check: HealthCheck => optional(Section(HealthCheck::KEYS));
     inherited outlier: Outlier => optional(Section(Outlier::KEYS));
     inherited panic_threshold: Scalar<Ratio> = Scalar(default_pool().panic_threshold)

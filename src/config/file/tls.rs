@@ -1,7 +1,7 @@
 //! The `tls:` and `backend_tls:` sections.
 
 use super::*;
-use crate::base::Endpoint;
+use crate::config::scalars::BackendName;
 use crate::config::schema::parsers::{application_protocol, sni_pattern, tls_name, tls_version};
 
 section! {
@@ -52,7 +52,7 @@ section! {
             => guard(Text(sni_pattern), "the route matches any server name");
         alpn: Items<String>
             => guard(List(&Text(application_protocol)), "the route matches any protocol");
-        backends: Items<Scalar<Endpoint>> => required(List(&Text(any::<Endpoint>)));
+        backends: Items<Scalar<BackendName>> => required(List(&Text(any::<BackendName>)));
     }
 }
 

@@ -62,7 +62,9 @@ impl Reference {
     /// The scope of the keys inside `key`.
     pub(super) fn enter(&self, scope: &Scope, key: &'static str) -> Scope {
         match (scope.section, key) {
-            ("backends" | "auth", "tls") => Scope { section: "backend_tls", prefix: String::new() },
+            ("backends" | "auth" | "health_check", "tls") => {
+                Scope { section: "backend_tls", prefix: String::new() }
+            }
             _ if scope.has_subsections() && self.0.contains_key(key) => {
                 Scope { section: key, prefix: String::new() }
             }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ipnet::IpNet;
 
 use super::{ConfigScalar, matches_keyword};
+use crate::base::backend_name::BackendNameError;
 use crate::base::{Endpoint, EndpointError, Host};
 use crate::config::error::{Problem, quote};
 
@@ -88,6 +89,34 @@ impl ConfigScalar for Endpoint {
     }
 }
 
+/// A backend in any form: `host:port`, `unix:PATH` or `srv:NAME`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::config) struct BackendName(pub(in crate::config) Endpoint);
+
+impl ConfigScalar for BackendName {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        parse_prefixed(text).unwrap_or_else(|| Endpoint::parse(text)).map(BackendName)
+    }
+
+    fn canonical(&self) -> String {
+        self.0.canonical()
+    }
+}
+
+/// The name of SRV records, without the `srv:` prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::config) struct SrvName(pub(in crate::config) Endpoint);
+
+impl ConfigScalar for SrvName {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        Endpoint::srv(text).map(SrvName).map_err(|error| name_problem(text, error))
+    }
+
+    fn canonical(&self) -> String {
+        self.0.srv_name().unwrap_or_default().to_owned()
+    }
+}
+
 /// A backend address, with the TLS setting implied by its URL scheme.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::config) struct BackendAddress {
@@ -97,8 +126,11 @@ pub(in crate::config) struct BackendAddress {
 }
 
 impl ConfigScalar for BackendAddress {
-    /// Parses an endpoint, or a `tcp://`, `http://` or `https://` URL without a path.
+    /// Parses a [`BackendName`], or a `tcp://`, `http://` or `https://` URL without a path.
     fn parse(text: &str) -> Result<Self, Problem> {
+        if let Some(endpoint) = parse_prefixed(text) {
+            return Ok(BackendAddress { endpoint: endpoint?, tls: None });
+        }
         let Some((scheme, rest)) = text.split_once("://") else {
             return Ok(BackendAddress { endpoint: Endpoint::parse(text)?, tls: None });
         };
@@ -155,6 +187,25 @@ impl ConfigScalar for IpNet {
     fn canonical(&self) -> String {
         self.to_string()
     }
+}
+
+/// Parses `unix:PATH` or `srv:NAME`, and rejects other proxies' spellings of a socket path with a
+/// hint. Returns `None` for any other text.
+fn parse_prefixed(text: &str) -> Option<Result<Endpoint, Problem>> {
+    if let Some(parsed) = Endpoint::parse_prefixed(text) {
+        return Some(parsed.map_err(|error| name_problem(text, error)));
+    }
+    // nginx, HAProxy, Caddy, and HAProxy's short form.
+    let prefixes = ["http://unix:", "unix@", "unix/", ""];
+    let mut paths = prefixes.iter().filter_map(|prefix| text.strip_prefix(prefix));
+    let path = paths.find(|path| path.starts_with('/'))?;
+    let socket = Endpoint::unix(path.split(':').next()?).ok()?;
+    let message = format!("{} is not how a Unix socket is written", quote(text));
+    Some(Err(Problem::new(message, format!("write `{socket}`"))))
+}
+
+fn name_problem(text: &str, error: BackendNameError) -> Problem {
+    Problem::new(format!("{} {error}", quote(text)), error.hint())
 }
 
 /// Reads `::1:8080` as `[::1]:8080`.

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::base::Endpoint;
 use crate::config::error::{Problem, quote};
-use crate::config::scalars::{ConfigScalar, Size, duration_within, unescape};
+use crate::config::scalars::{BackendName, ConfigScalar, Size, duration_within, unescape};
 use crate::config::url::Url;
 use crate::http::compression::MediaTypes;
 use crate::http::forward::ForwardedHeaders;
@@ -432,7 +431,7 @@ pub(in crate::config) fn identity(text: &str) -> Result<(), Problem> {
 pub(in crate::config) fn short_permission(text: &str) -> Result<(), Problem> {
     let rule =
         parse_short(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))?;
-    rule.backend.map_or(Ok(()), |backend| any::<Endpoint>(&backend.to_string()))
+    rule.backend.map_or(Ok(()), |backend| any::<BackendName>(&backend.to_string()))
 }
 
 pub(in crate::config) fn log_level(text: &str) -> Result<(), Problem> {

@@ -12,6 +12,9 @@ tcp.keepalive.count tcp.backlog tcp.max_handshakes
 rule.name rule.protocol rule.balance rule.backends.weight rule.backends.backup rule.backends.server_name
 rule.backends.tls.enabled rule.backends.tls.server_name rule.backends.tls.cert rule.backends.tls.key
 rule.backends.tls.insecure_skip_verify
+rule.backends.srv rule.backends.check_port rule.backup_policy
+rule.health_check.tls.enabled rule.health_check.tls.server_name rule.health_check.tls.cert rule.health_check.tls.key
+rule.health_check.tls.insecure_skip_verify
 rule.health_check rule.health_check.type rule.health_check.interval rule.health_check.timeout
 rule.health_check.rise rule.health_check.fall rule.health_check.port rule.health_check.path
 rule.health_check.host rule.health_check.expect_status rule.health_check.expect_body

@@ -28,7 +28,7 @@ pub(super) fn plan(
         else {
             continue;
         };
-        let backend = backend.as_ref().map(|backend| backend.0.clone());
+        let backend = backend.as_ref().map(|backend| backend.0.0.clone());
         let rule_path = format!("{section_path}.rules[{i}]");
         let addresses = backends.iter().map(|backend| &backend.address);
         if let Some(backend) = backend.as_ref().filter(|backend| !may_be_among(backend, addresses))
@@ -163,7 +163,8 @@ pub(super) fn check_default(
 fn may_be_among<'a>(target: &Endpoint, mut backends: impl Iterator<Item = &'a Endpoint>) -> bool {
     backends.any(|backend| {
         let may_resolve = matches!((&target.host, &backend.host), (Host::Ip(_), Host::Name(_)));
-        *backend == *target || (may_resolve && backend.port == target.port)
+        *backend == *target
+            || (may_resolve && (backend.port == target.port || backend.srv_name().is_some()))
     })
 }
 

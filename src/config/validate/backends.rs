@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::context::RuleContext;
 use super::{Diagnostics, originate};
+use crate::base::Endpoint;
 use crate::config::file::{self, BackendTls, Items, Mode};
-use crate::config::scalars::BackendAddress;
 use crate::net::tls::{OriginatePlan, TlsRoute};
 use crate::upstream::BackendPlan;
 
@@ -71,11 +71,9 @@ pub(super) fn plans(
     let mut index_by_address: HashMap<_, usize> = HashMap::new();
     let mut plans = Vec::with_capacity(backends.len());
     for (i, backend) in backends.iter().enumerate() {
-        let Some((backend, BackendAddress { endpoint: address, tls: scheme_tls })) =
-            backend.as_ref().and_then(|backend| Some((backend, &backend.address.as_ref()?.0)))
-        else {
-            continue;
-        };
+        let Some(backend) = backend else { continue };
+        let Some(address) = backend.endpoint() else { continue };
+        let scheme_tls = backend.address.as_ref().and_then(|address| address.0.tls);
         let field_path = format!("{list_path}[{i}]");
         if let Some(first) = index_by_address.insert(address.clone(), i) {
             let message = format!("{address} duplicates backends[{first}]");
@@ -84,6 +82,14 @@ pub(super) fn plans(
                 message,
                 "keep one, and set its share with `weight`",
             );
+        }
+        if backend.srv.is_some() && backend.address.is_some() {
+            let field = format!("{field_path}.srv");
+            diagnostics.error(&field, "cannot be combined with `address`", "keep one of them");
+        }
+        if backend.check_port.is_some() && address.unix_path().is_some() {
+            let message = "a Unix socket has no ports, and is checked directly";
+            diagnostics.error(&format!("{field_path}.check_port"), message, "remove it");
         }
         let has_tls = backend.tls.as_ref().map_or(default.enabled, |tls| tls.enabled);
         if scheme_tls.is_some_and(|scheme_tls| scheme_tls != has_tls) {
@@ -118,6 +124,15 @@ pub(super) fn plans(
         );
     }
     plans
+}
+
+/// The `check_port` of each backend that has one.
+pub(super) fn check_ports(backends: Option<&Items<file::Backend>>) -> HashMap<Endpoint, u16> {
+    let with_port = |backend: &file::Backend| {
+        let port = backend.check_port?;
+        Some((backend.endpoint()?.clone(), port))
+    };
+    backends.into_iter().flatten().flatten().filter_map(with_port).collect()
 }
 
 /// The backend's own TLS settings or the rule's, with the backend's `server_name` applied.

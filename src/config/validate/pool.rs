@@ -53,7 +53,13 @@ pub(super) fn plan(
     apply(rule.into(), &mut pool, context, diagnostics);
     check_queue(&pool, context, diagnostics);
     check_breaker(&pool, context, diagnostics);
-    check::warn_about_mysql_tcp_check(&pool, &context.field("health_check"), diagnostics);
+    let check_ports = backends::check_ports(rule.backends.as_ref());
+    check::warn_about_mysql_tcp_check(
+        &pool,
+        &check_ports,
+        &context.field("health_check"),
+        diagnostics,
+    );
     pool
 }
 
@@ -192,7 +198,8 @@ pub(super) fn check_breaker(
         }
     }
     // A DNS name may resolve to any number of addresses.
-    let is_count_known = pool.backends.iter().all(|backend| backend.address.literal().is_some());
+    let is_count_known =
+        pool.backends.iter().all(|backend| backend.address.fixed_address().is_some());
     let active_count = pool.backends.iter().filter(|backend| backend.weight > 0).count();
     if breaker.opens()
         && is_count_known

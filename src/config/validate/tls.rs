@@ -283,7 +283,7 @@ fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) 
         routes.push(TlsRoute {
             server_name: name.map(str::to_owned),
             alpn: protocols.iter().map(|name| name.as_bytes().to_vec()).collect(),
-            backends: values(backends),
+            backends: values(backends).into_iter().map(|name| name.0).collect(),
         });
     }
     routes

@@ -168,7 +168,10 @@ impl Setup {
             Some(name) => ServerName::try_from(name.clone()).map_err(|error| {
                 Error::General(format!("invalid server name `{name}`: {error}"))
             })?,
-            None => server_name_for_host(&backend.host)?,
+            None => match backend.implied_host() {
+                Some(name) => server_name_for_host(&Host::Name(name.into()))?,
+                None => server_name_for_host(&backend.host)?,
+            },
         };
         Ok(Setup { config: Arc::new(config), name, name_overridden: plan.server_name.is_some() })
     }

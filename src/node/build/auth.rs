@@ -7,7 +7,7 @@ use crate::proxy::auth_plan::AuthPlan;
 use crate::proxy::{Authenticator, HttpRule};
 use crate::upstream::{Pool, PoolPlan};
 
-use super::{RuleDeps, start_pool};
+use super::{RuleDeps, SettingsByPool, start_pool};
 
 /// One authenticator per distinct plan, shared by all routes that use it.
 pub(super) struct Authenticators<'a> {
@@ -53,6 +53,7 @@ impl<'a> Authenticators<'a> {
         let authenticators = self.new.iter().chain(self.old.iter().copied());
         let existing =
             authenticators.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
-        existing.map_or_else(|| start_pool(plan, None, self.deps), Arc::clone)
+        existing
+            .map_or_else(|| start_pool(plan, &SettingsByPool::new(), None, self.deps), Arc::clone)
     }
 }

@@ -14,7 +14,7 @@ use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 use crate::upstream::{Pool, PoolPlan};
 
 use super::auth::Authenticators;
-use super::{RuleDeps, clock_origin, ipv6_prefix, start_pool};
+use super::{RuleDeps, SettingsByPool, clock_origin, has_settings, ipv6_prefix, start_pool};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
@@ -27,6 +27,7 @@ pub(super) fn build(
     plan: &RulePlan,
     http: &HttpPlan,
     filters: &RuleFilterSettings,
+    pools: &SettingsByPool,
     pool: &Arc<Pool>,
     old: Option<&Rule>,
     deps: &RuleDeps,
@@ -38,7 +39,7 @@ pub(super) fn build(
     let routes = http.routes.iter().map(|route| RouteParts {
         pools: match &route.action {
             RouteAction::Forward(groups) => {
-                groups.iter().map(|group| previous.pool(&group.pool, deps)).collect()
+                groups.iter().map(|group| previous.pool(&group.pool, pools, deps)).collect()
             }
             _ => Vec::new(),
         },
@@ -101,10 +102,10 @@ impl<'a> PreviousRule<'a> {
     }
 
     /// Reuses the previous pool of the same name if its plan is unchanged, or starts a new one.
-    fn pool(&self, plan: &PoolPlan, deps: &RuleDeps) -> Arc<Pool> {
+    fn pool(&self, plan: &PoolPlan, pools: &SettingsByPool, deps: &RuleDeps) -> Arc<Pool> {
         match self.pools.get(&*plan.rule.0) {
-            Some(old) if old.plan() == plan => Arc::clone(old),
-            old => start_pool(plan, old.map(|old| &***old), deps),
+            Some(old) if old.plan() == plan && has_settings(old, pools) => Arc::clone(old),
+            old => start_pool(plan, pools, old.map(|old| &***old), deps),
         }
     }
 

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use super::fields::{FieldWriter, is_plain};
 use super::{Record, RequestDetails, TlsDetails};
 use crate::base::redact::{Syntax, redact_userinfo};
-use crate::base::time;
+use crate::base::{time, unix_address};
 use crate::http::encode;
 use crate::http::message::Version;
 use crate::proxy::http::RequestStrings;
@@ -30,7 +30,11 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
     line.text("rule", Some(&record.rule.0));
     line.address("client", Some(record.client.0));
     line.address("listener", Some(record.listener.0));
-    line.address("backend", record.backend.map(|backend| backend.0));
+    let backend = record.backend.map(|backend| backend.0);
+    match backend.and_then(unix_address::name_of) {
+        Some(socket) => line.text("backend", Some(&socket)),
+        None => line.address("backend", backend),
+    }
     line.millis("wait_ms", record.wait);
     line.millis("connect_ms", record.connect);
     line.millis("total_ms", record.total);

@@ -98,11 +98,14 @@ fn parse_at(
     action: Permission,
 ) -> Result<AuthorizationRule, ShorthandError> {
     let (identity, backend) = (&text[..offset], &text[offset + separator.len()..]);
-    let backend: Endpoint =
-        backend.parse().map_err(|why| ShorthandError::NoBackend { text: text.to_owned(), why })?;
-    if backend.port == 0 {
-        return Err(ShorthandError::NoPort(text.to_owned()));
-    }
+    let backend = match Endpoint::parse_prefixed(backend) {
+        Some(Ok(backend)) => backend,
+        _ => match backend.parse::<Endpoint>() {
+            Ok(backend) if backend.port != 0 => backend,
+            Ok(_) => return Err(ShorthandError::NoPort(text.to_owned())),
+            Err(why) => return Err(ShorthandError::NoBackend { text: text.to_owned(), why }),
+        },
+    };
     if check_name(identity).is_err() {
         return Err(ShorthandError::NoIdentity(text.to_owned()));
     }

@@ -9,19 +9,22 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::{LOG_TARGET, PoolInner, checker, dns};
+use super::{LOG_TARGET, PoolInner, checker, dns, srv};
 use crate::balance::Policy;
-use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time};
-use crate::health::BreakerPlan;
+use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time, unix_address};
+use crate::health::{BreakerPlan, CheckKind};
+use crate::net::resolver::SrvRecord;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
-use crate::upstream::plan::BackendPlan;
-use crate::upstream::source::Source;
+use crate::upstream::plan::{BackendPlan, BackendProtocol};
+use crate::upstream::settings::CheckTls;
+use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
     PoolState,
 };
+use crate::upstream::target::Target;
 use crate::upstream::verdict_entry::VerdictEntry;
 
 impl PoolInner {
@@ -39,10 +42,20 @@ impl PoolInner {
         source: Source,
         backends: Vec<BackendPlan>,
     ) {
+        self.apply_report(&source, |sources| sources.set(source.clone(), backends));
+    }
+
+    /// Replaces the records of the SRV name `name`.
+    pub(super) fn update_srv(self: &Arc<Self>, name: &Endpoint, records: Vec<SrvRecord>) {
+        self.apply_report(&Source::Dns(name.clone()), |sources| sources.set_srv(name, records));
+    }
+
+    /// Stores a report of `source` with `store`, which returns whether anything changed.
+    fn apply_report(self: &Arc<Self>, source: &Source, store: impl FnOnce(&mut Sources) -> bool) {
         let mut state = self.state.lock();
         // A source's first report is part of the pool's startup.
-        let is_repeat = state.sources.has_reported(&source);
-        if state.closed || !state.sources.set(source, backends) {
+        let is_repeat = state.sources.has_reported(source);
+        if state.closed || !store(&mut state.sources) {
             return;
         }
         state.is_running |= is_repeat;
@@ -87,18 +100,22 @@ impl PoolInner {
             Some((plan, _)) => Some(&plan.address),
             None => inherited.get(&address).map(|previous| &previous.backend.name),
         });
-        for (plan, addresses) in merged {
+        for (plan, targets) in merged {
             let mut entries = Vec::new();
-            for address in addresses {
+            for target in targets {
+                let Target { address, weight, rank } = target;
                 let previous = match current.remove(&address) {
-                    Some((old_plan, entry)) if old_plan == plan => {
+                    Some((old_plan, entry))
+                        if old_plan == plan
+                            && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
+                    {
                         entries.push(entry);
                         continue;
                     }
                     Some((_, entry)) => Some(entry.inherited_state()),
                     None => inherited.remove(&address),
                 };
-                entries.push(self.new_entry(&plan, address, previous, state.is_running, now));
+                entries.push(self.new_entry(&plan, target, previous, state.is_running, now));
             }
             state.listed.push(ListedBackend { plan, entries });
         }
@@ -110,32 +127,41 @@ impl PoolInner {
     fn sync_dns_tasks(self: &Arc<Self>, state: &mut PoolState) {
         let endpoints = state.listed.iter().map(|listed| &listed.plan.address);
         let names: HashSet<_> =
-            endpoints.filter(|name| name.literal().is_none()).cloned().collect();
+            endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect();
         state.sources.retain_lookups(&names);
         state.dns_tasks.retain(|name, _| names.contains(name));
         for name in names {
             state.dns_tasks.entry(name).or_insert_with_key(|name| {
-                let task = dns::run(Arc::clone(self), name.clone());
-                AbortOnDropTask(spawn_supervised("backend DNS refresh", task))
+                let pool = Arc::clone(self);
+                AbortOnDropTask(match name.srv_name() {
+                    Some(_) => spawn_supervised("SRV refresh", srv::run(pool, name.clone())),
+                    None => spawn_supervised("backend DNS refresh", dns::run(pool, name.clone())),
+                })
             });
         }
     }
 
-    /// Builds the backend at `address` and starts its health checks. It takes over the health and
+    /// Builds the backend for a target and starts its health checks. It takes over the health and
     /// the unchanged limits of `previous`.
     fn new_entry(
         self: &Arc<Self>,
         configured: &BackendPlan,
-        address: SocketAddr,
+        Target { address, weight, rank }: Target,
         previous: Option<InheritedBackend>,
         added_at_runtime: bool,
         now: Instant,
     ) -> BackendEntry {
         let previous_backend = previous.as_ref().map(|previous| &previous.backend);
+        // On another node, the same socket path is another server, so its health, load, circuit and
+        // limits are not shared with the cluster.
+        let is_shared = configured.address.unix_path().is_none();
+        if !is_shared {
+            unix_address::register(&configured.address.to_string());
+        }
         let rates = &self.plan.bandwidth;
         let cap = configured.max_connections.or(self.plan.connection_limit);
         let stable_id = id::stable_hash(0, address.to_string().as_bytes());
-        let shared_cap = self.plan.shared_caps.zip(cap).map(|(rule, cap)| {
+        let shared_cap = self.plan.shared_caps.filter(|_| is_shared).zip(cap).map(|(rule, cap)| {
             let key = CapKey { limit: rule.part("backend"), key: KeyHash(stable_id) };
             let shared_cap = self.deps.permits.shared_cap(key, cap.get());
             let queue = Arc::clone(&self.queue);
@@ -148,7 +174,8 @@ impl PoolInner {
                      previous_pacer: Option<&Arc<Pacer>>| {
             let rate = rate?;
             let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(direction));
-            let key = limit.map(|limit| CapKey { limit, key: KeyHash(stable_id) });
+            let key =
+                limit.filter(|_| is_shared).map(|limit| CapKey { limit, key: KeyHash(stable_id) });
             let reusable =
                 previous_pacer.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
             Some(reusable.unwrap_or_else(|| match key {
@@ -165,29 +192,26 @@ impl PoolInner {
             reusable.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
         });
         let backend = Arc::new(PoolBackend {
-            counters: self.counters_with_circuit(address),
+            counters: self.counters_with_circuit(address, is_shared),
             pool: Arc::<PoolInner>::downgrade(self),
             name: configured.address.clone(),
             id: stable_id,
-            weight: configured.weight,
-            backup: configured.backup,
+            weight,
+            rank,
             cap: cap.map(|cap| cap.get()),
             adaptive,
             measures_latency: self.plan.policy == Policy::PeakEwma,
             shared_cap,
             sends_proxy_header: self.plan.send_proxy.is_some(),
             in_use: AtomicBool::new(false),
-            tls: configured.tls.as_ref().map(|tls| {
-                let originator = new_originator(tls, &configured.address);
-                Arc::new(match self.plan.protocol.alpn_protocols() {
-                    [] => originator,
-                    offered => originator.offering(offered),
-                })
-            }),
+            tls: configured
+                .tls
+                .as_ref()
+                .map(|tls| new_originator(tls, &configured.address, self.plan.protocol)),
             tls_plan: configured.tls.clone(),
             breaker: self.plan.breaker.filter(BreakerPlan::opens),
             request_cap: self.request_cap.clone(),
-            probe_cap: self.probe_cap(stable_id),
+            probe_cap: is_shared.then(|| self.probe_cap(stable_id)).flatten(),
             probe: None,
             upload: pacer(
                 "upload",
@@ -214,26 +238,55 @@ impl PoolInner {
         // Without checks, an inherited verdict would never be corrected.
         let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
             let key = BackendKey { rule: self.plan.rule.clone(), address };
-            Arc::new(VerdictEntry::new(Arc::clone(&self.deps.verdicts), key))
+            let table = if is_shared { Arc::clone(&self.deps.verdicts) } else { Arc::default() };
+            Arc::new(VerdictEntry::new(table, key))
         });
         if !checks_disabled {
             verdict.register();
         }
         let check_now = Arc::new(Notify::new());
+        let transport = self.check_transport(&backend);
+        let has_connect_check = self.plan.check.kind == Some(CheckKind::Tcp)
+            && transport.tls.is_none()
+            && transport.port.is_none_or(|port| port == address.port());
         let checker = self.plan.check.kind.is_some().then(|| {
-            let task = checker::run(Arc::clone(self), Arc::clone(&backend), Arc::clone(&check_now));
+            let task = checker::run(
+                Arc::clone(self),
+                Arc::clone(&backend),
+                transport,
+                Arc::clone(&check_now),
+            );
             AbortOnDropTask(spawn_supervised("backend checker", task))
         });
-        let mut entry = BackendEntry { backend, verdict, health, check_now, _checker: checker };
+        let mut entry = BackendEntry {
+            backend,
+            verdict,
+            health,
+            has_connect_check,
+            check_now,
+            _checker: checker,
+        };
         entry.inherit_circuit(self.plan.breaker.as_ref());
         entry
     }
 
-    /// Returns the counters for `address`. If a circuit breaker is configured, they are linked to
-    /// the circuit state that is shared with the cluster.
-    fn counters_with_circuit(&self, address: SocketAddr) -> Arc<BackendCounters> {
-        let counters = self.get_or_create_counters(address);
-        if self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
+    /// How the health checks connect to `backend`.
+    fn check_transport(&self, backend: &PoolBackend) -> checker::Transport {
+        let port = self.settings.check_port(&self.plan.check, &backend.name);
+        let protocol = if port.is_some() { BackendProtocol::Http1 } else { self.plan.protocol };
+        let tls = match &self.settings.check_tls {
+            CheckTls::Inherited => backend.tls.clone().filter(|_| port.is_none()),
+            CheckTls::Disabled => None,
+            CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),
+        };
+        checker::Transport { port, tls, protocol }
+    }
+
+    /// Returns the counters for `address`. With `is_shared`, the cluster shares their load and, if
+    /// a circuit breaker is configured, their circuit.
+    fn counters_with_circuit(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
+        let counters = self.get_or_create_counters(address, is_shared);
+        if is_shared && self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
             let key = BackendKey { rule: self.plan.rule.clone(), address };
             counters.set_circuit(self.deps.circuits.circuit(&key));
         }
@@ -242,14 +295,14 @@ impl PoolInner {
 
     /// Returns the counters for `address`, reusing those that a previous pool or an open connection
     /// still references.
-    fn get_or_create_counters(&self, address: SocketAddr) -> Arc<BackendCounters> {
+    fn get_or_create_counters(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
         let mut counters_by_address = self.counters_by_address.lock();
         if let Some(counters) = counters_by_address.get(&address).and_then(Weak::upgrade) {
             return counters;
         }
         counters_by_address.retain(|_, counters| counters.strong_count() > 0);
         let key = BackendKey { rule: self.plan.rule.clone(), address };
-        let load = self.deps.loads.add(&key);
+        let load = if is_shared { self.deps.loads.add(&key) } else { Arc::default() };
         let queue = Arc::clone(&self.queue);
         let counters = Arc::new(BackendCounters::new(address, load, queue));
         counters_by_address.insert(address, Arc::downgrade(&counters));
@@ -258,10 +311,17 @@ impl PoolInner {
 }
 
 /// Creates the TLS client for `backend`, and logs any setup error.
-fn new_originator(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
+fn new_originator(
+    plan: &OriginatePlan,
+    backend: &Endpoint,
+    protocol: BackendProtocol,
+) -> Arc<Originator> {
     let tls = Originator::new(plan, backend);
     if let Some(error) = tls.fault() {
         tracing::error!(target: LOG_TARGET, %backend, fault = %error, "cannot set up TLS to the backend");
     }
-    tls
+    Arc::new(match protocol.alpn_protocols() {
+        [] => tls,
+        offered => tls.offering(offered),
+    })
 }

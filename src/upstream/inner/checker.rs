@@ -11,25 +11,46 @@ use tokio::time::sleep_until;
 
 use super::PoolInner;
 use crate::base::time;
+use crate::net::tls::Originator;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::check::{CheckTarget, MysqlTransport, run_check};
+use crate::upstream::plan::BackendProtocol;
 
 /// Minimum time between two checks of a backend, whatever the configuration.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How the checks of one backend connect.
+pub(super) struct Transport {
+    /// A separate check port, which gets no PROXY header.
+    pub(super) port: Option<u16>,
+    pub(super) tls: Option<Arc<Originator>>,
+    pub(super) protocol: BackendProtocol,
+}
+
 /// Checks a backend immediately, then at every interval unless other nodes check it, and whenever
 /// `check_now` is notified.
-pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, check_now: Arc<Notify>) {
+pub(super) async fn run(
+    inner: Arc<PoolInner>,
+    backend: Arc<PoolBackend>,
+    Transport { port, tls, protocol }: Transport,
+    check_now: Arc<Notify>,
+) {
     let plan = &inner.plan;
     let address = backend.counters.address;
-    let name = backend.name.to_string();
+    let socket_path = backend.name.unix_path();
+    let name = match backend.name.implied_host() {
+        Some(host) if socket_path.is_some() => host.to_owned(),
+        Some(host) => format!("{host}:{}", address.port()),
+        None => backend.name.to_string(),
+    };
     let target = CheckTarget {
-        address,
+        address: port.map_or(address, |port| SocketAddr::new(address.ip(), port)),
+        socket_path,
         name: &name,
         tcp: &plan.tcp,
-        send_proxy: plan.send_proxy,
-        tls: backend.tls.as_deref(),
-        protocol: plan.protocol,
+        send_proxy: plan.send_proxy.filter(|_| port.is_none()),
+        tls: tls.as_deref(),
+        protocol,
     };
     let mut rng = StdRng::seed_from_u64(inner.seed ^ backend.id);
     let mut transport = MysqlTransport::default();

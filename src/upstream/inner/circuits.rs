@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::PoolInner;
 use crate::balance::{Policy, WeightedBackend, belongs_to};
 use crate::base::events::EventKind;
-use crate::base::{KeyHash, LimitId};
+use crate::base::{BackendAddr, KeyHash, LimitId};
 use crate::health::{BreakerPlan, CombinedVerdict, RequestTotals, most_out};
 use crate::traffic::{CapKey, SharedCap};
 use crate::upstream::backend::{BackendCounters, PoolBackend};
@@ -165,7 +165,7 @@ impl PoolInner {
                     let description =
                         format!("has an open circuit and receives no requests: {}", opened.reason);
                     self.emit_event(EventKind::CircuitOpened, address, &description);
-                    tracing::warn!(target: LOG_TARGET, %rule, %address, reason = opened.reason, "backend circuit opened");
+                    tracing::warn!(target: LOG_TARGET, %rule, address = %BackendAddr(address), reason = opened.reason, "backend circuit opened");
                 }
                 (true, None) => {
                     entry.health.slow_start.begin(now);
@@ -174,7 +174,7 @@ impl PoolInner {
                     let description =
                         "receives requests again: a probe succeeded and its circuit closed";
                     self.emit_event(EventKind::CircuitClosed, address, description);
-                    tracing::info!(target: LOG_TARGET, %rule, %address, "backend circuit closed after a successful probe");
+                    tracing::info!(target: LOG_TARGET, %rule, address = %BackendAddr(address), "backend circuit closed after a successful probe");
                 }
                 _ => {}
             }
@@ -278,24 +278,30 @@ impl PoolState {
     }
 
     /// The backends with a due probe. Excludes those that fail their health checks, and backups
-    /// while a primary is usable.
+    /// while a backend that takes precedence is usable.
     fn backends_due_for_probe<'a>(
         &'a self,
         pool: &'a PoolInner,
         now: Instant,
     ) -> impl Iterator<Item = &'a BackendEntry> {
-        let has_usable_primary = self.backends().any(|entry| {
-            !entry.backend.backup
-                && entry.backend.weight > 0
+        let policy = pool.settings.backup_policy;
+        let ranked = move || {
+            let numbered = self.backends().enumerate();
+            numbered
+                .map(move |(index, entry)| (policy.precedence(entry.backend.rank, index), entry))
+        };
+        let usable = ranked().filter(|(_, entry)| {
+            entry.backend.weight > 0
                 && !entry.health.circuit_open
                 && !self.is_drained(entry)
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
         });
-        self.backends().filter(move |entry| {
+        let best = usable.map(|(precedence, _)| precedence).min();
+        let preferred = ranked().filter(move |(own, _)| best.is_none_or(|best| *own <= best));
+        preferred.map(|(_, entry)| entry).filter(move |entry| {
             let is_due = |at: Instant| at <= now;
             entry.health.circuit_open
                 && entry.backend.weight > 0
-                && !(entry.backend.backup && has_usable_primary)
                 && !self.is_drained(entry)
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
                 && entry

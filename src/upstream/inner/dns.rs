@@ -10,10 +10,10 @@ use crate::upstream::plan::BackendPlan;
 use crate::upstream::source::Source;
 
 /// Bounds on the time between lookups, whatever the record's TTL.
-const MIN_TTL: Duration = Duration::from_secs(1);
-const MAX_TTL: Duration = Duration::from_secs(60);
+pub(super) const MIN_TTL: Duration = Duration::from_secs(1);
+pub(super) const MAX_TTL: Duration = Duration::from_secs(60);
 /// Maximum delay before a failed lookup is retried.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Resolves `name` whenever its TTL expires and reports the addresses to the pool. A failed lookup
 /// keeps the previous addresses; if only one address family fails, that family's are kept.

@@ -38,6 +38,7 @@ mod queue;
 mod reload;
 mod selection;
 mod sources;
+mod srv;
 mod sticky;
 mod subsets;
 mod votes;

@@ -1,0 +1,131 @@
+//! Builds the pool settings that are stored separately from the released plan types.
+
+use std::collections::HashMap;
+
+use super::{Diagnostics, backends, originate};
+use crate::base::RuleName;
+use crate::config::file::{self, CheckType, File, HealthCheck, Items};
+use crate::health::BackupPolicy;
+use crate::proxy::RulePlan;
+use crate::upstream::{CheckTls, PoolPlan, PoolSettings};
+
+/// The settings of each pool that has any, by pool name. `rules` has each rule's plan with its
+/// index in the file.
+pub(super) fn plans(
+    file: &File,
+    rules: &[(usize, RulePlan)],
+    diagnostics: &mut Diagnostics<'_>,
+) -> HashMap<RuleName, PoolSettings> {
+    let mut plans = HashMap::new();
+    for (i, plan) in rules {
+        let Some(rule) = &file.rules[*i] else { continue };
+        let path = format!("rules[{i}]");
+        let base = inherit(rule.into(), &PoolSettings::default(), &path, diagnostics);
+        let settings = for_pool(&plan.pool, rule.backends.as_ref(), &base, &path, diagnostics);
+        plans.insert(plan.pool.rule.clone(), settings);
+        // The plan also omits rejected routes and groups, so the orders agree.
+        let routes = rule.routes.iter().enumerate();
+        let routes = routes.filter_map(|(j, route)| Some((j, route.as_ref()?)));
+        for ((j, route), route_plan) in routes.zip(plan.http.iter().flat_map(|http| &http.routes)) {
+            let path = format!("{path}.routes[{j}]");
+            let base = inherit(route.into(), &base, &path, diagnostics);
+            let groups = route.groups.iter().flatten().flatten();
+            let lists = route.backends.iter().chain(groups.flat_map(|group| &group.backends));
+            for (list, group) in lists.zip(route_plan.action.groups()) {
+                let settings = for_pool(&group.pool, Some(list), &base, &path, diagnostics);
+                plans.insert(group.pool.rule.clone(), settings);
+            }
+            let pools = route_plan.action.groups().iter().map(|group| &group.pool);
+            check_backup_policy(route.backup_policy, pools, &path, diagnostics);
+        }
+        let route_pools = plan.http.iter().flat_map(|http| http.pools());
+        let pools = std::iter::once(&plan.pool).chain(route_pools);
+        check_backup_policy(Some(rule.backup_policy), pools, &path, diagnostics);
+    }
+    plans.retain(|_, settings| *settings != PoolSettings::default());
+    plans
+}
+
+/// Applies the keys that the rule or route at `path` sets to `base`.
+fn inherit(
+    keys: file::InheritedSettings<'_>,
+    base: &PoolSettings,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> PoolSettings {
+    let mut settings = base.clone();
+    if let Some(policy) = keys.backup_policy {
+        settings.backup_policy = match policy {
+            file::BackupPolicy::All => BackupPolicy::All,
+            file::BackupPolicy::First => BackupPolicy::First,
+        };
+    }
+    if let Some(check) = keys.health_check {
+        settings.check_tls = check_tls(check, &format!("{path}.health_check.tls"), diagnostics);
+    }
+    settings
+}
+
+fn check_tls(check: &HealthCheck, field: &str, diagnostics: &mut Diagnostics<'_>) -> CheckTls {
+    let Some(tls) = &check.tls else { return CheckTls::Inherited };
+    if check.kind == CheckType::None {
+        let message = "has no effect, because health checks are disabled";
+        diagnostics.warn(field, message, "write another `type`, or remove it");
+        return CheckTls::Inherited;
+    }
+    if !tls.enabled {
+        return CheckTls::Disabled;
+    }
+    if matches!(check.kind, CheckType::Mysql | CheckType::Postgresql) {
+        let message =
+            "starts TLS immediately, but this database negotiates TLS in its own protocol";
+        diagnostics.warn(field, message, "remove it, unless a TLS proxy is in front of the server");
+    }
+    originate::plan(tls, field, diagnostics).map_or(CheckTls::Inherited, CheckTls::Enabled)
+}
+
+/// Completes `base` for one pool of the rule or route at `path`. `list` has its backends.
+fn for_pool(
+    pool: &PoolPlan,
+    list: Option<&Items<file::Backend>>,
+    base: &PoolSettings,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> PoolSettings {
+    let field = |key: &str| format!("{path}.health_check.{key}");
+    let check_ports = backends::check_ports(list);
+    if let CheckTls::Enabled(tls) = &base.check_tls {
+        for backend in &pool.backends {
+            originate::check_setup(tls, &backend.address, &field("tls"), diagnostics);
+        }
+    }
+    if pool.check.kind.is_none() && !check_ports.is_empty() {
+        let message = "health checks are disabled, so `check_port` has no effect";
+        diagnostics.warn(&field("type"), message, "write another `type`, or remove `check_port`");
+    }
+    let socket = pool.backends.iter().find(|backend| backend.address.unix_path().is_some());
+    if let (Some(_), Some(socket)) = (pool.check.port, socket) {
+        let message = format!("does not apply to {}, which is checked directly", socket.address);
+        let hint = "remove it, and set `check_port` on the backends that have ports";
+        diagnostics.warn(&field("port"), message, hint);
+    }
+    PoolSettings { check_ports, ..base.clone() }
+}
+
+/// Warns about `backup_policy: first` if none of `pools` can have a backup.
+fn check_backup_policy<'a>(
+    policy: Option<file::BackupPolicy>,
+    pools: impl Iterator<Item = &'a PoolPlan>,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let mut backends = pools.flat_map(|pool| &pool.backends).peekable();
+    if policy == Some(file::BackupPolicy::First)
+        && backends.peek().is_some()
+        && !backends.any(|backend| backend.backup || backend.address.srv_name().is_some())
+    {
+        let message = "has no effect, because no backend is a backup";
+        let hint = "add `backup: true` to the standby backends, or remove it";
+        diagnostics.warn(&format!("{path}.backup_policy"), message, hint);
+    }
+}

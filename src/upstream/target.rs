@@ -1,0 +1,87 @@
+//! The addresses of a listed backend, each with its weight and rank.
+
+use std::net::SocketAddr;
+
+use super::plan::BackendPlan;
+use crate::net::resolver::SrvRecord;
+
+/// The rank of a backend with `backup: true`. It follows all SRV priorities of the other backends.
+const BACKUP_RANK: u32 = 1 << 16;
+/// The highest weight that the configuration allows.
+const MAX_WEIGHT: u32 = 65_535;
+
+/// One address of a listed backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) address: SocketAddr,
+    pub(super) weight: u32,
+    /// 0 for a primary. A backup is used only if no backend with a lower rank is usable.
+    pub(super) rank: u32,
+}
+
+impl Target {
+    /// An address that has the settings of `plan`.
+    pub(super) fn new(plan: &BackendPlan, address: SocketAddr) -> Target {
+        Target { address, weight: plan.weight, rank: base_rank(plan) }
+    }
+
+    /// The addresses in the sorted `records` of the SRV name `plan`. Each priority is one rank.
+    pub(super) fn from_srv(plan: &BackendPlan, records: &[SrvRecord]) -> Vec<Target> {
+        // In SRV, weight 0 means "no preference" rather than "no traffic".
+        let weight_of = |record: &SrvRecord| u32::from(record.weight.max(1));
+        // Limit the factor instead of each product, so that the records keep their proportions.
+        let factor = plan.weight.min(MAX_WEIGHT / records.iter().map(weight_of).max().unwrap_or(1));
+        let resolved: Vec<_> =
+            records.iter().filter(|record| !record.addresses.is_empty()).collect();
+        let priorities = resolved.chunk_by(|left, right| left.priority == right.priority);
+        let mut targets = Vec::new();
+        for (rank, records) in (base_rank(plan)..).zip(priorities) {
+            for &record in records {
+                targets.extend(record.addresses.iter().map(|ip| Target {
+                    address: SocketAddr::new(*ip, record.port),
+                    weight: weight_of(record) * factor,
+                    rank,
+                }));
+            }
+        }
+        targets
+    }
+}
+
+fn base_rank(plan: &BackendPlan) -> u32 {
+    if plan.backup { BACKUP_RANK } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::Endpoint;
+
+    /// The weight and rank for each record, which is given as priority and weight.
+    fn targets(weight: u32, backup: bool, records: &[(u16, u16)]) -> Vec<(u32, u32)> {
+        let plan = BackendPlan { weight, backup, ..BackendPlan::new(Endpoint::srv("a").unwrap()) };
+        let record = |&(priority, weight): &(u16, u16)| SrvRecord {
+            priority,
+            target: "a.".into(),
+            port: 80,
+            weight,
+            addresses: vec![[10, 0, 0, 1].into()],
+        };
+        let records: Vec<_> = records.iter().map(record).collect();
+        Target::from_srv(&plan, &records).iter().map(|t| (t.weight, t.rank)).collect()
+    }
+
+    #[test]
+    fn priorities_become_ranks_and_weight_zero_still_gets_traffic() {
+        let records = [(10, 0), (10, 3), (20, 1), (900, 1)];
+        assert_eq!(targets(1, false, &records), [(1, 0), (3, 0), (1, 1), (1, 2)]);
+        assert_eq!(targets(1, true, &records[1..3]), [(3, BACKUP_RANK), (1, BACKUP_RANK + 1)]);
+    }
+
+    #[test]
+    fn configured_weight_scales_the_records_in_proportion() {
+        assert_eq!(targets(2, false, &[(0, 1), (0, 3)]), [(2, 0), (6, 0)]);
+        assert_eq!(targets(0, false, &[(0, 1), (0, 3)]), [(0, 0), (0, 0)]);
+        assert_eq!(targets(9, false, &[(0, 10_000), (0, 30_000)]), [(20_000, 0), (60_000, 0)]);
+    }
+}
