@@ -177,6 +177,26 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/certificates:
+    get:
+      operationId: getCertificates
+      tags: [State]
+      summary: List the certificates from files and from ACME
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Certificates'}
+                  - {$ref: '#/components/schemas/CertificatesByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
   /api/v1/bans:
     get:
       operationId: getBans
@@ -795,6 +815,32 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/certificates/renew:
+    post:
+      operationId: renewCertificate
+      tags: [Lifecycle]
+      summary: Renew an ACME certificate now
+      description: Does not wait for the order. Returns 404 if no rule lists the name, and 409 while the CA's `Retry-After` applies.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RenewRequest'}
+            example: {name: example.com}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/members/forget:
     post:
       operationId: forgetNode
@@ -1090,6 +1136,7 @@ components:
         overlay: {type: array, items: {$ref: '#/components/schemas/BackendOverride'}}
         certificates_fault: {type: [string, 'null'], description: Why the TLS or user files on disk are not in use.}
         certificates: {type: array, items: {$ref: '#/components/schemas/Certificate'}}
+        acme: {$ref: '#/components/schemas/AcmeStatus'}
         tickets: {$ref: '#/components/schemas/TicketStatus'}
         unserved: {type: array, items: {$ref: '#/components/schemas/Unserved'}}
         old_processes: {type: array, items: {$ref: '#/components/schemas/DrainingProcess'}, description: 'Processes that an upgrade has replaced, oldest first.'}
@@ -1184,6 +1231,84 @@ components:
         expires: {type: string, format: date-time}
         expires_s: {type: number, description: Expiry as Unix time.}
         trouble: {type: [string, 'null'], description: Warning about the validity dates.}
+
+    Certificates:
+      type: object
+      required: [certificates, files_error]
+      properties:
+        certificates: {type: array, items: {$ref: '#/components/schemas/ListedCertificate'}, description: 'ACME names, then certificate files, then CAs.'}
+        files_error: {type: [string, 'null'], description: 'Why files on disk are not in use, one error per line.'}
+
+    ListedCertificate:
+      type: object
+      description: A certificate from a file or from an ACME CA. The serial number and the validity period are null for a placeholder.
+      required: [name, source, location, rules, state, serial, not_before, expires, expires_s, warning, next_renewal, next_renewal_s, renewal_source, ordering, ordered_by, error]
+      properties:
+        name: {type: string, description: 'The ACME name, or the first name in the file.'}
+        source: {type: string, enum: [acme, file, ca_file]}
+        location: {type: string, description: 'The file, or the directory URL of the ACME CA.'}
+        rules: {type: array, items: {type: string}, description: Rules that use the certificate.}
+        state: {type: string, enum: [valid, expiring, expired, not_yet_valid, placeholder], description: A placeholder is self-signed.}
+        serial: {type: [string, 'null'], description: Serial number in hex.}
+        not_before: {type: [string, 'null'], format: date-time}
+        expires: {type: [string, 'null'], format: date-time}
+        expires_s: {type: [number, 'null'], description: Expiry as Unix time.}
+        warning: {type: [string, 'null'], description: Warning about the validity dates.}
+        next_renewal: {type: [string, 'null'], format: date-time, description: 'When the next order starts. Null for a file, and before the first order has finished.'}
+        next_renewal_s: {type: [number, 'null'], description: The same as Unix time.}
+        renewal_source: {enum: [lifetime, ca, operator, retry, null], description: Origin of that time.}
+        ordering: {type: boolean, description: Whether an order is in progress.}
+        ordered_by: {type: [string, 'null'], description: Node that obtained the certificate.}
+        error: {anyOf: [{$ref: '#/components/schemas/OrderError'}, {type: 'null'}], description: 'The latest failure, until an order succeeds.'}
+
+    OrderError:
+      type: object
+      required: [reason, message, attempts, at]
+      properties:
+        reason: {type: string, enum: [unavailable, rate_limited, validation, account_invalid, rejected, local]}
+        message: {type: string, description: The latest error. It contains untrusted text from the CA.}
+        attempts: {type: integer, description: Consecutive failed attempts.}
+        at: {type: string, format: date-time}
+
+    AcmeStatus:
+      type: object
+      description: Summary of the ACME names.
+      required: [names, placeholders, problems]
+      properties:
+        names: {type: integer}
+        placeholders: {type: integer, description: Names that are served with a self-signed certificate.}
+        problems: {type: array, items: {$ref: '#/components/schemas/AcmeProblem'}}
+
+    AcmeProblem:
+      type: object
+      required: [kind, count, critical, text]
+      properties:
+        kind: {type: string, enum: [placeholder, expired, expiring, order_failed]}
+        count: {type: integer, description: Names with this problem.}
+        critical: {type: boolean, description: 'A certificate has expired, or the first order for a name has failed.'}
+        text: {type: string, description: Description with the first few names. It may contain untrusted text from the CA.}
+
+    CertificatesByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Certificates'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    RenewRequest:
+      type: object
+      additionalProperties: false
+      required: [name]
+      properties:
+        name: {type: string, description: A name from `tls.acme.domains`.}
 
     TicketStatus:
       type: object
@@ -1659,6 +1784,8 @@ components:
         nodes: {type: array, items: {$ref: '#/components/schemas/OverviewNode'}}
         bans: {type: array, items: {$ref: '#/components/schemas/Ban'}}
         certificates: {type: array, items: {$ref: '#/components/schemas/OverviewCertificate'}, description: Earliest expiry first.}
+        acme: {anyOf: [{$ref: '#/components/schemas/AcmeStatus'}, {type: 'null'}], description: Null if the queried node has no ACME names.}
+        acme_certificates: {type: array, items: {$ref: '#/components/schemas/ListedCertificate'}, description: 'Up to 1,000 ACME names: those with a problem, then by earliest expiry.'}
 
     Verdict:
       type: object

@@ -9,6 +9,7 @@ pub mod backend_server;
 mod backends;
 pub mod bench;
 mod cache;
+mod certificates;
 pub mod certs;
 mod check;
 pub mod client;
@@ -110,6 +111,8 @@ enum Command {
     Members(ViewArgs),
     /// List the floating IPs and their holders, or move one
     Ips(ips::IpsArgs),
+    /// List certificates with their expiry and next renewal, or renew one
+    Certificates(certificates::CertificatesArgs),
     /// List backends with their health and each node's vote
     Backends(BackendsArgs),
     /// Show rate limits or rate-limited clients. Covers one node by default, and the whole cluster
@@ -223,6 +226,7 @@ pub fn main() -> ExitCode {
         Command::Demo => return demo::demo(),
         Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),
         Command::Ips(args) => ips::ips(&args),
+        Command::Certificates(args) => certificates::run(&args),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
         Command::Rules(args) => all_nodes::print_scoped_view(

@@ -25,6 +25,8 @@ tests:
       # overdue.
       - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="www"}', values: "10800x180" }
       - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="revocation_list",name="ca"}', values: "1800x180" }
+      - { series: 'tidegate_acme_placeholder{job="lb",instance="a",name="new"}', values: "1x180" }
+      - { series: 'tidegate_acme_consecutive_failures{job="lb",instance="a",name="new",reason="validation",error="dns"}', values: "3x180" }
       - { series: 'tidegate_certificates_ok{job="lb",instance="a"}', values: "0x180" }
       - { series: 'tidegate_gossip_duplicates{job="lb",instance="a"}', values: "1x180" }
       - { series: 'tidegate_gossip_clones{job="lb",instance="a"}', values: "1x180" }
@@ -38,6 +40,8 @@ tests:
         exp_samples:
           - { labels: '{alertname="TidegateAcceptPauses"}', value: 1 }
           - { labels: '{alertname="TidegateAccessLogDropped"}', value: 1 }
+          - { labels: '{alertname="TidegateAcmeOrderFailed"}', value: 1 }
+          - { labels: '{alertname="TidegateAcmePlaceholder"}', value: 1 }
           - { labels: '{alertname="TidegateBackendDown"}', value: 1 }
           - { labels: '{alertname="TidegateCertificateEnds"}', value: 1 }
           - { labels: '{alertname="TidegateCertificateExpires"}', value: 1 }
@@ -181,3 +185,38 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing"}[3h])
         eval_time: 3h
         exp_samples: []
+
+  # At the evaluation time of 2 hours, each certificate has the time left that its comment states.
+  - name: expiry alerts follow the lifetime
+    interval: 1m
+    input_series:
+      # 53 of 160 hours: due for renewal.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="due",file="a.crt"}', values: "-378000+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="due",file="a.crt"}', values: "198000+0x180" }
+      # 20 of 160 hours.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="overdue",file="b.crt"}', values: "-496800+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="overdue",file="b.crt"}', values: "79200+0x180" }
+      # 10 of 160 hours.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="ending",file="c.crt"}', values: "-532800+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="ending",file="c.crt"}', values: "43200+0x180" }
+      # 6 of 90 days.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="long",file="d.crt"}', values: "-7257600+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="long",file="d.crt"}', values: "525600+0x180" }
+      # 20 of 160 hours, and the CA has asked for a renewal in 2 hours.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="scheduled"}', values: "-496800+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="scheduled"}', values: "79200+0x180" }
+      - { series: 'tidegate_acme_renewal_timestamp_seconds{job="lb",instance="a",name="scheduled"}', values: "14400x180" }
+      # 20 of 160 hours, and the next attempt is in 2 hours.
+      - { series: 'tidegate_certificate_start_timestamp_seconds{job="lb",instance="a",kind="certificate",name="failing"}', values: "-496800+0x180" }
+      - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="failing"}', values: "79200+0x180" }
+      - { series: 'tidegate_acme_renewal_timestamp_seconds{job="lb",instance="a",name="failing"}', values: "14400x180" }
+      - { series: 'tidegate_acme_consecutive_failures{job="lb",instance="a",name="failing",reason="validation",error="dns"}', values: "5x180" }
+    promql_expr_test:
+      - expr: count by (alertname, name) (ALERTS{alertstate="firing",alertname=~"TidegateCertificate.*"})
+        eval_time: 2h
+        exp_samples:
+          - { labels: '{alertname="TidegateCertificateEnds",name="ending"}', value: 1 }
+          - { labels: '{alertname="TidegateCertificateExpires",name="ending"}', value: 1 }
+          - { labels: '{alertname="TidegateCertificateExpires",name="failing"}', value: 1 }
+          - { labels: '{alertname="TidegateCertificateExpires",name="long"}', value: 1 }
+          - { labels: '{alertname="TidegateCertificateExpires",name="overdue"}', value: 1 }

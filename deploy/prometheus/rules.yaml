@@ -158,23 +158,55 @@ groups:
           summary: "Nodes are running different configurations"
           description: "They differ in more than node-specific settings, and for longer than a rollout should take."
           runbook_url: docs/runbook.md#tidegateconfigdrift
-      # Certificates are usually renewed 30 days ahead. For lifetimes under two weeks, set the threshold to a third of the lifetime.
+      # Certificates are usually renewed with a third of their lifetime left. This alert fires with 7 days left, or with a sixth
+      # of the lifetime if that is less. It ignores ACME certificates whose CA has asked for a later renewal.
       - alert: TidegateCertificateExpires
-        expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"}) - time() < 7 * 86400
+        expr: |
+          min by (job, kind, name) (
+            tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"} - time() < 7 * 86400
+            unless tidegate_certificate_expiry_timestamp_seconds - time()
+              > (tidegate_certificate_expiry_timestamp_seconds - tidegate_certificate_start_timestamp_seconds) / 6
+            unless on (job, instance, name, file) (
+              tidegate_acme_renewal_timestamp_seconds > time() unless on (job, instance, name) tidegate_acme_consecutive_failures
+            )
+          )
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.kind }}) expires in {{ $value | humanizeDuration }}"
           description: "Its renewal is overdue."
           runbook_url: docs/runbook.md#tidegatecertificateexpires
+      # One day left, or a twelfth of the lifetime if that is less.
       - alert: TidegateCertificateEnds
-        expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"}) - time() < 86400
+        expr: |
+          min by (job, kind, name) (
+            tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"} - time() < 86400
+            unless tidegate_certificate_expiry_timestamp_seconds - time()
+              > (tidegate_certificate_expiry_timestamp_seconds - tidegate_certificate_start_timestamp_seconds) / 12
+          )
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.kind }}) expires within a day or has expired"
           description: "Clients reject an expired certificate."
           runbook_url: docs/runbook.md#tidegatecertificateends
+      # The ACME alerts count names, so that an outage of the CA produces one alert.
+      - alert: TidegateAcmeOrderFailed
+        expr: count by (job, reason, error) (max by (job, name, reason, error) (tidegate_acme_consecutive_failures))
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "ACME orders fail for {{ $value }} name(s): {{ $labels.reason }}, CA error type {{ $labels.error }}"
+          description: "Existing certificates stay in use until they expire. `tidegate certificates` shows the CA's complete error."
+          runbook_url: docs/runbook.md#tidegateacmeorderfailed
+      - alert: TidegateAcmePlaceholder
+        expr: count by (job) (max by (job, name) (tidegate_acme_placeholder) == 1)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} name(s) are served with a self-signed certificate"
+          description: "The CA has not issued their first certificate, so clients reject the connection."
+          runbook_url: docs/runbook.md#tidegateacmeplaceholder
       - alert: TidegateRevocationsOverdue
         expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"revocation_list|ocsp_response"}) - time() < 0
         for: 1h

@@ -125,6 +125,21 @@ pub enum FailureKind {
     Superseded,
 }
 
+impl FailureKind {
+    /// The `reason` in the metrics and the admin API.
+    pub fn label(self) -> &'static str {
+        match self {
+            FailureKind::Unavailable => "unavailable",
+            FailureKind::RateLimited => "rate_limited",
+            FailureKind::Validation => "validation",
+            FailureKind::AccountInvalid => "account_invalid",
+            FailureKind::Rejected => "rejected",
+            FailureKind::Local => "local",
+            FailureKind::Superseded => "superseded",
+        }
+    }
+}
+
 /// Records the progress of an order, so that it persists across restarts and node failures.
 pub trait Journal: Sync {
     /// Returns once `order` is stored and every live node serves its challenge. `None` records that

@@ -17,6 +17,15 @@ pub struct CertificateStatus {
     pub failure: Option<FailureStatus>,
 }
 
+impl CertificateStatus {
+    /// When the next order starts: the retry after a failure, or else the renewal. `None` before the
+    /// first order has finished.
+    pub fn next_order_ms(&self) -> Option<u64> {
+        let retry = self.failure.as_ref().map(|failure| failure.retry_at_ms);
+        retry.or(self.certificate.as_ref().map(|certificate| certificate.renew_at_ms))
+    }
+}
+
 /// A certificate from the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServedCertificate {

@@ -3,6 +3,7 @@
 mod all_nodes;
 mod backends;
 mod cache;
+mod certificates;
 mod events;
 mod floating_ips;
 mod limits;
@@ -19,6 +20,10 @@ pub use backends::{Backend, Backends, CheckResult, Circuit};
 pub use cache::{
     CacheExplanation, CacheStats, RuleExplanation, StoredEncoding, StoredVariant, UnstoredResponse,
     UrlOwner, UrlState, VariantFreshness,
+};
+pub use certificates::{
+    AcmeProblem, AcmeProblemKind, AcmeStatus, Certificate, CertificateSource, CertificateState,
+    Certificates, OrderError,
 };
 pub use events::{Event, Events};
 pub use floating_ips::{FloatingIp, FloatingIpState, FloatingIps};

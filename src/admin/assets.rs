@@ -21,6 +21,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "actions.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/actions.js")),
         "backends.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/backends.js")),
         "cache.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/cache.js")),
+        "certificates.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/certificates.js")),
         "chart.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/chart.js")),
         "detail.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/detail.js")),
         "events.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/events.js")),

@@ -11,6 +11,7 @@
 //! | `/api/v1/backends/weight` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 3}` |
 //! | `/api/v1/members/forget` | `{"node": "lb3"}` |
 //! | `/api/v1/ips/move` | `{"address": "10.0.0.100", "node": "lb2"}` |
+//! | `/api/v1/certificates/renew` | `{"name": "example.com"}` |
 //!
 //! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
 //! group. Clients omit the field if it is unset, because older nodes reject it.
@@ -96,6 +97,11 @@ pub enum Command {
         /// The next holder's name.
         node: String,
     },
+    /// Order an ACME certificate now.
+    Renew {
+        /// The name, in the form that the plan uses.
+        name: String,
+    },
     /// Stop expecting a node that is gone.
     Forget {
         /// The node's name, gossip address or ID.
@@ -136,6 +142,8 @@ pub enum CommandKind {
     Forget,
     /// `POST /api/v1/ips/move`.
     MoveIp,
+    /// `POST /api/v1/certificates/renew`.
+    Renew,
 }
 
 /// The reason for rejecting a command.
@@ -247,6 +255,12 @@ struct MoveIpBody {
     node: String,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RenewBody {
+    name: String,
+}
+
 impl CommandKind {
     /// The request path for this kind of command.
     pub fn path(self) -> &'static str {
@@ -260,6 +274,7 @@ impl CommandKind {
             CommandKind::SetWeight => "/api/v1/backends/weight",
             CommandKind::Forget => "/api/v1/members/forget",
             CommandKind::MoveIp => "/api/v1/ips/move",
+            CommandKind::Renew => "/api/v1/certificates/renew",
         }
     }
 
@@ -293,6 +308,12 @@ impl CommandKind {
             CommandKind::MoveIp => {
                 let MoveIpBody { address, node } = parse_body(body)?;
                 Ok(Command::MoveIp { address, node })
+            }
+            CommandKind::Renew => {
+                let name = parse_body::<RenewBody>(body)?.name.to_ascii_lowercase();
+                let name = name.trim().trim_end_matches('.');
+                let address = name.parse::<IpAddr>().map(|address| address.to_string());
+                Ok(Command::Renew { name: address.unwrap_or_else(|_| name.to_owned()) })
             }
             CommandKind::Forget => {
                 Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node })

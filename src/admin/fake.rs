@@ -90,6 +90,7 @@ impl FakeNode {
                 unserved: vec![],
                 tickets: TicketStatus { secrets: 2, sealing_s: Some(3_720.0), shared: true },
                 certificates_fault: None,
+                acme: None,
                 certificates: vec![CertificateStatus {
                     kind: "certificate".into(),
                     file: "/etc/tidegate/server.crt".into(),
@@ -251,6 +252,10 @@ impl NodeApi for FakeNode {
 
     fn members(&self) -> Members {
         self.members.clone()
+    }
+
+    fn certificates(&self) -> super::api_types::Certificates {
+        super::api_types::Certificates::default()
     }
 
     fn rules(&self) -> Rules {

@@ -94,6 +94,16 @@ pub fn list(names: &[String]) -> String {
     }
 }
 
+/// Comma-separated names for use in a sentence. Names after the first three are only counted.
+pub fn short_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let mut names = names.into_iter();
+    let first = names.by_ref().take(3).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
+    }
+}
+
 /// Natural sort order, which compares runs of digits as numbers: `lb-2` sorts before `lb-10`, and
 /// `10.0.0.9` before `10.0.0.10`.
 pub fn natural_order(left: &str, right: &str) -> Ordering {

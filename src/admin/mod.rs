@@ -6,6 +6,7 @@
 
 pub mod api_types;
 mod assets;
+pub mod certificates;
 pub mod client;
 pub mod commands;
 mod connection_info;

@@ -44,6 +44,8 @@ pub trait NodeApi: Send + Sync {
     fn bans(&self) -> api_types::Bans;
     /// `/api/v1/ips`.
     fn floating_ips(&self) -> api_types::FloatingIps;
+    /// `/api/v1/certificates`.
+    fn certificates(&self) -> api_types::Certificates;
     /// `/api/v1/limits/clients`.
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
     /// `/api/v1/cache/explain` for this node or for all nodes, as JSON.
@@ -73,6 +75,7 @@ pub trait NodeApi: Send + Sync {
             View::Limits => to_raw_value(&self.limits()),
             View::Bans => to_raw_value(&self.bans()),
             View::Ips => to_raw_value(&self.floating_ips()),
+            View::Certificates => to_raw_value(&self.certificates()),
         }
     }
     /// The `view` of every node in the cluster.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::api_types::{Ban, CacheStats, CertificateStatus};
+use super::api_types::{AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus};
 use super::limited_clients::{LimitedClient, LimitedClients};
 use cache::CacheRow;
 use history::backends::BackendReport;
@@ -48,6 +48,12 @@ pub struct Overview {
     /// The certificates, CAs, revocation lists and OCSP responses of all nodes, earliest expiry
     /// first.
     pub certificates: Vec<CertificateRow>,
+    /// The summary of all ACME names on the queried node; `None` if it has none.
+    #[serde(default)]
+    pub acme: Option<AcmeStatus>,
+    /// The first 1,000 of these names: those with a problem, then by earliest expiry.
+    #[serde(default)]
+    pub acme_certificates: Vec<Certificate>,
 }
 
 /// A rule, or one of its routes.

@@ -21,6 +21,8 @@ pub enum View {
     Bans,
     /// [`super::api_types::FloatingIps`].
     Ips,
+    /// [`super::api_types::Certificates`].
+    Certificates,
 }
 
 impl View {
@@ -34,6 +36,7 @@ impl View {
             "/api/v1/limits" => View::Limits,
             "/api/v1/bans" => View::Bans,
             "/api/v1/ips" => View::Ips,
+            "/api/v1/certificates" => View::Certificates,
             _ => return None,
         })
     }

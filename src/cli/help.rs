@@ -18,6 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "ips",
             "backends",
             "rules",
+            "certificates",
             "limits",
             "connections",
             "purge",

@@ -108,6 +108,22 @@ impl Plan {
         entries
     }
 
+    /// The names of the rules that use each certificate or CA file.
+    pub fn rules_by_certificate_file(&self) -> HashMap<PathBuf, BTreeSet<String>> {
+        let mut rules: HashMap<PathBuf, BTreeSet<String>> = HashMap::new();
+        for rule in &self.rules {
+            for_each_rule_material(&mut rule.clone(), &mut |material| {
+                let file = match material {
+                    Material::Certificate(current) => current.files.cert.clone(),
+                    Material::Roots(current) => current.file.clone(),
+                    Material::Pinned(_) | Material::Crl(_) | Material::Users(_) => return,
+                };
+                rules.entry(file).or_default().insert(rule.name.to_string());
+            });
+        }
+        rules
+    }
+
     /// Reloads the TLS files, user files and admin token. Returns the updated plan and one error
     /// for each unusable file. Such a file keeps its previous content and does not hold back the
     /// others, which may contain revocations.
@@ -172,41 +188,45 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
         *issuer = Arc::clone(updated);
     }
     for rule in &mut plan.rules {
-        if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
-            for served in &mut tls.certificates {
-                visit(Material::Certificate(&mut served.certificate));
-            }
-            if let Some(clients) = &mut tls.clients {
-                visit(Material::Roots(&mut clients.ca));
-                clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
-            }
+        for_each_rule_material(rule, &mut visit);
+    }
+}
+
+fn for_each_rule_material(rule: &mut RulePlan, visit: &mut impl FnMut(Material<'_>)) {
+    if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
+        for served in &mut tls.certificates {
+            visit(Material::Certificate(&mut served.certificate));
         }
-        let mut visited_tls = VisitedTlsPlans::new();
-        for pool in pools(rule) {
-            let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
-            for tls in backend_tls.chain(pool.tls.as_mut()) {
-                visit_backend_tls(tls, &mut visited_tls, &mut visit);
-            }
+        if let Some(clients) = &mut tls.clients {
+            visit(Material::Roots(&mut clients.ca));
+            clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
         }
-        let Some(http) = &mut rule.http else { continue };
-        let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
-        let route_options = http.routes.iter_mut().map(|route| &mut route.options);
-        let all_options = iter::once(&mut http.options).chain(route_options);
-        for auth in all_options.filter_map(|options| options.auth.as_mut()) {
-            let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
-                let mut plan = AuthPlan::clone(auth);
-                match &mut plan.by {
-                    AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
-                    AuthMethod::Forward(forward) => {
-                        for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
-                            visit_backend_tls(tls, &mut visited_tls, &mut visit);
-                        }
+    }
+    let mut visited_tls = VisitedTlsPlans::new();
+    for pool in pools(rule) {
+        let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
+        for tls in backend_tls.chain(pool.tls.as_mut()) {
+            visit_backend_tls(tls, &mut visited_tls, visit);
+        }
+    }
+    let Some(http) = &mut rule.http else { return };
+    let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
+    let route_options = http.routes.iter_mut().map(|route| &mut route.options);
+    let all_options = iter::once(&mut http.options).chain(route_options);
+    for auth in all_options.filter_map(|options| options.auth.as_mut()) {
+        let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
+            let mut plan = AuthPlan::clone(auth);
+            match &mut plan.by {
+                AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
+                AuthMethod::Forward(forward) => {
+                    for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
+                        visit_backend_tls(tls, &mut visited_tls, visit);
                     }
                 }
-                Arc::new(plan)
-            });
-            *auth = Arc::clone(new);
-        }
+            }
+            Arc::new(plan)
+        });
+        *auth = Arc::clone(new);
     }
 }
 

@@ -3,6 +3,7 @@
 mod backends;
 mod bans;
 mod cache;
+mod certificates;
 mod limits;
 mod members;
 mod requests;
@@ -32,6 +33,7 @@ use crate::cache::Purge;
 use crate::net::tls::Certificate;
 
 pub(super) use cache::cache_stats;
+pub(super) use certificates::acme_view;
 
 /// A weak reference, so that the admin listener does not keep its node alive.
 pub(super) struct AdminView(pub(super) Weak<Node>);
@@ -70,6 +72,10 @@ impl NodeApi for AdminView {
 
     fn floating_ips(&self) -> api_types::FloatingIps {
         self.with_node(|node| node.floating_ips.view())
+    }
+
+    fn certificates(&self) -> api_types::Certificates {
+        self.with_node(certificates::view)
     }
 
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {

@@ -3,6 +3,7 @@
 
 mod consequences;
 mod forget;
+mod renew;
 mod scope;
 mod undrain;
 
@@ -42,6 +43,7 @@ fn command_event(command: &Command) -> (EventKind, String) {
         Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)),
         Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
         Command::MoveIp { address, .. } => (EventKind::FloatingIpAcquired, address.to_string()),
+        Command::Renew { name } => (EventKind::CertificatesRenewed, name.clone()),
         Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)),
         Command::Add { selector, .. }
         | Command::Remove { selector, .. }
@@ -67,6 +69,8 @@ impl Node {
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             // The new holder reports the event.
             Command::MoveIp { address, node } => return self.move_floating_ip(address, node).await,
+            // The node that runs the order reports the event.
+            Command::Renew { name } => return self.renew_certificate(&name),
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 self.drain_backend(&selector, keep_last, close_connections)?

@@ -1,42 +1,75 @@
-//! Warns daily about expiring certificates until they are renewed.
+//! Warns about expiring certificates when their warning period starts, and then daily until they
+//! are renewed.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use super::instance::Node;
+use crate::admin::api_types::{AcmeProblemKind, Certificate};
+use crate::admin::certificates::{acme_certificates, acme_status};
 use crate::base::events::EventKind;
 use crate::base::time;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The warning period of a short-lived certificate can be much shorter than a day.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+const POLLS_PER_DAY: u64 = 24 * 60;
 
-/// Warns once a day about certificates and CRLs that expire soon. Configuration warnings cover
-/// startup and reloads.
+/// Warns about certificates and CRLs that expire soon. Configuration warnings cover the files at
+/// startup and on reloads.
 pub(super) async fn watch_expiry(node: Weak<Node>) {
-    loop {
-        tokio::time::sleep(DAY).await;
+    let mut previous_ms = time::unix_ms();
+    let mut reported_acme = 0;
+    for poll in 1_u64.. {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        node.warn_about_expiry();
+        let now_ms = time::unix_ms();
+        let is_reminder = poll.is_multiple_of(POLLS_PER_DAY);
+        node.report_expiring_files(now_ms, (!is_reminder).then_some(previous_ms), true);
+        reported_acme =
+            node.report_expiring_acme(now_ms, if is_reminder { 0 } else { reported_acme });
+        previous_ms = now_ms;
     }
 }
 
 impl Node {
     pub(super) fn warn_about_expiry(&self) {
-        for expiring in self.plan().expiring() {
-            if let Some(warning) = expiring.trouble(time::unix_ms()) {
-                tracing::warn!("{} {warning}", expiring.subject());
-            }
-        }
-        self.emit_expiry_events();
+        self.report_expiring_files(time::unix_ms(), None, true);
     }
 
     /// Emits expiry events without logging, for callers that have already logged the warnings.
     pub(super) fn emit_expiry_events(&self) {
+        self.report_expiring_files(time::unix_ms(), None, false);
+    }
+
+    /// Reports the files that have a warning at `now_ms`, except those that had one at `since_ms`.
+    fn report_expiring_files(&self, now_ms: u64, since_ms: Option<u64>, log: bool) {
         for expiring in self.plan().expiring() {
-            if let Some(warning) = expiring.trouble(time::unix_ms()) {
-                let subject = expiring.subject();
-                let text = format!("{subject} {warning}");
-                self.rule_deps.events.tell(EventKind::CertificateExpiring, subject, text);
+            let is_known = since_ms.is_some_and(|since_ms| expiring.trouble(since_ms).is_some());
+            let Some(warning) = expiring.trouble(now_ms).filter(|_| !is_known) else { continue };
+            let subject = expiring.subject();
+            let text = format!("{subject} {warning}");
+            if log {
+                tracing::warn!("{text}");
+            }
+            self.rule_deps.events.tell(EventKind::CertificateExpiring, subject, text);
+        }
+    }
+
+    /// Reports all expiring ACME certificates together if there are more than `reported`, and
+    /// returns their number.
+    fn report_expiring_acme(&self, now_ms: u64, reported: usize) -> usize {
+        let mut certificates: Vec<Certificate> =
+            acme_certificates(self.acme.statuses(), &self.plan().acme, now_ms);
+        certificates.retain(|certificate| certificate.warning.is_some());
+        if certificates.len() > reported {
+            for problem in acme_status(&certificates).into_iter().flat_map(|acme| acme.problems) {
+                if matches!(problem.kind, AcmeProblemKind::Expiring | AcmeProblemKind::Expired) {
+                    tracing::warn!("{}", problem.text);
+                    let events = &self.rule_deps.events;
+                    events.tell(EventKind::CertificateExpiring, "ACME certificates", problem.text);
+                }
             }
         }
+        certificates.len()
     }
 }

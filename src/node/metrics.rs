@@ -1,5 +1,7 @@
 //! Metrics of the node itself: its configuration, overrides, certificates and session tickets.
 
+mod certificates;
+
 use super::instance::Node;
 use crate::base::metrics::Sink;
 use crate::base::time;
@@ -72,18 +74,8 @@ fn collect_tls_metrics(node: &Node, out: &mut dyn Sink) {
                 version of any of them stays in use.";
     let is_current = node.certificates_error.lock().is_none();
     out.flag("tidegate_certificates_ok", help, &[], is_current);
-    let help = "Unix time at which a certificate, CA, CRL or OCSP response in use expires.";
-    for item in node.plan().expiring() {
-        let file = item.file.display().to_string();
-        let labels = &[
-            ("kind", item.kind.label()),
-            ("file", file.as_str()),
-            ("name", item.name.as_str()),
-            ("serial", item.serial.as_str()),
-        ];
-        let expires = item.until_ms as f64 / 1000.0;
-        out.gauge("tidegate_certificate_expiry_timestamp_seconds", help, labels, expires);
-    }
+    node.plan().expiring().iter().for_each(|item| certificates::collect_file(item, out));
+    certificates::collect_acme(&node.acme.statuses(), node.acme.counts(), out);
 
     let tickets = node.rule_deps.tickets.current();
     let help = "Session ticket secrets that this node holds.";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
-use super::admin_view::{AdminView, cache_stats};
+use super::admin_view::{AdminView, acme_view, cache_stats};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
 use super::problems::ProblemCause;
@@ -165,6 +165,7 @@ impl Node {
             backends: api.backends(),
             limits: api.limits(),
             bans: api.bans(),
+            acme: acme_view(self),
         };
         build_overview(&views, responses, time::unix_ms())
     }

@@ -3,6 +3,7 @@
 mod actions;
 pub(crate) mod browser;
 mod cache;
+mod certificates;
 mod cluster;
 mod legibility;
 mod manual;

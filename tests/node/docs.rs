@@ -28,6 +28,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
          - {{ name: tls, listen: \"{host}:8002\", backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
          - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
          routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, backends: [\"{to}\"] }}] }}] }}\n\
+         \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\" }} }} }}\n\
          cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
          floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
         path_of("a.crt"),
@@ -45,8 +46,9 @@ async fn docs_list_every_metric_status_field_and_reason() {
                  Content-Length: 0\r\nConnection: close\r\n\r\n";
     client.write_all(call).await.unwrap();
     client.read_to_end(&mut Vec::new()).await.unwrap();
-    wait_until("the session has ended", || async {
-        node.metrics().await.contains("reason=\"ok\"")
+    wait_until("the session has ended and the ACME order has failed", || async {
+        let metrics = node.metrics().await;
+        metrics.contains("reason=\"ok\"") && metrics.contains("tidegate_acme_consecutive_failures")
     })
     .await;
     let page = include_str!("../../docs/metrics.md");

@@ -1,7 +1,8 @@
 //! Any node serves the events of the whole cluster and the views of all nodes.
 
+use std::time::{Duration, SystemTime};
+
 use tidegate::admin::api_types::{Backends, Event, Events, NodeResponses, Status};
-use tidegate::cli::certs::{self, CertsOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -201,17 +202,16 @@ async fn any_node_serves_views_of_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_expiring_certificate_at_startup_and_reload() {
     let (dir, host) = (tempfile::tempdir().unwrap(), crate::world::unique_host());
-    let rule = |name: &str, port: u16, days: u32| {
+    let rule = |name: &str, port: u16, [age_days, days_left]: [u32; 2]| {
         let dir = dir.path().join(name);
-        let options = CertsOptions {
-            dir: dir.clone(),
-            clients: 0,
-            server_names: vec!["localhost".to_owned()],
-            days,
-            wrong_ca: false,
-            force: false,
-        };
-        certs::generate(&options).unwrap();
+        let (day, now) = (Duration::from_secs(86_400), SystemTime::now());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.not_before = (now - age_days * day).into();
+        params.not_after = (now + days_left * day).into();
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("server.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+        std::fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
         let dir = dir.display();
         let tls = format!("tls: {{ cert: {dir}/server.crt, key: {dir}/server.key }}");
         format!(
@@ -221,18 +221,19 @@ async fn reports_expiring_certificate_at_startup_and_reload() {
     let subject =
         |name: &str| format!("the certificate {}/{name}/server.crt", dir.path().display());
 
-    let rules = format!("rules:\n{}{}", rule("lasting", 8001, 365), rule("ending", 8002, 5));
+    let rules =
+        format!("rules:\n{}{}", rule("short-lived", 8001, [1, 5]), rule("ending", 8002, [85, 5]));
     let node = TestNode::start(host, &rules).await;
     let mut follower = EventFollower::default();
     follower.wait_for_event(&node, "certificate_expiring", &subject("ending")).await;
 
-    let extended_rules = rules + &rule("added", 8003, 5);
+    let extended_rules = rules + &rule("added", 8003, [85, 5]);
     assert_eq!(node.reload(&extended_rules).await, tidegate::node::ReloadOutcome::Applied);
     follower.wait_for_event(&node, "certificate_expiring", &subject("added")).await;
 
     let all: Events = node.get_json("/api/v1/events?kind=certificate_expiring").await;
     for Event { subject: event_subject, text, .. } in &all.events {
-        assert_ne!(*event_subject, subject("lasting"));
+        assert_ne!(*event_subject, subject("short-lived"));
         assert!(text.starts_with(&format!("{event_subject} expires on ")), "{text}");
         assert!(text.ends_with(", in 4 days"), "just under five days: {text}");
     }

@@ -5,6 +5,7 @@ mod access_control;
 mod backend_down;
 mod cache;
 mod cache_explain;
+mod certificate_list;
 mod certificates;
 mod client_hello;
 mod cluster;

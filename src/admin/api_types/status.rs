@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::certificates::AcmeStatus;
 use super::overrides::BackendOverride;
 use super::upgrade::DrainingProcess;
 
@@ -45,6 +46,9 @@ pub struct Status {
     /// Certificates in use, including CAs.
     #[serde(default)]
     pub certificates: Vec<CertificateStatus>,
+    /// A summary of the ACME certificates; omitted if no rule uses ACME.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme: Option<AcmeStatus>,
     /// Session tickets.
     #[serde(default)]
     pub tickets: TicketStatus,
@@ -81,7 +85,7 @@ pub struct CertificateStatus {
     pub expires: String,
     /// The expiry time in Unix seconds.
     pub expires_s: f64,
-    /// A warning about its validity period, starting two weeks before expiry.
+    /// A warning about its validity period, for example that its renewal is overdue.
     pub trouble: Option<String>,
 }
 

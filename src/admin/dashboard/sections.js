@@ -3,6 +3,7 @@
 import * as actions from "./actions.js";
 import { backendLevel, drawBackends } from "./backends.js";
 import { cacheColumns, cachedRules, cacheTotals } from "./cache.js";
+import { acmeColumns, certificateLevel, certificateRows, fileColumns, isAcme } from "./certificates.js";
 import { h, reconcile, manual, set, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
@@ -11,8 +12,8 @@ import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
 const MAX_EVENTS = 50;
-/** The number of rules and limits that are shown until the user expands the list. */
-const [FIRST_RULES, FIRST_LIMITS] = [12, 5];
+/** The number of rules, limits and certificates that are shown until the user expands the list. */
+const [FIRST_RULES, FIRST_LIMITS, FIRST_CERTIFICATES] = [12, 5, 12];
 const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
@@ -64,21 +65,14 @@ const bansTable = table(section("bans"), "Clients banned on all nodes", [
     cell: (td, b) => void actions.button(td, "unban", b.client, "Remove the ban", () => actions.unban(b.client)) },
 ], (b) => b.client);
 
-const expired = (c) => ago(c.expires_s) !== "0s";
-const certificateLevel = (c) => (expired(c) ? "bad" : c.trouble ? "warn" : "");
-
-const certificatesTable = table(section("certificates"), "TLS files, earliest expiry first", [
-  { name: "Name", title: "The subject or issuer. Hover over a name to see its file", cell: text((c) => c.name, (c) => c.file) },
-  { name: "Type", title: "Certificate, CA, revocation list or OCSP response", cell: text((c) => (c.kind === "authority" ? "CA" : c.kind.replaceAll("_", " "))) },
-  { name: "Expires in", number: true, title: "Remaining validity", cell: text((c) => (expired(c) ? `expired ${ago(c.expires_s)} ago` : until(c.expires_s)), (c) => c.expires) },
-  { name: "Nodes", title: "The nodes that use the file", cell: text((c) => c.nodes.join(", ")) },
-  { name: "Problem", wide: true, title: "A warning about the file, if there is one", cell: text((c) => c.trouble ?? "") },
-], (c) => `${c.file}\n${c.serial}\n${c.name}`);
+const acmeTable = table(section("certificates"), "ACME certificates, problems first", acmeColumns, (c) => c.name, "docs/acme");
+const acmeOmitted = section("certificates").appendChild(h("p", { class: "quiet", hidden: true }));
+const filesTable = table(section("certificates"), "TLS files, earliest expiry first", fileColumns, (c) => `${c.file}\n${c.serial}\n${c.name}`);
 
 /** The first `maxRows` rows by `order`. Adds a button below the list `id` that shows the rest. */
 function firstOf(id, rows, maxRows, all, order) {
   const more = section(id).querySelector(".more") ?? section(id).appendChild(
-    h("button", { type: "button", class: "more", title: "Rows with problems come first, followed by the busiest", click: () => (more.all = !more.all) }));
+    h("button", { type: "button", class: "more", title: "Rows with problems come first", click: () => (more.all = !more.all) }));
   more.hidden = all || rows.length <= maxRows;
   set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${id}`);
   return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, maxRows);
@@ -103,7 +97,7 @@ const SECTIONS = [
   { id: "limits", name: "Limits", level: limitLevel },
   { id: "events", name: "Events", rows: (state) => mergeBackendEvents(state.events ?? []) },
   { id: "bans", name: "Bans" },
-  { id: "certificates", name: "Certificates", level: certificateLevel },
+  { id: "certificates", name: "Certificates", level: certificateLevel, rows: certificateRows },
 ];
 
 /** Links to the sections, each with its number of rows and problems. */
@@ -147,5 +141,12 @@ export function draw(state, words) {
   show("bans", filter(state.bans), (rows) => bansTable(rows));
   // The section has the button that adds the first ban.
   section("bans").hidden &&= filtered || !actions.allowed();
-  show("certificates", filter(state.certificates), (rows) => certificatesTable(rows, certificateLevel));
+  show("certificates", filter(certificateRows(state), (c) => [c.error?.message]), (rows) => {
+    const first = firstOf("certificates", worstFirst(rows, certificateLevel), FIRST_CERTIFICATES, filtered, () => 0);
+    acmeTable(first.filter(isAcme), certificateLevel);
+    filesTable(first.filter((c) => !isAcme(c)), certificateLevel);
+    const omitted = (state.acme?.names ?? 0) - (state.acme_certificates?.length ?? 0);
+    acmeOmitted.hidden = omitted <= 0;
+    set(acmeOmitted, `${omitted} more ACME names are listed only by \`tidegate certificates\``, "The dashboard receives at most 1,000 names");
+  });
 }

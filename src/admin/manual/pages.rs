@@ -18,6 +18,7 @@ macro_rules! documents {
 /// Every page that `docs/README.md` lists, except those under "Development".
 pub(super) static ALL: &[Document] = documents![
     "access-log",
+    "acme",
     "admin-api",
     "authentication",
     "capacity",

@@ -13,7 +13,8 @@ use super::{
     SeriesByName,
 };
 use crate::admin::api_types::{
-    Backend, BackendOverride, Backends, Bans, Limit, Limits, Member, Members, Rules, Status,
+    Backend, BackendOverride, Backends, Bans, Certificate, CertificateState, Limit, Limits, Member,
+    Members, Rules, Status,
 };
 use crate::admin::humanize::{self, natural_order};
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
@@ -21,6 +22,8 @@ use crate::base::time;
 
 /// Maximum number of limited clients in the overview, and in each node's report.
 pub const MAX_OVERVIEW_CLIENTS: usize = 50;
+/// Maximum number of ACME certificates in the overview.
+const MAX_ACME_ROWS: usize = 1000;
 
 /// The queried node's own API views.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +40,8 @@ pub struct LocalViews {
     pub limits: Limits,
     /// Bans.
     pub bans: Bans,
+    /// ACME certificates. They are replicated, so the reports of the peers omit them.
+    pub acme: Vec<Certificate>,
 }
 
 /// One node's response.
@@ -77,6 +82,8 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
         nodes: node_rows(views, responses, now),
         bans: views.bans.bans.clone(),
         certificates: certificate_rows(&reports, now),
+        acme: views.status.acme.clone(),
+        acme_certificates: acme_rows(&views.acme),
         ..Overview::default()
     };
     rates::fill_backend_rates(&mut overview.backends, &reports);
@@ -388,6 +395,15 @@ fn certificate_rows(reports: &[(String, &NodeReport)], now: f64) -> Vec<Certific
         }
     }
     rows.into_values().collect()
+}
+
+/// Selects the ACME certificates to show: those with a problem, then by earliest expiry.
+fn acme_rows(certificates: &[Certificate]) -> Vec<Certificate> {
+    let mut rows: Vec<&Certificate> = certificates.iter().collect();
+    rows.sort_by_key(|row| {
+        (row.state == CertificateState::Valid && row.error.is_none(), row.expires.as_deref())
+    });
+    rows.into_iter().take(MAX_ACME_ROWS).cloned().collect()
 }
 
 #[cfg(test)]

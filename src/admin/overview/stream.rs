@@ -112,6 +112,8 @@ fn diff_overview(old: &Overview, new: &Overview) -> Map<String, Value> {
         ("nodes", diff_rows(&old.nodes, &new.nodes)),
         ("bans", diff_rows(&old.bans, &new.bans)),
         ("certificates", diff_rows(&old.certificates, &new.certificates)),
+        ("acme", diff_value(&old.acme, &new.acme)),
+        ("acme_certificates", diff_rows(&old.acme_certificates, &new.acme_certificates)),
     ];
     parts.into_iter().filter_map(|(name, changed)| Some((name.to_owned(), changed?))).collect()
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::super::api_types::{AcmeProblem, AcmeProblemKind};
 use super::super::humanize;
 use super::history::ERROR_RATE_THRESHOLD;
 use super::{BackendRow, NodeReport, NodeRow, Overview, RuleRow};
@@ -94,6 +95,7 @@ pub fn summarize(
     problems.extend(rules().filter_map(error_rate_problem));
     problems.extend(rules().filter_map(|rule| queue_wait_problem(rule, now)));
     add_certificate_problems(overview, &mut problems);
+    problems.extend(overview.acme.iter().flat_map(|acme| &acme.problems).map(acme_problem));
     // The sort is stable, so nodes stay ahead of backends within a level.
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     let level = problems.first().map_or(Severity::Good, |worst| worst.level);
@@ -182,6 +184,17 @@ fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
         let since = (now - rule.longest_wait_s).round();
         Problem::new(Severity::Warn, text, Some(since), "rules", "TidegateSessionsFail")
     })
+}
+
+fn acme_problem(problem: &AcmeProblem) -> Problem {
+    let level = if problem.critical { Severity::Bad } else { Severity::Warn };
+    let help = match problem.kind {
+        AcmeProblemKind::Placeholder => "TidegateAcmePlaceholder",
+        AcmeProblemKind::OrderFailed => "TidegateAcmeOrderFailed",
+        AcmeProblemKind::Expiring => "TidegateCertificateExpires",
+        AcmeProblemKind::Expired => "TidegateCertificateEnds",
+    };
+    Problem::new(level, format!("ACME: {}", problem.text), None, "certificates", help)
 }
 
 fn add_certificate_problems(overview: &Overview, problems: &mut Vec<Problem>) {

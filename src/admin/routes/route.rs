@@ -43,9 +43,11 @@ impl Route {
     /// The endpoint at `path`. `method` only distinguishes adding a ban (POST) from listing bans,
     /// which share a path.
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
-        use CommandKind::{Add, Ban, Drain, Forget, MoveIp, Remove, SetWeight, Unban, Undrain};
+        use CommandKind::{
+            Add, Ban, Drain, Forget, MoveIp, Remove, Renew, SetWeight, Unban, Undrain,
+        };
         let is_post = method == Method::POST;
-        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget, MoveIp];
+        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget, MoveIp, Renew];
         if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == path)
             && (kind != Ban || is_post)
         {

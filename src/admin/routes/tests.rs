@@ -85,6 +85,22 @@ async fn every_view_deserializes_to_its_type() {
     assert_eq!(invalid.status(), StatusCode::BAD_REQUEST);
 }
 
+#[test]
+fn renewal_requires_the_token_and_normalizes_the_name() {
+    let (fake, guard) = (FakeNode::sample(), Guard::new(Some("t")));
+    let renew = |method, token, name: &str| {
+        let body = json!({ "name": name }).to_string();
+        send(&fake, &guard, method, "/api/v1/certificates/renew", token, body.as_bytes()).status()
+    };
+    assert_eq!(renew("POST", "", "a.test"), StatusCode::UNAUTHORIZED);
+    assert_eq!(renew("GET", "t", "a.test"), StatusCode::METHOD_NOT_ALLOWED);
+    assert_eq!(renew("POST", "t", "*.Example.COM."), StatusCode::OK);
+    assert_eq!(renew("POST", "t", "2001:DB8:0::1"), StatusCode::OK);
+    let expected =
+        ["*.example.com", "2001:db8::1"].map(|name| Command::Renew { name: name.into() });
+    assert_eq!(fake.commands.lock()[..], expected);
+}
+
 #[tokio::test]
 async fn events_are_returned_once_or_streamed_with_a_cursor() {
     let fake = FakeNode::sample();

@@ -2,7 +2,9 @@
 
 use super::layout::{KeyValueLines, short_digest};
 use super::reload::change_lines;
-use crate::admin::api_types::{BackendOverride, DrainingProcess, Status, UnservedRule};
+use crate::admin::api_types::{
+    AcmeProblemKind, AcmeStatus, BackendOverride, DrainingProcess, Status, UnservedRule,
+};
 use crate::admin::humanize;
 
 /// `tidegate status`: one value per line.
@@ -89,6 +91,9 @@ pub fn render_status(view: &Status) -> String {
         let text = format!("{} ({}) {warning}", certificate.file, certificate.name);
         lines.add(&certificate.kind.replace('_', " "), &text);
     }
+    if let Some(acme) = &view.acme {
+        add_acme_lines(acme, &mut lines);
+    }
     if view.bans > 0 {
         lines.add("bans", &view.bans.to_string());
     }
@@ -136,6 +141,20 @@ pub fn render_status(view: &Status) -> String {
         }
     }
     lines.render()
+}
+
+fn add_acme_lines(acme: &AcmeStatus, lines: &mut KeyValueLines) {
+    let (names, issued) = (acme.names, acme.names.saturating_sub(acme.placeholders));
+    lines.add("acme", &format!("{issued} of {names} issued; see `tidegate certificates`"));
+    for problem in &acme.problems {
+        let label = match problem.kind {
+            AcmeProblemKind::Placeholder => "SELF-SIGNED",
+            AcmeProblemKind::Expired => "EXPIRED",
+            AcmeProblemKind::Expiring => "EXPIRING",
+            AcmeProblemKind::OrderFailed => "ORDER FAILED",
+        };
+        lines.add(label, &problem.text);
+    }
 }
 
 /// Describes a backend override in one line.

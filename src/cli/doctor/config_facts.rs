@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use crate::acme::AcmePlan;
 use crate::base::time;
 use crate::cli::check::unwritable_path_errors;
 use crate::cli::ip_problems::{self, IpProblem};
@@ -43,6 +44,8 @@ pub struct ConfigFacts {
     pub disks: Vec<Disk>,
     /// Reasons why floating IPs do not work on this host.
     pub floating_ip_problems: Vec<IpProblem>,
+    /// The ACME names and their CAs.
+    pub acme: Box<AcmePlan>,
 }
 
 /// Free space on the file system of a directory.
@@ -96,6 +99,7 @@ impl ConfigFacts {
         ConfigFacts {
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
+            acme: Box::new(plan.acme.clone()),
             backends: literal.collect(),
             gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
             plaintext_label: plaintext.map(|cluster| cluster.label.clone()),

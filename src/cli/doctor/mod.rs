@@ -3,9 +3,11 @@
 //! ```text
 //! /proc, /sys ─────── host ─┐
 //! the file ─── config_facts ┼─ Facts ── CHECKS, pure functions ── Report
+//! ACME names and CAs ─ acme ┤
 //! a running node, its peers ┘
 //! ```
 
+mod acme;
 mod cluster;
 pub(super) mod command;
 mod config_facts;
@@ -24,6 +26,7 @@ use serde::Serialize;
 use crate::admin::api_types::{Backends, FloatingIps, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
+pub use acme::AcmeProbes;
 pub use config_facts::{ConfigFacts, ConfigFileState, Disk};
 use host::{HostInfo, ProcessInfo, SystemRoot};
 
@@ -40,6 +43,8 @@ pub struct Facts {
     pub file: ConfigFileState,
     /// The running node's views, or the error from querying it.
     pub node: Result<NodeViews, String>,
+    /// The results of the ACME probes for the configuration file.
+    pub acme: AcmeProbes,
 }
 
 /// The admin API views of a running node.
@@ -67,12 +72,18 @@ impl Facts {
             .ok()
             .map(|node| node.status.pid)
             .filter(|pid| root.is_tidegate_process(*pid));
+        let file = file.map_or(ConfigFileState::Missing, ConfigFileState::load);
+        let acme = match &file {
+            ConfigFileState::Valid(config) => AcmeProbes::gather(&config.acme, pid),
+            _ => AcmeProbes::default(),
+        };
         Facts {
             host: root.read_host(pid),
             process: root.read_process(pid),
             clock_synchronised: clock_is_synchronised().ok(),
-            file: file.map_or(ConfigFileState::Missing, ConfigFileState::load),
+            file,
             node,
+            acme,
         }
     }
 
@@ -118,6 +129,7 @@ const CHECKS: &[Check] = &[
     ("configuration", running::check_configuration),
     ("ready", running::check_readiness),
     ("certificates", running::check_certificates),
+    ("acme", acme::check),
     ("open_files", resources::check_open_files),
     ("memory", resources::check_memory),
     ("swap", resources::check_swap),

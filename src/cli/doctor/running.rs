@@ -72,7 +72,7 @@ pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
 pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
     let finding = |file: &str, problem: &str, hint: &str| Finding {
         measured: format!("{file} {problem}"),
-        needed: "at least two weeks of validity".to_owned(),
+        needed: "at least two weeks or a quarter of its lifetime left".to_owned(),
         why: format!("TLS handshakes fail after it expires: {hint}. This command shows its issuer"),
         command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
         ..Finding::default()

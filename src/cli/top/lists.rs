@@ -1,6 +1,6 @@
 //! Converts the overview and the events into the table rows of each view.
 
-use crate::admin::api_types::{Ban, Event};
+use crate::admin::api_types::{Ban, Certificate, Event};
 use crate::admin::humanize::{self, count, seconds};
 use crate::admin::limited_clients::LimitedClient;
 use crate::admin::overview::summary::{LONG_WAIT_S, Severity};
@@ -111,7 +111,9 @@ pub(super) fn build_table(
         ),
         View::Certificates => (
             &[("NAME", Text), ("LEFT", Number), ("KIND", Text), ("FILE", Text)],
-            overview.certificates.iter().map(certificate_row).collect(),
+            (overview.acme_certificates.iter().map(acme_row))
+                .chain(overview.certificates.iter().map(certificate_row))
+                .collect(),
         ),
     };
     // A reload can remove the cache columns while one of them is the sort column.
@@ -331,6 +333,7 @@ pub(super) fn event_level(kind: &str) -> Severity {
         | "circuit_opened"
         | "config_refused"
         | "memory_pressure"
+        | "certificate_order_failed"
         | "certificate_expiring" => Severity::Warn,
         _ => Severity::Good,
     }
@@ -347,6 +350,27 @@ fn ban_row(ban_row: &Ban) -> Row {
             (&ban_row.since).into(),
         ],
         subject: Subject::Ban(ban_row.client.clone()),
+        ..Row::default()
+    }
+}
+
+fn acme_row(certificate: &Certificate) -> Row {
+    let now = crate::base::time::unix_ms() as f64 / 1000.0;
+    let left_s = certificate.expires_s.map_or(0.0, |expires| expires - now);
+    let text = if left_s > 0.0 { seconds(left_s) } else { certificate.state.label().to_owned() };
+    let has_problem = certificate.error.is_some() || certificate.warning.is_some();
+    Row {
+        cells: vec![
+            (&certificate.name).into(),
+            Cell { text, value: Some(left_s) },
+            "ACME".to_owned().into(),
+            (&certificate.location).into(),
+        ],
+        level: match (left_s > 0.0, has_problem) {
+            (true, false) => Severity::Good,
+            (false, true) => Severity::Bad,
+            _ => Severity::Warn,
+        },
         ..Row::default()
     }
 }

@@ -135,7 +135,7 @@ fn tab_bar(state: &State, width: u16) -> Line<'static> {
         View::Nodes => overview.nodes.len(),
         View::Events => state.events.len(),
         View::Bans => overview.bans.len(),
-        View::Certificates => overview.certificates.len(),
+        View::Certificates => overview.certificates.len() + overview.acme_certificates.len(),
     };
     let line = |names: bool, counts: bool| {
         let tab = |(index, view): (usize, &View)| match *view == state.view {

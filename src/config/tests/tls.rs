@@ -677,7 +677,8 @@ fn warns_once_about_each_likely_mistake() {
     let path = |stem: &str| dir.0.path().join(stem);
     CertificateSpec { from_day: -40, until_day: -10, ..CertificateSpec::default() }
         .write(&path("old"));
-    CertificateSpec { until_day: 5, ..CertificateSpec::default() }.write(&path("ending"));
+    CertificateSpec { from_day: -85, until_day: 5, ..CertificateSpec::default() }
+        .write(&path("ending"));
     CertificateSpec { from_day: 3, ..CertificateSpec::default() }.write(&path("early"));
     for (stem, purpose) in [
         ("for-clients", ExtendedKeyUsagePurpose::ClientAuth),

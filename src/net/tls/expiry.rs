@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use crate::base::time;
 
-const DAY_MS: u64 = 24 * 3600 * 1000;
-/// How long before expiry a certificate is reported, to leave time for renewal.
-const WARNING_PERIOD_MS: u64 = 14 * DAY_MS;
+const MINUTE_MS: u64 = 60 * 1000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// How long before expiry a long-lived certificate is reported, to leave time for renewal.
+const MAX_WARNING_PERIOD_MS: u64 = 14 * DAY_MS;
 
 /// The validity period of a certificate, CRL or OCSP response in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +65,8 @@ impl Expiring {
     }
 
     /// Describes a validity problem at `now_ms` and its consequence, if there is one. Certificates
-    /// are reported 14 days before they expire. CRLs and OCSP responses are short-lived, so they
-    /// get no advance warning.
+    /// are reported when less than 14 days and less than a quarter of their lifetime remain. CRLs
+    /// and OCSP responses are short-lived, so they get no advance warning.
     pub fn trouble(&self, now_ms: u64) -> Option<String> {
         let format_date = |ms| time::rfc3339(ms)[..10].to_owned();
         let (from, until) = (self.from_ms, self.until_ms);
@@ -81,12 +83,8 @@ impl Expiring {
             Some(format!("expired on {}, and {consequence}", format_date(until)))
         } else if from > now_ms {
             Some(format!("is not valid before {}", format_date(from)))
-        } else if warns_early && until - now_ms < WARNING_PERIOD_MS {
-            Some(format!(
-                "expires on {}, in {} days",
-                format_date(until),
-                (until - now_ms) / DAY_MS
-            ))
+        } else if warns_early && until - now_ms < warning_period_ms(until - from) {
+            Some(format!("expires on {}, in {}", format_date(until), format_span(until - now_ms)))
         } else {
             None
         }
@@ -104,6 +102,23 @@ impl Expiring {
             }
         }
     }
+}
+
+/// Certificates are normally renewed with a third of their lifetime left, so a warning at a quarter
+/// means that the renewal is overdue.
+fn warning_period_ms(lifetime_ms: u64) -> u64 {
+    (lifetime_ms / 4).min(MAX_WARNING_PERIOD_MS)
+}
+
+/// Formats a duration in its largest unit, rounded down.
+fn format_span(ms: u64) -> String {
+    let (count, unit) = match ms {
+        DAY_MS.. => (ms / DAY_MS, "day"),
+        HOUR_MS.. => (ms / HOUR_MS, "hour"),
+        MINUTE_MS.. => (ms / MINUTE_MS, "minute"),
+        _ => (ms / 1000, "second"),
+    };
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
@@ -133,6 +148,27 @@ mod tests {
         assert_eq!(expired.as_deref(), Some("expired on 1973-01-05, and is no longer trusted"));
         let early = problem_at(999 * DAY_MS);
         assert_eq!(early.as_deref(), Some("is not valid before 1972-09-27"));
+    }
+
+    #[test]
+    fn warning_period_follows_the_lifetime() {
+        for (lifetime, period, text) in [
+            (60_000, 15_000, "in 14 seconds"),
+            (HOUR_MS, 15 * MINUTE_MS, "in 14 minutes"),
+            (DAY_MS, 6 * HOUR_MS, "in 5 hours"),
+            (160 * HOUR_MS, 40 * HOUR_MS, "in 1 day"),
+            (45 * DAY_MS, 270 * HOUR_MS, "in 11 days"),
+            (64 * DAY_MS, 14 * DAY_MS, "in 13 days"),
+            (398 * DAY_MS, 14 * DAY_MS, "in 13 days"),
+        ] {
+            let mut certificate = expiring(ExpiringKind::Certificate);
+            certificate.from_ms = certificate.until_ms - lifetime;
+            let with_left = |ms| certificate.trouble(certificate.until_ms - ms);
+            assert_eq!(with_left(lifetime), None, "new");
+            assert_eq!(with_left(lifetime / 3), None, "due for renewal");
+            assert_eq!(with_left(period), None);
+            assert!(with_left(period - 1).unwrap().ends_with(text), "{:?}", with_left(period - 1));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::admin::api_types;
+use crate::admin::certificates::acme_status;
 use crate::base::time;
 use crate::cluster::overrides::OverrideValue;
 use crate::cluster::{Cluster, MemberState};
@@ -39,6 +40,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
         shared_config: node.shared_config.as_ref().map(|shared| shared.status()),
         certificates_fault: node.certificates_error.lock().clone(),
         certificates: certificate_statuses(node),
+        acme: acme_status(&super::certificates::acme_view(node)),
         connections: node.open_connections(),
         bans: node.ban_count(),
         overlay: node.backend_overrides().into_iter().map(api_backend_override).collect(),

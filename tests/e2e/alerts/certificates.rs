@@ -1,4 +1,4 @@
-//! Scenarios in which TLS files expire or cannot be loaded.
+//! Scenarios in which TLS files expire or cannot be loaded, or ACME orders fail.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -50,6 +50,23 @@ pub(super) fn new_key_does_not_match() -> Replay {
     fs::write(files.path().join("server.key"), KeyPair::generate().unwrap().serialize_pem())
         .unwrap();
     wait_for_metric(&node, "tidegate_certificates_ok", &[], |ok| ok == 0.0);
+    timeline.finish_steady(&[&node])
+}
+
+/// Adds an ACME name whose CA refuses connections.
+pub(super) fn acme_ca_is_unreachable() -> Replay {
+    let (listen, ca) = (free_loopback_addr(), free_loopback_addr());
+    let config = |tls: &str| {
+        format!(
+            "state_dir: state\nrules: [{{ listen: \"{listen}\", protocol: http, routes: [{{ respond: 200 }}]{tls} }}]\n"
+        )
+    };
+    let mut node = start_node("n", &config(""));
+    let timeline = Timeline::from_healthy(&[&node]);
+    let acme =
+        format!(", tls: {{ acme: {{ domains: [a.test], directory: \"https://{ca}/dir\" }} }}");
+    node.replace_config(&config(&acme));
+    wait_for_metric(&node, "tidegate_acme_consecutive_failures", &[], |count| count > 0.0);
     timeline.finish_steady(&[&node])
 }
 

@@ -74,6 +74,10 @@ scenarios! {
         r#"TidegateRevocationsOverdue{kind="ocsp_response"}"#,
     ];
     certificates::new_key_does_not_match [] => ["TidegateCertificatesRefused"];
+    certificates::acme_ca_is_unreachable [] => [
+        r#"TidegateAcmeOrderFailed{reason="unavailable"}"#,
+        "TidegateAcmePlaceholder",
+    ];
 
     cluster::only_peer_dies [] => ["TidegateNodeFailed", "TidegateNodeAlone"];
     cluster::one_node_gets_another_configuration [] => ["TidegateConfigDrift"];

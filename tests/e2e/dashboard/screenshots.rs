@@ -33,7 +33,7 @@ fn output_dir() -> Option<PathBuf> {
 }
 
 /// Takes a screenshot at this window size. A height of 0 captures the entire page.
-fn take_screenshot(browser: &Browser, name: &str, size: [u32; 2], scheme: &str) {
+pub(super) fn take_screenshot(browser: &Browser, name: &str, size: [u32; 2], scheme: &str) {
     let page_height = set_viewport(browser, size, scheme);
     let format = json!({ "format": "webp", "quality": 82 });
     let capture = browser.devtools("Page.captureScreenshot", &format);

@@ -238,12 +238,14 @@ rules:
     call_write_operations(&mut api, &a, &b);
     provoke_errors(&mut api, &a);
     call_shared_config_operations(&mut api, &a);
+    call_acme_operations(&mut api, &a);
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
     api.post("ips/move", &json!({ "address": "10.0.0.100", "node": "lb1" }), 404);
     // A successful move needs network namespaces, so `floating_ips::operations` tests it.
     api.succeeded.insert(("/api/v1/ips/move".to_owned(), "post".to_owned()));
+    api.post("certificates/renew", &json!({ "name": "a.test" }), 404);
     api.post("members/forget", &json!({ "node": "lb1" }), 409);
     api.post("members/forget", &json!({ "node": "lb9" }), 404);
     wait_until("lb2 has failed", DEFAULT_TIMEOUT, || {
@@ -275,7 +277,17 @@ fn call_read_operations(api: &mut Client) {
     for path in ["/", "/metrics", "/docs/", "/docs/runbook", "/docs/search?q=tls"] {
         api.get(path);
     }
-    for view in ["status", "members", "rules", "backends", "limits", "bans", "ips", "connections"] {
+    for view in [
+        "status",
+        "members",
+        "rules",
+        "backends",
+        "limits",
+        "bans",
+        "ips",
+        "certificates",
+        "connections",
+    ] {
         api.get(&format!("/api/v1/{view}"));
         assert_eq!(api.get(&format!("/api/v1/{view}?nodes=all"))["nodes"][1]["node"], "lb2");
     }
@@ -287,6 +299,25 @@ fn call_read_operations(api: &mut Client) {
     let mut overview = api.get("/api/v1/overview/stream");
     assert!(overview.as_object_mut().unwrap().remove("now").unwrap().is_u64());
     api.add_case("the overview stream", "/components/schemas/Overview", &overview);
+}
+
+/// Calls the endpoints that describe ACME names on a separate node, whose CA is unreachable.
+fn call_acme_operations(api: &mut Client, backend: &str) {
+    let ca = free_loopback_addr();
+    let config = format!(
+        "state_dir: state\nrules: [{{ listen: \"127.0.0.1:0\", backends: [\"{backend}\"], \
+         tls: {{ acme: {{ domains: [a.test], directory: \"https://{ca}/dir\" }} }} }}]\n"
+    );
+    let node = Node::start(Host::local(), "acme", &config);
+    let first_node = std::mem::replace(&mut api.admin, node.admin);
+    let mut get = |path: &str| api.call(&format!("GET /api/v1/{path}"), "", &Value::Null, 200);
+    wait_until("the order has failed", DEFAULT_TIMEOUT, || {
+        get("certificates")["certificates"][0]["error"].is_object().then_some(())
+    });
+    assert_eq!(get("status")["acme"]["placeholders"], 1);
+    assert_eq!(get("overview")["acme_certificates"][0]["name"], "a.test");
+    api.call("POST /api/v1/certificates/renew", "", &json!({ "name": "a.test" }), 200);
+    api.admin = first_node;
 }
 
 /// Calls the endpoints of shared configuration on a separate node, which has it enabled.

@@ -12,7 +12,7 @@ const NOW: u64 = 1_798_000_000_000;
 /// A cluster with one failed node, one node with a different configuration, and one backend down.
 fn degraded_views() -> LocalViews {
     let FakeNode { status, members, rules, backends, limits, bans, .. } = FakeNode::sample();
-    LocalViews { status, members, rules, backends, limits, bans }
+    LocalViews { status, members, rules, backends, limits, bans, acme: Vec::new() }
 }
 
 /// A healthy cluster of two nodes.
@@ -277,4 +277,24 @@ fn standalone_node_has_a_row() {
     let views = LocalViews { members: Members::default(), ..healthy_views() };
     let overview = build_overview(&views, &[response("n1", report_with_rate(1.0))], NOW);
     assert_eq!((overview.nodes.len(), overview.nodes[0].own), (1, true));
+}
+
+#[test]
+fn many_acme_names_produce_few_problems_and_failing_names_come_first() {
+    use crate::admin::certificates::tests::{describe, failing, issued};
+
+    let status = |index: u32| {
+        let status = issued(&format!("n{index}.test"));
+        if index < 1200 { status } else { failing(status, "<b>no</b>") }
+    };
+    let mut views =
+        LocalViews { acme: describe((0..1500).map(status).collect(), 1), ..LocalViews::default() };
+    views.status.acme = crate::admin::certificates::acme_status(&views.acme);
+    let overview = build_overview(&views, &[], 0);
+    assert_eq!(overview.acme_certificates.len(), MAX_ACME_ROWS);
+    assert!(overview.acme_certificates[..300].iter().all(|row| row.error.is_some()));
+    let problems = overview.verdict.problems.iter();
+    let problems: Vec<_> = problems.filter(|problem| problem.section == "certificates").collect();
+    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    assert!(problem.text.ends_with("297 more failed. The error for n1200.test: <b>no</b>"));
 }

@@ -1,0 +1,43 @@
+//! `tidegate certificates`: lists the certificates in use, and renews an ACME certificate.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::admin_api::{NodeArgs, ViewArgs, print_view};
+use super::console::CliError;
+use super::overrides::run_command;
+use crate::admin::commands::CommandKind;
+use crate::admin::tables;
+use crate::base::time;
+
+#[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct CertificatesArgs {
+    #[command(subcommand)]
+    command: Option<CertificatesCommand>,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum CertificatesCommand {
+    /// Renew an ACME certificate now, or retry a failed order. Does not wait for the result
+    Renew {
+        /// A name from `tls.acme.domains`
+        name: String,
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+}
+
+/// Runs `tidegate certificates`.
+pub(super) fn run(args: &CertificatesArgs) -> Result<(), CliError> {
+    match &args.command {
+        None => print_view(&args.view, "/api/v1/certificates", |view, width| {
+            tables::render_certificates(view, time::unix_ms() as f64 / 1000.0, width)
+        }),
+        Some(CertificatesCommand::Renew { name, node }) => {
+            run_command(node, CommandKind::Renew, &json!({ "name": name }))
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! `tidegate certificates renew`: orders an ACME certificate ahead of schedule.
+
+use super::LOG_TARGET;
+use crate::admin::commands::CommandError;
+use crate::base::text::printable;
+use crate::node::acme::RenewError;
+use crate::node::instance::Node;
+
+/// Maximum length of a DNS name.
+const MAX_NAME_CHARS: usize = 253;
+
+impl Node {
+    /// Requests an order for `name`, and does not wait for its result.
+    pub(super) fn renew_certificate(&self, name: &str) -> Result<String, CommandError> {
+        self.acme.renew(name).map_err(|error| match error {
+            RenewError::UnknownName => CommandError::NotFound(format!(
+                "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
+                 To renew a certificate file, overwrite it",
+                printable(name, MAX_NAME_CHARS)
+            )),
+            RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
+        })?;
+        let message = format!("a new certificate for {name} is being ordered");
+        tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+        Ok(format!("{message}; `tidegate certificates` shows the result"))
+    }
+}
