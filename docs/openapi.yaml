@@ -578,6 +578,56 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/limits/show:
+    post:
+      operationId: showLimitKey
+      tags: [State]
+      summary: Show the usage of a rate limit key across the cluster
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/KeyRequest'}
+            example: {key: 203.0.113.7}
+      responses:
+        '200':
+          description: The key's usage. The request uses POST only to keep the key out of the URL.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/KeyUsage'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/limits/reset:
+    post:
+      operationId: resetLimitKey
+      tags: [State]
+      summary: Restore the full quota of a rate limit key on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/KeyRequest'}
+            example: {key: 203.0.113.7}
+      responses:
+        '200':
+          description: The usage that was cleared. `missing` lists the nodes that have not confirmed the reset.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/KeyUsage'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/cache/purge:
     post:
       operationId: purgeCache
@@ -1108,6 +1158,42 @@ components:
       properties:
         ready: {type: boolean}
         reasons: {type: array, items: {type: string}, description: Why the node is not ready.}
+
+    KeyRequest:
+      type: object
+      additionalProperties: false
+      required: [key]
+      properties:
+        key: {type: string, minLength: 1, description: 'An API key, user name, identity or IP address, of up to 16 KiB. `|` separates the values of a combined key.'}
+        rule: {type: string, description: 'Selects the limits of a rule and its routes, of one route, or one shared limit.'}
+
+    KeyUsage:
+      type: object
+      required: [limits, missing]
+      properties:
+        limits:
+          type: array
+          items: {$ref: '#/components/schemas/BucketUsage'}
+        missing:
+          type: array
+          items: {$ref: '#/components/schemas/MissingNode'}
+
+    BucketUsage:
+      type: object
+      description: The usage of a key in one limit.
+      required: [limit, by, key, node, rate_text, overridden, exempt, quota, used, remaining, reset_s]
+      properties:
+        limit: {type: string, description: Name of the limit.}
+        by: {type: string, description: 'What the counter counts, such as `address` or the name of a header.'}
+        key: {type: string, description: 'The key, masked if it may be a credential.'}
+        node: {type: [string, 'null'], description: 'The node whose usage this is, or null if the limit is cluster-wide.'}
+        rate_text: {type: string, description: 'The rate of the key as configured, such as `10 per day`.'}
+        overridden: {type: boolean, description: Whether that rate comes from an override.}
+        exempt: {type: boolean, description: Whether the key is neither limited nor counted.}
+        quota: {type: integer, description: Tokens in a full bucket or window.}
+        used: {type: integer, description: Tokens used.}
+        remaining: {type: integer, description: Tokens left.}
+        reset_s: {type: number, description: Seconds until the bucket is full or the window ends.}
 
     MissingNode:
       type: object

@@ -116,7 +116,7 @@ enum Command {
     /// List backends with their health and each node's vote
     Backends(BackendsArgs),
     /// Show rate limits or rate-limited clients. Covers one node by default, and the whole cluster
-    /// with `--all-nodes` or `--clients`
+    /// with `--all-nodes` or `--clients`. `show` and `reset` act on one key across the cluster
     Limits(LimitsArgs),
     /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status, Upgraded};
 use super::commands::CommandKind;
 use super::connections::{self, ConnectionFilter, KillResult};
+use super::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use super::purge::{self, PurgeRequest, PurgeResult};
 use super::upgrade;
 use crate::net::tls::Trust;
@@ -238,6 +239,25 @@ impl Client {
             }
             result => result?,
         }
+        let parsed = serde_json::from_str(&response).map_err(not_tidegate)?;
+        Ok((response, parsed))
+    }
+
+    /// Shows or resets the usage of a rate limit key. Returns the response as JSON and parsed.
+    ///
+    /// # Errors
+    /// The node is unreachable or rejects the request.
+    pub async fn key_usage(
+        &self,
+        request: &KeyRequest,
+        action: KeyAction,
+    ) -> Result<(String, KeyUsage), ClientError> {
+        let not_tidegate = |error: serde_json::Error| {
+            ClientError::NotTidegate(self.target.clone(), error.to_string())
+        };
+        let body = serde_json::to_value(request).map_err(not_tidegate)?;
+        let (status, response) = self.send(Method::POST, action.path(), Some(&body)).await?;
+        self.expect_status(StatusCode::OK, status, &response)?;
         let parsed = serde_json::from_str(&response).map_err(not_tidegate)?;
         Ok((response, parsed))
     }

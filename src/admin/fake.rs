@@ -17,6 +17,7 @@ use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
 use super::explain_query::ExplainQuery;
+use super::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
 use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, SeriesByName};
@@ -360,6 +361,14 @@ impl NodeApi for FakeNode {
             }
         };
         Box::pin(async { result })
+    }
+
+    fn key_usage(
+        &self,
+        _: KeyRequest,
+        _: KeyAction,
+    ) -> ApiFuture<'_, Result<KeyUsage, CommandError>> {
+        Box::pin(async { Ok(KeyUsage { limits: Vec::new(), missing: Vec::new() }) })
     }
 
     fn purge(

@@ -16,6 +16,7 @@ mod event_stream;
 pub mod explain_query;
 pub mod guard;
 pub mod humanize;
+pub mod key_usage;
 pub mod limited_clients;
 mod manual;
 pub mod metrics;

@@ -12,6 +12,7 @@ use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
 use super::explain_query::ExplainQuery;
+use super::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, SeriesByName};
 use super::purge::PurgeResult;
@@ -48,6 +49,15 @@ pub trait NodeApi: Send + Sync {
     fn certificates(&self) -> api_types::Certificates;
     /// `/api/v1/limits/clients`.
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
+    /// Shows or resets the usage of a rate limit key on all nodes.
+    ///
+    /// # Errors
+    /// No limit can count the key, or the node has stopped.
+    fn key_usage(
+        &self,
+        request: KeyRequest,
+        action: KeyAction,
+    ) -> ApiFuture<'_, Result<KeyUsage, CommandError>>;
     /// `/api/v1/cache/explain` for this node or for all nodes, as JSON.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ use super::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery}
 use super::event_query::EventQuery;
 use super::event_stream;
 use super::guard::{Guard, Rejection};
+use super::key_usage::{self, KeyRequest};
 use super::limited_clients::ClientFilter;
 use super::node_api::{NODE_STOPPED, NodeApi};
 use super::overview::{self, Overview};
@@ -64,6 +65,7 @@ impl AuthorizedRequest {
         match self.route {
             Route::Command(_) | Route::KillConnections => Some(commands::MAX_BODY_BYTES),
             Route::Apply => Some(super::shared_config::MAX_BODY_BYTES),
+            Route::KeyUsage(_) => Some(key_usage::MAX_BODY_BYTES),
             Route::Purge => Some(purge::MAX_BODY_BYTES),
             _ => None,
         }
@@ -202,6 +204,12 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             Ok(filter) => json(StatusCode::OK, &api.limited_clients(filter).await),
             Err(rejection) => command_error_response(&rejection),
         },
+        Route::KeyUsage(action) => {
+            match async { api.key_usage(KeyRequest::from_body(body)?, action).await }.await {
+                Ok(usage) => json(StatusCode::OK, &usage),
+                Err(rejection) => command_error_response(&rejection),
+            }
+        }
         Route::CacheExplain => cache_explain::respond(&query, api).await,
         Route::Config => config_response(&query, api),
         Route::Apply => shared_config::change(&query, Some(body), api).await,

@@ -10,6 +10,7 @@ mod caches;
 mod certificates;
 mod connections;
 mod floating_ips;
+mod key_usage;
 mod layout;
 mod limited_clients;
 mod limits;
@@ -28,6 +29,7 @@ pub use cache_explain::{render_cache_explanation, render_cache_explanation_all_n
 pub use certificates::render_certificates;
 pub use connections::{render_connections, render_kill_result};
 pub use floating_ips::render_floating_ips;
+pub use key_usage::render_key_usage;
 pub use layout::Width;
 pub use limited_clients::render_limited_clients;
 pub use limits::{render_limits, render_limits_all_nodes};

@@ -19,6 +19,7 @@ pub mod identity;
 pub mod memory;
 #[doc(hidden)]
 pub mod metrics;
+pub(crate) mod percent;
 pub mod ratio;
 #[doc(hidden)]
 pub mod redact;

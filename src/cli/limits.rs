@@ -1,16 +1,27 @@
-//! `tidegate limits`: shows rate limits and the clients that they reject.
+//! `tidegate limits`: shows rate limits and the clients that they reject, and shows or resets the
+//! usage of one key.
 
+use std::io::{self, BufRead as _, Read as _};
+use std::time::Duration;
+
+use crate::admin::key_usage::{KeyAction, KeyRequest, MAX_KEY_BYTES};
 use crate::admin::limited_clients::LimitedClients;
 use crate::admin::tables;
-use clap::Args;
+use clap::{Args, Subcommand};
 
-use super::admin_api::{print_view_checked, with_query};
+use super::admin_api::{Format, ViewArgs, admin_client, print_view_checked, with_query};
 use super::all_nodes::{self, NodeScopeArgs};
-use super::console::CliError;
+use super::console::{CliError, block_on, failed, print, terminal_width};
 use super::names::{NameValidator, check_client};
 
+/// A reset queries all nodes twice for each batch of limits, and each query can take 2 s.
+const KEY_TIMEOUT: Duration = Duration::from_secs(30);
+
 #[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct LimitsArgs {
+    #[command(subcommand)]
+    command: Option<KeyCommand>,
     #[command(flatten)]
     scope: NodeScopeArgs,
     /// List the clients that are being rejected or throttled, by limit and node
@@ -30,8 +41,35 @@ pub(super) struct LimitsArgs {
     local: bool,
 }
 
+#[derive(Clone, Debug, Subcommand)]
+enum KeyCommand {
+    /// Show how much of its quota a key has used across the cluster
+    Show(KeyArgs),
+    /// Restore the full quota of a key on every node
+    Reset(KeyArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+struct KeyArgs {
+    /// An API key, user name, identity or IP address; `A|B` for a combined key. With `-` or without
+    /// KEY, it is read from standard input, which keeps it out of the shell history and `ps`
+    #[arg(value_name = "KEY")]
+    key: Option<String>,
+    /// Select only the limits of this rule and its routes (`web`), of one route (`web/api`), or one
+    /// shared limit (`web#search`)
+    #[arg(long, value_name = "RULE")]
+    rule: Option<String>,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
 /// Runs `tidegate limits`: prints the rate limits, or the limited clients with `--clients`.
 pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
+    match &args.command {
+        Some(KeyCommand::Show(args)) => return run_key_action(args, KeyAction::Show),
+        Some(KeyCommand::Reset(args)) => return run_key_action(args, KeyAction::Reset),
+        None => {}
+    }
     if !args.clients {
         return all_nodes::print_scoped_view(
             &args.scope,
@@ -60,4 +98,38 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
             _ => Ok(()),
         },
     )
+}
+
+/// Shows or resets a key. A reset fails if any node did not confirm it.
+fn run_key_action(args: &KeyArgs, action: KeyAction) -> Result<(), CliError> {
+    let key = match args.key.as_deref() {
+        None | Some("-") => read_key()?,
+        Some(key) => key.to_owned(),
+    };
+    if key.is_empty() || key.len() > MAX_KEY_BYTES {
+        let message =
+            format!("pass a key of 1 to {MAX_KEY_BYTES} bytes as an argument or on standard input");
+        return Err(CliError::Usage(message));
+    }
+    let request = KeyRequest { key, rule: args.rule.clone() };
+    let client = admin_client(&args.view.node)?.with_timeout(KEY_TIMEOUT);
+    let (json, usage) = block_on(client.key_usage(&request, action))?.map_err(failed)?;
+    print(&match args.view.format {
+        Format::Json => json,
+        Format::Table => tables::render_key_usage(&usage, action, terminal_width()),
+    })?;
+    if action == KeyAction::Reset && !usage.missing.is_empty() {
+        let message = "some nodes did not confirm the reset, and can bring the old usage back; \
+                       repeat the command when they respond";
+        return Err(CliError::Failed(message.to_owned()));
+    }
+    Ok(())
+}
+
+/// Reads the first line of standard input.
+fn read_key() -> Result<String, CliError> {
+    let mut line = String::new();
+    let read = io::stdin().lock().take(2 * MAX_KEY_BYTES as u64).read_line(&mut line);
+    read.map_err(|error| failed(format!("cannot read the key from standard input: {error}")))?;
+    Ok(line.trim_start_matches('\u{feff}').trim().to_owned())
 }

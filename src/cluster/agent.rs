@@ -36,7 +36,7 @@ use super::plan::SyncAddress;
 use super::state::{State, StateWriter};
 use super::status::{AgentStatus, PublishedVotes};
 use super::tickets;
-use crate::base::{Actor, BootId, NodeId, NodeName, Publisher, time};
+use crate::base::{Actor, BootId, KeyHash, LimitId, NodeId, NodeName, Publisher, time};
 use crate::net::raise_thread_priority;
 
 /// Target of the agent's events, which `log.level` selects.
@@ -55,6 +55,8 @@ pub(super) enum AgentCommand {
     Leave(oneshot::Sender<()>),
     /// Query all peers, or only the named peer.
     Call { to: Option<NodeName>, query: Vec<u8>, responses: oneshot::Sender<Vec<PeerResponse>> },
+    /// Report the usage of rate limit keys in the owner tables, and optionally reset it.
+    KeyUsage { keys: Vec<(LimitId, KeyHash)>, reset: bool, used: oneshot::Sender<Vec<f64>> },
     /// Request a datagram from all peers, or only from the peer with this ID.
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.

@@ -25,7 +25,7 @@ use super::membership::roster::{Contact, MemberState, MemberView};
 use super::metrics::ClusterMetrics;
 use super::status::AgentStatus;
 use super::transport::keyring::{Keyring, KeyringError};
-use crate::base::{GossipAddr, NodeId, NodeName};
+use crate::base::{GossipAddr, KeyHash, LimitId, NodeId, NodeName};
 use crate::health::VoteSource;
 use crate::traffic::OwnerClient;
 
@@ -186,6 +186,21 @@ impl Cluster {
             Ok(Ok(responses)) if sent => responses,
             _ => self.fail_call(to, "this node's gossip agent is not running"),
         }
+    }
+
+    /// Returns the tokens used by each of `keys` according to this node's owner tables, and with
+    /// `reset` refills their buckets. Returns `None` if the gossip agent does not respond.
+    pub async fn key_usage(&self, keys: Vec<(LimitId, KeyHash)>, reset: bool) -> Option<Vec<f64>> {
+        let (used, receiver) = oneshot::channel();
+        let exchange = async {
+            self.commands
+                .as_ref()?
+                .send(AgentCommand::KeyUsage { keys, reset, used })
+                .await
+                .ok()?;
+            receiver.await.ok()
+        };
+        timeout(RESPONSE_TIMEOUT, exchange).await.ok()?
     }
 
     /// Pings every peer, or only the peer with this ID. The replies show up in

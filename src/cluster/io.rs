@@ -207,6 +207,15 @@ pub enum Input<'a> {
         /// The request.
         request: OwnerRequest,
     },
+    /// Like [`Input::Request`], for a request that needs all of `cost` tokens or none.
+    WeightedRequest {
+        /// Unique ID chosen by the caller.
+        id: RequestId,
+        /// The request.
+        request: OwnerRequest,
+        /// The number of tokens, at least 1. It has no effect on a request for permits.
+        cost: u32,
+    },
     /// The seeds' addresses, requested by [`Output::ResolveSeeds`].
     Seeds(Vec<SocketAddr>),
     /// Error messages for seeds that did not resolve. Precedes the addresses of the other seeds.

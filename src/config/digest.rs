@@ -45,6 +45,7 @@ fn canonical(file: &File) -> Value {
         hide_tls_paths(rule_json);
         hide_passwords(rule_json);
         hide_auth_paths(rule_json);
+        hide_overrides(rule_json);
         normalize_panic_threshold(rule_json);
         normalize_http(rule_json);
     }
@@ -62,6 +63,23 @@ fn hide_auth_paths(rule: &mut Value) {
     let routes = rule["routes"].as_array_mut().into_iter().flatten();
     routes.for_each(|route| hide(route.get_mut("auth")));
     hide(rule.get_mut("auth"));
+}
+
+/// Removes the keys of rate limit overrides, which are credentials, and the paths of their files.
+fn hide_overrides(rule: &mut Value) {
+    fn hide(limits: &mut Value) {
+        if let Some(list) = limits.as_array_mut() {
+            return list.iter_mut().for_each(hide);
+        }
+        mask_values(limits, &["overrides_file"]);
+        let overrides = limits.get_mut("overrides").and_then(Value::as_array_mut);
+        overrides.into_iter().flatten().for_each(|item| mask_values(item, &["key"]));
+    }
+    let routes = rule["routes"].as_array_mut().into_iter().flatten();
+    routes.filter_map(|route| route.get_mut("rate_limit")).for_each(hide);
+    rule.get_mut("rate_limit").into_iter().for_each(hide);
+    let shared = rule.get_mut("shared_limits").and_then(Value::as_object_mut);
+    shared.into_iter().flat_map(|limits| limits.values_mut()).for_each(hide);
 }
 
 /// Removes passwords, because anyone who sees the digest could use it to test guesses.

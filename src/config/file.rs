@@ -20,6 +20,7 @@ mod floating_ips;
 mod headers;
 mod health_check;
 mod http;
+mod limit_key;
 mod limits;
 mod logging;
 mod pool;
@@ -61,6 +62,7 @@ pub(super) use floating_ips::*;
 pub(super) use headers::*;
 pub(super) use health_check::*;
 pub(super) use http::*;
+pub(super) use limit_key::*;
 pub(super) use limits::*;
 pub(super) use logging::*;
 pub(super) use pool::*;
@@ -184,6 +186,7 @@ impl File {
         self.cluster = self.cluster.filter(|cluster| cluster.enabled);
         for rule in self.rules.iter_mut().flatten() {
             normalize_limits(&mut rule.rate_limit);
+            normalize_limits(rule.shared_limits.values_mut());
             rule.bandwidth_limit = rule.bandwidth_limit.take().filter(|limit| limit.enabled);
             rule.tls = rule.tls.take().filter(|tls| tls.enabled);
             rule.backend_tls = rule.backend_tls.take().filter(|tls| tls.enabled);
@@ -221,7 +224,7 @@ impl File {
 }
 
 /// Removes disabled limits and normalizes the others.
-fn normalize_limits(limits: &mut Items<RateLimit>) {
+fn normalize_limits<'a>(limits: impl IntoIterator<Item = &'a mut Option<RateLimit>>) {
     for limit in limits {
         *limit = limit.take().filter(|limit| limit.enabled && limit.kind != Some(LimitKind::None));
         limit.iter_mut().for_each(RateLimit::normalize);

@@ -53,7 +53,7 @@ impl Builder {
             }
         }
         // The one alias of a key; see `schema_check/rate.rs`.
-        if properties.contains_key("requests_per_second") {
+        if properties.contains_key("connections_per_second") {
             properties.insert("algorithm".to_owned(), properties["type"].clone());
         }
         object.insert("type".to_owned(), "object".into());
@@ -111,6 +111,11 @@ impl Builder {
             Kind::Verbatim(_) | Kind::Secret(_) => vec![text()],
             Kind::Path => vec![json!({ "type": "string", "minLength": 1 })],
             Kind::Words(words) => or_variable(keywords(words)),
+            Kind::List(item) if item.is_keyed_by_secret() => {
+                let items = any_of(self.forms(item, scope));
+                let by_key = map(json!({ "type": ["object", "integer", "string"] }));
+                vec![json!({ "type": "array", "items": items }), by_key]
+            }
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
                 list_or_single(self.forms(item, scope))
             }

@@ -21,6 +21,7 @@ mod file_watch;
 mod guard;
 mod json_schema;
 mod max_memory;
+mod overrides;
 pub mod plan;
 mod positions;
 mod referenced_files;

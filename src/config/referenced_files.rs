@@ -1,4 +1,4 @@
-//! TLS files and user files. Each is read once per plan, and again when it changes.
+//! TLS files, user files and files of rate limit overrides. Each is read once per plan, and again when it changes.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::error::Problem;
 use super::file_set::FileFingerprints;
 use super::plan::Plan;
-use super::user_file;
+use super::{overrides, user_file};
 use crate::acme::IssuerPlan;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, OriginatePlan,
@@ -18,6 +18,7 @@ use crate::net::tls::{
 use crate::proxy::RulePlan;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
 use crate::proxy::http_plan::RouteAction;
+use crate::traffic::request_limits::OverridePlan;
 use crate::upstream::PoolPlan;
 
 /// Caches parsed files, so that all references to the same files share one value.
@@ -74,6 +75,7 @@ impl Plan {
             }
             Material::Crl(current) => drop(files.insert(current.file.clone())),
             Material::Users(current) => drop(files.insert(current.path.clone())),
+            Material::Overrides(current) => files.extend(current.file.clone()),
         });
         files.into_iter().collect()
     }
@@ -103,7 +105,7 @@ impl Plan {
             Material::Certificate(current) => current.dated().for_each(&mut add),
             Material::Roots(current) => current.dated().for_each(&mut add),
             Material::Crl(current) => current.dated().for_each(&mut add),
-            Material::Pinned(_) | Material::Users(_) => {}
+            Material::Pinned(_) | Material::Users(_) | Material::Overrides(_) => {}
         });
         entries
     }
@@ -140,6 +142,7 @@ impl Plan {
                     cache.roots(current.file.clone()).map(|new| *current = new)
                 }
                 Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
+                Material::Overrides(current) => reload_overrides(current),
                 Material::Users(current) => match cache.users(current.path.clone()) {
                     Ok(new) => {
                         *current = new;
@@ -163,7 +166,18 @@ impl Plan {
     }
 }
 
-/// Certificates, revocation lists or users that were read from files.
+/// Reads the file of `current` again, if it has one.
+fn reload_overrides(current: &mut Arc<OverridePlan>) -> Result<(), MaterialError> {
+    let Some(path) = &current.file else { return Ok(()) };
+    let plan = overrides::with_file(current, path).map_err(|mut problems| {
+        let Problem { message, hint } = problems.swap_remove(0);
+        MaterialError { which: FileRole::Users, what: message, remedy: hint }
+    })?;
+    *current = Arc::new(plan);
+    Ok(())
+}
+
+/// Certificates, revocation lists, users or overrides that were read from files.
 enum Material<'a> {
     Certificate(&'a mut Arc<Certificate>),
     Roots(&'a mut Arc<Roots>),
@@ -171,6 +185,7 @@ enum Material<'a> {
     Pinned(&'a mut Arc<Roots>),
     Crl(&'a mut Arc<RevocationLists>),
     Users(&'a mut Arc<UserFile>),
+    Overrides(&'a mut Arc<OverridePlan>),
 }
 
 /// Visits all file-backed values in a plan. Shared values remain shared.
@@ -186,6 +201,12 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
             Arc::new(plan)
         });
         *issuer = Arc::clone(updated);
+    }
+    for rule in plan.filters.values_mut() {
+        let settings = iter::once(&mut rule.rule).chain(&mut rule.routes);
+        let overrides = settings.flat_map(|settings| &mut settings.quotas.overrides);
+        let shared = rule.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
+        overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
     }
     for rule in &mut plan.rules {
         for_each_rule_material(rule, &mut visit);

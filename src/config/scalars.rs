@@ -14,7 +14,7 @@ pub(super) use self::address::{BackendAddress, BackendName, SrvName};
 pub(super) use self::escape::unescape;
 pub(super) use self::http::{RetryCause, RetryMethod, Statuses};
 pub(super) use self::size::Size;
-pub(super) use self::time::{Timestamp, duration_within};
+pub(super) use self::time::{Timestamp, duration_within, format_window};
 
 /// A value that is written as text.
 pub(super) trait ConfigScalar: Sized {

@@ -101,6 +101,17 @@ pub(super) enum Kind {
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
 }
 
+impl Kind {
+    /// Whether this is a section whose first key is a required secret. A list of such sections may
+    /// also be written as a mapping from the secrets to the remaining keys.
+    pub(super) fn is_keyed_by_secret(&self) -> bool {
+        matches!(
+            self,
+            Kind::Section([Key { presence: Presence::Required(Kind::Secret(_)), .. }, ..])
+        )
+    }
+}
+
 /// An accepted keyword.
 #[derive(Clone, Copy)]
 pub(super) enum Word {

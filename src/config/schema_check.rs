@@ -2,6 +2,7 @@
 //! removed, so that one pass finds all errors. The remainder deserializes into the types in
 //! `file.rs`.
 
+mod keyed_list;
 mod rate;
 mod unknown;
 mod values;
@@ -19,7 +20,8 @@ use super::schema::{BYTES, Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
 use unknown::{key_list, unknown_key_error};
-use values::{check_scalar, type_mismatch, unsupported};
+pub(super) use values::check_scalar;
+use values::{type_mismatch, unsupported};
 
 /// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
 const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
@@ -76,6 +78,10 @@ impl Checker {
             }
         }
         match kind {
+            Kind::List(item) if item.is_keyed_by_secret() => match keyed_list::items(node) {
+                Ok(items) => Some(self.items(item, &items, field)),
+                Err(problem) => self.reject(node, field, problem),
+            },
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
                 match &node.value {
                     Value::List(items) => Some(self.items(item, items, field)),

@@ -28,8 +28,16 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
             write!(out, "rule {name}: {} → {}", listen.join(", "), pluralize(backends, "backend"));
         let cache_size = plan.filters.get(name).and_then(|filters| filters.cache_size);
         let cache = cache_size.map(|size| format!("cache ({} MiB)", size >> 20));
+        let shared = plan.filters.get(name).into_iter().flat_map(|filters| &filters.shared_limits);
+        let shared = shared.map(|shared| {
+            let limit = &shared.plan;
+            let text = rate_limit_text(&limit.limit, &plan.rates, "request", limit.value_name());
+            format!("{text} shared as {}", limit.name)
+        });
         let acme_names = plan.acme.rules.get(name).map_or(0, Vec::len);
-        for feature in features(rule, acme_names, &plan.rates).into_iter().chain(cache) {
+        for feature in
+            features(rule, acme_names, &plan.rates).into_iter().chain(shared).chain(cache)
+        {
             let _ = write!(out, "; {feature}");
         }
         out.push('\n');

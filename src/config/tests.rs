@@ -15,6 +15,7 @@ mod golden;
 mod guards;
 mod hints;
 mod http;
+mod quotas;
 mod robust;
 mod spelling;
 mod tls;

@@ -17,6 +17,7 @@ mod originate;
 mod pool;
 mod pool_settings;
 mod protocol;
+mod quotas;
 mod rates;
 mod rule;
 mod state_dir;

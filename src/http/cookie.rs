@@ -24,7 +24,7 @@ pub fn cookies<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = (&'b [u8], &
 }
 
 /// Splits a cookie into name and value, trimming whitespace and quotes around the value.
-fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
     let equals = cookie.iter().position(|byte| *byte == b'=')?;
     let (name, value) = (cookie[..equals].trim_ascii(), cookie[equals + 1..].trim_ascii());
     let quoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));

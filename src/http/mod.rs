@@ -31,6 +31,7 @@ pub mod h2;
 pub mod head;
 pub mod header_list;
 pub mod hops;
+pub(crate) mod key_values;
 mod latency;
 pub mod local;
 pub mod message;

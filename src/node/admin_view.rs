@@ -21,6 +21,7 @@ use crate::admin::commands::{Command, CommandError};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::event_query::EventQuery;
 use crate::admin::explain_query::ExplainQuery;
+use crate::admin::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
 use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
@@ -171,6 +172,19 @@ impl NodeApi for AdminView {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.run_command(command).await,
+                None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
+            }
+        })
+    }
+
+    fn key_usage(
+        &self,
+        request: KeyRequest,
+        action: KeyAction,
+    ) -> ApiFuture<'_, Result<KeyUsage, CommandError>> {
+        Box::pin(async move {
+            match self.0.upgrade() {
+                Some(node) => node.key_usage(&request, action).await,
                 None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
             }
         })

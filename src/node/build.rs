@@ -378,7 +378,7 @@ fn pools_only_in<'a>(
 pub(super) fn limiters(snapshot: &Snapshot) -> Vec<Arc<Limiter>> {
     let connection_limiters = snapshot.rules.iter().filter_map(|rule| rule.limiter.as_ref());
     let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
-    let request_limiters = http.flat_map(|http| http.limits()).map(|limit| limit.limiter());
+    let request_limiters = http.flat_map(|http| http.limits()).flat_map(|limit| limit.limiters());
     connection_limiters.chain(request_limiters).cloned().collect()
 }
 

@@ -85,7 +85,7 @@ impl Collector<'_> {
     fn add_rule(&mut self, rule: &Rule) {
         let name = &*rule.plan.name.0;
         if let Some(limiter) = &rule.limiter {
-            self.add_limiter(name, "connections", limiter);
+            self.add_limiter(name, "connections", limiter, None);
         }
         if let Some(caps) = &rule.caps {
             self.add_concurrency_limits(name, "connections at once", caps);
@@ -95,7 +95,10 @@ impl Collector<'_> {
         }
         let Some(http) = &rule.http else { return };
         for limit in http.limits() {
-            self.add_limiter(limit.name(), "requests", limit.limiter());
+            self.add_limiter(limit.name(), "requests", limit.limiter(), None);
+            for (limiter, quota) in limit.tiers() {
+                self.add_limiter(limit.name(), "requests", limiter, Some(&quota.text));
+            }
         }
         for route in http.routes().filter(|route| !route.name.is_empty()) {
             let name = format!("{name}/{}", route.name);
@@ -109,7 +112,14 @@ impl Collector<'_> {
     }
 
     /// Adds the clients that the rate limit `name` has rejected. `unit` is what the limit counts.
-    fn add_limiter(&mut self, name: &str, unit: &str, limiter: &Limiter) {
+    /// `override_text` is the rate if `limiter` counts the keys of an override.
+    fn add_limiter(
+        &mut self,
+        name: &str,
+        unit: &str,
+        limiter: &Limiter,
+        override_text: Option<&str>,
+    ) {
         let plan = limiter.plan();
         let template = LimitedClient {
             limit: name.to_owned(),
@@ -120,7 +130,9 @@ impl Collector<'_> {
                     f64::from(limit.get()) / window.as_secs_f64()
                 }
             },
-            allowed_text: self.rates.text(plan.id).to_owned(),
+            allowed_text: override_text
+                .unwrap_or(self.rates.text(limiter.configured_id()))
+                .to_owned(),
             scope: scope_label(plan.scope == LimitScope::Cluster),
             shared: plan.key == LimitKey::Rule,
             shadow: plan.shadow,
@@ -184,13 +196,27 @@ impl Collector<'_> {
             return;
         }
         let attributed: u64 = clients.iter().map(|client| client.refused.long).sum();
-        self.result.limits.push(LimitRejections {
+        let rejections = LimitRejections {
             limit: template.limit.clone(),
             counts: template.counts.clone(),
             refused_10s: totals.short,
             refused_5m: totals.long,
             unnamed_5m: totals.long.saturating_sub(attributed),
-        });
+        };
+        // The overrides of a limit follow it, and add to its totals.
+        let is_same_limit = |last: &&mut LimitRejections| {
+            last.limit == rejections.limit
+                && last.counts == "requests"
+                && rejections.counts == "requests"
+        };
+        match self.result.limits.last_mut().filter(is_same_limit) {
+            Some(last) => {
+                last.refused_10s += rejections.refused_10s;
+                last.refused_5m += rejections.refused_5m;
+                last.unnamed_5m += rejections.unnamed_5m;
+            }
+            None => self.result.limits.push(rejections),
+        }
         self.result.clients.extend(clients.into_iter().map(|client| LimitedClient {
             by: client.name.kind().to_owned(),
             client: client.name.to_string(),

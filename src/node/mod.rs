@@ -28,6 +28,7 @@ mod events;
 mod expiry;
 pub(crate) mod floating_ips;
 mod instance;
+mod key_usage;
 mod last_good;
 mod limited_clients;
 mod listeners;

@@ -14,6 +14,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::admin_view::AdminView;
 use super::instance::Node;
+use super::key_usage::BucketId;
 use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::explain_query::ExplainQuery;
@@ -48,6 +49,8 @@ pub(super) enum PeerQuery {
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.
     LimitedClients { rule: Option<String> },
+    /// The tokens that these buckets have used. With `reset`, they are refilled afterward.
+    KeyUsage { buckets: Vec<BucketId>, reset: bool },
     /// The state of a URL in the node's caches.
     ExplainCache(ExplainQuery),
     /// A request to list or close open connections.
@@ -109,6 +112,9 @@ impl Node {
             PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
+            PeerQuery::KeyUsage { buckets, reset } => {
+                to_json(&self.local_key_usage(&buckets, reset).await?)
+            }
             PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),
             PeerQuery::MoveFloatingIp { address, node } => {
                 to_json(&self.floating_ips.hand_to(address, &node).await?)

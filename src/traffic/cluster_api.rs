@@ -122,6 +122,26 @@ pub trait LevelSink: Send + Sync {
     /// Restores saved buckets. If no limits are loaded yet, they are restored at the first load.
     #[doc(hidden)]
     fn restore_buckets(&self, _saved: SavedBuckets) {}
+
+    /// Takes the keys that reloads have moved to another limit since the last call.
+    #[doc(hidden)]
+    fn take_moved_keys(&self) -> Vec<MovedKey> {
+        Vec::new()
+    }
+}
+
+/// A key whose usage must follow it to another limit, because its override has changed.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct MovedKey {
+    /// The key.
+    pub key: KeyHash,
+    /// The limit that counted the key before the reload.
+    pub from: LimitId,
+    /// The limit that counts the key now.
+    pub to: LimitId,
+    /// The tokens used according to the local table, or 0 if the new limit already knows the key.
+    pub used: f32,
 }
 
 /// How a request under an exact limit ended.
@@ -130,6 +150,8 @@ pub trait LevelSink: Send + Sync {
 pub struct TokenOutcome {
     /// Whether and how the token was used.
     pub token: TokenUse,
+    /// The number of tokens that the request needed.
+    pub cost: u32,
     /// The key's usage on this node, including this request if it was admitted.
     pub report: UsageReport,
 }

@@ -9,6 +9,7 @@ mod decision;
 mod delegation;
 pub(in crate::traffic) mod dirty_bits;
 mod exact;
+mod keys;
 pub mod meter;
 pub(in crate::traffic) mod optimistic;
 pub(in crate::traffic) mod owner_client;
@@ -25,7 +26,7 @@ mod usage_sync;
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -42,6 +43,7 @@ use crate::base::{KeyHash, LimitId};
 use counts::{LimitCounts, StripedCounters, add};
 use dirty_bits::DirtyBits;
 use exact::ExactChannel;
+use keys::IncomingKeys;
 use meter::Meter;
 use owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use queue::{Queue, QueuePlace};
@@ -51,7 +53,8 @@ use table::{Fetch, Table, TableKey, TableSpec};
 use ticks::{Ticks, ticks};
 
 pub use decision::Decision;
-pub(in crate::traffic) use decision::Grant;
+pub(in crate::traffic) use decision::{Grant, LockedKey};
+pub use keys::parse_client;
 pub(in crate::traffic) use remaining::Remaining;
 
 /// One rate limit, shared by all workers. It is local to the process unless it is registered with a
@@ -117,6 +120,10 @@ pub struct Limiter {
     /// Set for the limits of HTTP rules and routes.
     alternate_ids: OnceLock<AlternateIds>,
     queue: Queue,
+    /// The most tokens that one request takes.
+    max_cost: AtomicU32,
+    /// Keys whose usage this limiter takes over when it is registered.
+    incoming: Mutex<IncomingKeys>,
 }
 
 /// IDs by which other nodes may know a limit that is part of a list.
@@ -142,7 +149,8 @@ struct LimiterState {
     urgent: DirtyBits,
     /// Reports of evicted keys that wait for the next drain.
     evicted: Mutex<Vec<UsageReport>>,
-    counts: StripedCounters,
+    /// A limit and its overrides share their counters.
+    counts: Arc<StripedCounters>,
     /// Recently rejected clients.
     refusals: Refusals,
 }
@@ -184,7 +192,7 @@ impl Limiter {
             table,
             spec: Mutex::new(spec),
             evicted: Mutex::default(),
-            counts: StripedCounters::default(),
+            counts: Arc::default(),
             refusals: Refusals::default(),
         };
         Limiter::with_state(plan, spec, (salt, secret), Arc::new(state))
@@ -216,6 +224,21 @@ impl Limiter {
         Limiter::new(plan, self.salt, self.secret, origin).fetching(fetch)
     }
 
+    /// Creates the limiter for the keys of an override. It hashes keys like this limiter, and adds
+    /// to the same counters.
+    pub(super) fn for_override(&self, plan: LimitPlan, origin: ClockOrigin) -> Self {
+        let mut limiter = self.successor_without_usage(plan, origin);
+        if let Some(state) = Arc::get_mut(&mut limiter.state) {
+            state.counts = Arc::clone(&self.state.counts);
+        }
+        limiter
+    }
+
+    /// Sets the most tokens that one request takes, which affects `consistency: auto`.
+    pub(super) fn set_max_cost(&self, cost: u32) {
+        self.max_cost.store(cost.max(1), Ordering::Relaxed);
+    }
+
     /// Builds a limiter around `state`, which is either new or shared with the limiter it replaces.
     fn with_state(
         plan: LimitPlan,
@@ -244,6 +267,8 @@ impl Limiter {
             exact: OnceLock::new(),
             alternate_ids: OnceLock::new(),
             queue: Queue::new(queue_size),
+            max_cost: AtomicU32::new(1),
+            incoming: Mutex::default(),
         }
     }
 
@@ -286,7 +311,7 @@ impl Limiter {
     /// Completes a `Decision::Ask` with the reply from the node that owns the key. If no node
     /// replied, the local table decides this request.
     pub fn answered(&self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
-        self.finish(self.apply_reply(request, reply, now))
+        self.finish(self.apply_reply((request, 1), reply, now))
     }
 
     /// Counts rejections, and turns them into admissions in shadow mode.
@@ -340,9 +365,11 @@ impl Limiter {
     /// Hashes the attribute that the plan limits by: rule, identity or address. Returns `None` if
     /// the client is exempt.
     fn key_of(&self, client: LimitSubject<'_>) -> Option<KeyHash> {
-        if self.is_exempt(client.address) {
-            return None;
-        }
+        (!self.is_exempt(client.address)).then(|| KeyHash(self.table_key(client).hash()))
+    }
+
+    /// The key of `client`, even if it is exempt.
+    pub(super) fn table_key(&self, client: LimitSubject<'_>) -> TableKey {
         let hash = match (self.plan.key, client.identity) {
             (LimitKey::Rule, _) => stable_hash(self.salt, b"rule"),
             (LimitKey::Identity, Some(name)) => stable_hash(self.identity_salt, name.as_bytes()),
@@ -351,7 +378,7 @@ impl Limiter {
                 client_hash(client_key(client.address, self.plan.ipv6_prefix), self.salt).0
             }
         };
-        Some(KeyHash(TableKey::new(hash).hash()))
+        TableKey::new(hash)
     }
 
     /// Whether clients with this address are neither limited nor tracked.
@@ -384,6 +411,12 @@ impl Limiter {
     /// Sets the wakeup that is notified when a report becomes urgent.
     pub(super) fn set_wakeup(&self, wakeup: &Arc<CoalescedWakeup>) {
         let _ = self.wakeup.set(Arc::clone(wakeup));
+    }
+
+    /// The ID that the configuration gave this limit, which depends on its position in a list.
+    #[doc(hidden)]
+    pub fn configured_id(&self) -> LimitId {
+        self.alternate_ids().map_or(self.plan.id, |ids| ids.positional)
     }
 
     /// The other IDs by which peers may know this limit. Only HTTP limits have them.

@@ -15,7 +15,9 @@
 
 mod authorization_header;
 mod identity;
+mod key_parts;
 mod limit;
+mod lookup;
 mod pending;
 mod per_user;
 mod rejections;
@@ -24,23 +26,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::identity::{PreviousLimits, load_limits};
+pub use self::key_parts::COMBINATION_SEPARATOR;
+pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
+pub use self::lookup::KeyBucket;
 pub use self::pending::PendingAdmission;
 pub use self::rejections::ShadowRejections;
 use super::limiter::table::TableKey;
-use super::limiter::{Decision, Grant, Remaining};
+use super::limiter::{Decision, Grant, LockedKey, Remaining};
 use super::{Action, LimitSubject, OwnerRequest};
 
 /// Maximum number of limits on one request.
 pub const MAX_REQUEST_LIMITS: usize = 8;
 
+/// Maximum number of tokens that one request takes. Peers exchange reservations as 16-bit numbers.
+pub const MAX_COST: u32 = u16::MAX as u32;
+
 /// The limits that a request has to pass.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct RequestLimits {
     /// In the order in which they are locked.
     limits: Box<[Arc<RequestLimit>]>,
     /// Whether any limit is advertised in every response.
     is_advertised: bool,
+    /// The tokens that a request takes from each limit.
+    cost: u32,
+}
+
+impl Default for RequestLimits {
+    fn default() -> Self {
+        RequestLimits::new([])
+    }
 }
 
 /// A request's key for each of its limits.
@@ -105,7 +121,17 @@ impl RequestLimits {
         // A duplicate would lock the same shard twice.
         limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
         let is_advertised = limits.iter().any(|limit| limit.plan().advertise_quota);
-        RequestLimits { limits: limits.into(), is_advertised }
+        RequestLimits { limits: limits.into(), is_advertised, cost: 1 }
+    }
+
+    /// Makes each request take `cost` tokens from every limit.
+    pub fn with_cost(self, cost: u32) -> Self {
+        RequestLimits { cost: cost.clamp(1, MAX_COST), ..self }
+    }
+
+    /// The tokens that a request takes from each limit.
+    pub fn cost(&self) -> u32 {
+        self.cost
     }
 
     /// Whether responses to admitted requests advertise any of the limits.
@@ -124,7 +150,7 @@ impl RequestLimits {
     }
 
     /// Computes the keys of a request from `client`. `header` looks up a header's value by its
-    /// lowercase name.
+    /// lowercase name, and a cookie or query parameter by `cookie:NAME` or `query:NAME`.
     pub fn keys<'h>(
         &self,
         client: LimitSubject<'_>,
@@ -134,7 +160,7 @@ impl RequestLimits {
         for (key, limit) in keys.iter_mut().zip(&self.limits) {
             *key = limit.key(client, &header);
             if let Some(key) = *key {
-                limit.limiter().prefetch(key);
+                limit.limiter_for(key).prefetch(key);
             }
         }
         RequestKeys(keys)
@@ -171,11 +197,17 @@ impl RequestLimits {
     pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
         let keys = keys.0.into_iter().zip(&self.limits).enumerate();
         keys.filter_map(move |(limit, (key, request_limit))| {
+            let key = key?;
             let Remaining { quota, window, tokens, reset } =
-                request_limit.limiter().remaining(key?, now);
+                request_limit.limiter_for(key).remaining(key, now);
             let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
             Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
         })
+    }
+
+    /// Locks the bucket of `key` in the limit at `index`, for a request with this route's cost.
+    fn lock(&self, index: usize, key: TableKey, now: Instant) -> LockedKey<'_> {
+        self.get(index).limiter_for(key).lock(key, now).with_cost(self.cost)
     }
 
     /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones
@@ -194,8 +226,8 @@ impl RequestLimits {
         let Some(key) = keys.0[index] else {
             return self.decide(index + 1, keys, replies, (decision, shadow_rejections), now);
         };
-        let limiter = limit.limiter();
-        let mut key = limiter.lock(key, now);
+        let limiter = limit.limiter_for(key);
+        let mut key = limiter.lock(key, now).with_cost(self.cost);
         if replies.is_some_and(|replies| replies.no_reply[index]) {
             key = key.without_owner();
         }
@@ -205,7 +237,9 @@ impl RequestLimits {
         let combined = match (decision, limit_decision) {
             _ if is_shadow_rejection => decision,
             (RequestDecision::QueryOwner { limit: other, .. }, Decision::Ask(request))
-                if limiter.query_order() < self.get(other).limiter().query_order() =>
+                if keys.0[other].is_some_and(|other_key| {
+                    limiter.query_order() < self.get(other).limiter_for(other_key).query_order()
+                }) =>
             {
                 RequestDecision::QueryOwner { limit: index, request }
             }
@@ -238,7 +272,7 @@ impl RequestLimits {
             // the limits that are known to be exhausted.
             for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
                 if let Some(key) = key.filter(|_| !limit.plan().limit.shadow) {
-                    let cached = limit.limiter().lock(key, now).without_owner().check();
+                    let cached = self.lock(index, key, now).without_owner().check();
                     decision = decision.combine(index, cached);
                 }
             }

@@ -29,6 +29,7 @@ mod overrides;
 mod pool_settings;
 mod purges;
 mod queuing;
+mod quotas;
 mod raw_http;
 mod reload;
 mod retries;

@@ -3,6 +3,7 @@
 use hyper::Method;
 
 use crate::admin::commands::CommandKind;
+use crate::admin::key_usage::{self, KeyAction};
 use crate::admin::views::View;
 use crate::admin::{assets, connections, manual, purge, shared_config, upgrade};
 
@@ -25,6 +26,7 @@ pub(super) enum Route {
     Manual(manual::Page),
     Session,
     LimitedClients,
+    KeyUsage(KeyAction),
     CacheExplain,
     Config,
     Apply,
@@ -74,6 +76,8 @@ impl Route {
             "/api/v1/overview/stream" => Route::OverviewStream,
             "/api/v1/session" => Route::Session,
             "/api/v1/limits/clients" => Route::LimitedClients,
+            key_usage::SHOW_PATH => Route::KeyUsage(KeyAction::Show),
+            key_usage::RESET_PATH => Route::KeyUsage(KeyAction::Reset),
             "/api/v1/cache/explain" => Route::CacheExplain,
             "/api/v1/config" => Route::Config,
             shared_config::APPLY_PATH => Route::Apply,
@@ -103,10 +107,16 @@ impl Route {
                 | Route::Leave
                 | Route::Command(_)
                 | Route::KillConnections
+                | Route::KeyUsage(KeyAction::Reset)
                 | Route::Purge
                 | Route::Apply
                 | Route::Rollback
         )
+    }
+
+    /// Showing a key changes nothing, but uses POST to keep the key out of the URL.
+    fn requires_post(self) -> bool {
+        self.is_mutating() || self == Route::KeyUsage(KeyAction::Show)
     }
 
     /// Whether it is served under any host name, as scrapers and probes require.
@@ -119,7 +129,7 @@ impl Route {
         match self {
             Route::View(View::Bans) | Route::Command(CommandKind::Ban) => "GET, HEAD, POST",
             Route::Session => "POST, DELETE",
-            _ if self.is_mutating() => "POST",
+            _ if self.requires_post() => "POST",
             _ => "GET, HEAD",
         }
     }
@@ -127,7 +137,7 @@ impl Route {
     pub(super) fn accepts_method(self, method: &Method) -> bool {
         if self == Route::Session {
             method == Method::POST || method == Method::DELETE
-        } else if self.is_mutating() {
+        } else if self.requires_post() {
             method == Method::POST
         } else {
             method == Method::GET || method == Method::HEAD

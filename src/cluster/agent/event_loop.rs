@@ -194,6 +194,9 @@ impl<'a> AgentLoop<'a> {
                     let input = Input::Call { call, to: to.as_ref(), query: &query };
                     self.machine.handle(time::now(), input);
                 }
+                LoopEvent::Command(Some(AgentCommand::KeyUsage { keys, reset, used })) => {
+                    let _ = used.send(self.machine.key_usage(time::now(), &keys, reset));
+                }
                 LoopEvent::Command(Some(AgentCommand::Ping(to))) => {
                     self.machine.handle(time::now(), Input::Ping(to));
                 }
@@ -276,11 +279,11 @@ impl<'a> AgentLoop<'a> {
     /// ID.
     fn handle_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
         let queued = std::iter::from_fn(|| requests.try_recv().ok());
-        for (request, sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE) {
+        for ((request, cost), sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE) {
             self.last_request_id += 1;
             let id = RequestId(self.last_request_id);
-            self.pending_requests.insert(id, (request, sender));
-            self.machine.handle(time::now(), Input::Request { id, request });
+            self.pending_requests.insert(id, ((request, cost), sender));
+            self.machine.handle(time::now(), Input::WeightedRequest { id, request, cost });
         }
     }
 
@@ -327,13 +330,13 @@ impl<'a> AgentLoop<'a> {
                 Output::MembersChanged => members_changed = true,
                 Output::VotesChanged => votes_changed = true,
                 Output::Reply { id, reply } => {
-                    let Some((request, sender)) = self.pending_requests.remove(&id) else {
+                    let Some(((request, cost), sender)) = self.pending_requests.remove(&id) else {
                         continue;
                     };
                     if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
                         (sender.send(reply), request)
                     {
-                        self.machine.release_token(time::now(), report);
+                        self.machine.release_token(time::now(), report, cost);
                     }
                 }
                 Output::Query { stream, query } => self.forward_query(stream, query),

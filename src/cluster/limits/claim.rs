@@ -3,6 +3,11 @@
 //! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both
 //! owners knowing. Each message carries the claim's complete state, so it can be repeated or sent
 //! to another node without counting anything twice.
+//!
+//! An owner grants single tokens, so it may grant only part of a request's cost. Such a part is
+//! released with the next message, because two nodes that kept their parts would block each other.
+//! That message requests no tokens, so its response shows how many are really used. The request is
+//! rejected if too few are left, and tries again otherwise.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -24,6 +29,16 @@ const FORCE_AFTER: Duration = Duration::from_millis(400);
 const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_RETRY: Duration = Duration::from_millis(1);
 const MAX_RETRY: Duration = Duration::from_millis(10);
+/// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
+pub(super) const ROUNDING_TOLERANCE: f64 = 1e-4;
+
+/// A request that waits for all of `cost` tokens.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiter {
+    pub(super) id: RequestId,
+    pub(super) cost: u32,
+    since: Instant,
+}
 
 /// The nodes that a claim deals with at the moment.
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +58,12 @@ pub(super) struct Claim {
     /// The key's latest usage on this node.
     pub(super) report: UsageReport,
     /// Requests that wait for a token, oldest first.
-    pub(super) waiting: VecDeque<(RequestId, Instant)>,
-    /// When each undecided token was passed to its request.
-    held: VecDeque<Instant>,
-    /// Admissions since the claim was created.
+    pub(super) waiting: VecDeque<Waiter>,
+    /// When each undecided request received its tokens, and their number.
+    held: VecDeque<(Instant, u32)>,
+    /// A request was granted only part of its cost, and the grantor has not responded since.
+    is_probing: bool,
+    /// Tokens admitted since the claim was created.
     admitted: u64,
     /// The admissions that both owners have, or that the grantor will forward to them.
     replicated: u64,
@@ -73,6 +90,7 @@ struct InFlight {
     seq: Option<u32>,
     admitted: u64,
     row: ClaimRow,
+    to_grantor: bool,
 }
 
 impl Claim {
@@ -81,6 +99,7 @@ impl Claim {
             report,
             waiting: VecDeque::new(),
             held: VecDeque::new(),
+            is_probing: false,
             admitted: 0,
             replicated: 0,
             replicas: Vec::new(),
@@ -90,13 +109,18 @@ impl Claim {
     }
 
     /// Adds a request. `report` is the key's current usage on this node.
-    pub(super) fn enqueue_request(&mut self, now: Instant, id: RequestId, report: UsageReport) {
+    pub(super) fn enqueue_request(
+        &mut self,
+        now: Instant,
+        (id, cost): (RequestId, u32),
+        report: UsageReport,
+    ) {
         // While tokens are held, the total may include an admission whose outcome is still queued.
         if self.held.is_empty() && self.replicated == self.admitted {
             self.report = report;
         }
         self.report.level = report.level;
-        self.waiting.push_back((id, now));
+        self.waiting.push_back(Waiter { id, cost, since: now });
     }
 
     /// Moves the claim to the limit's new ID after a reload. The new ID selects other owners, so
@@ -106,19 +130,21 @@ impl Claim {
         self.replicas.clear();
     }
 
-    /// Records that a token was passed to a request.
-    pub(super) fn hold_token(&mut self, now: Instant) {
-        self.held.push_back(now);
+    /// Records that `cost` tokens were passed to a request.
+    pub(super) fn hold_tokens(&mut self, now: Instant, cost: u32) {
+        self.held.push_back((now, cost));
     }
 
     /// Records whether a request was admitted or released its token. The outcome is reported to the
     /// key's owners by `report_at`.
     pub(super) fn record_outcome(&mut self, outcome: TokenOutcome, report_at: Instant) {
-        if outcome.token != TokenUse::Unreserved {
-            self.held.pop_front();
+        if outcome.token != TokenUse::Unreserved
+            && let Some(index) = self.held.iter().position(|(_, cost)| *cost == outcome.cost)
+        {
+            self.held.remove(index);
         }
         if outcome.token != TokenUse::Released {
-            self.admitted += 1;
+            self.admitted += u64::from(outcome.cost);
             if outcome.report.total >= self.report.total {
                 self.report = outcome.report;
             }
@@ -128,15 +154,15 @@ impl Claim {
 
     /// Drops tokens and requests that have timed out, and returns those requests.
     pub(super) fn expire(&mut self, now: Instant) -> impl Iterator<Item = RequestId> {
-        self.held.retain(|since| now < *since + MAX_HOLD);
-        let expired = self.waiting.partition_point(|(_, since)| now >= *since + MAX_WAIT);
-        self.waiting.drain(..expired).map(|(id, _)| id)
+        self.held.retain(|(since, _)| now < *since + MAX_HOLD);
+        let expired = self.waiting.partition_point(|waiter| now >= waiter.since + MAX_WAIT);
+        self.waiting.drain(..expired).map(|waiter| waiter.id)
     }
 
     /// Postpones all timeouts by the time that this node was stalled.
     pub(super) fn postpone(&mut self, stall: Duration) {
-        self.waiting.iter_mut().for_each(|(_, since)| *since += stall);
-        self.held.iter_mut().for_each(|since| *since += stall);
+        self.waiting.iter_mut().for_each(|waiter| waiter.since += stall);
+        self.held.iter_mut().for_each(|(since, _)| *since += stall);
     }
 
     /// Returns the messages to send now for this key, each with its recipient. The granting node is
@@ -151,19 +177,23 @@ impl Claim {
     ) -> Vec<(Actor, ClaimRow)> {
         self.update_replicas(now, targets, is_responsive);
         self.report_at = self.report_at.filter(|at| now < *at);
-        let overdue = self.waiting.front().is_some_and(|(_, since)| now >= *since + FORCE_AFTER);
+        let overdue = self.waiting.front().is_some_and(|waiter| now >= waiter.since + FORCE_AFTER);
+        self.is_probing &= !self.waiting.is_empty();
+        let may_request = now >= self.retry_at && !self.is_probing;
+        let needed = self.waiting.iter().map(|waiter| waiter.cost).fold(0, u32::saturating_add);
+        let held = self.held.iter().map(|(_, cost)| *cost).fold(0, u32::saturating_add);
         let mut rows = Vec::new();
         for replica in &mut self.replicas {
             let is_grantor = Some(replica.node) == targets.grantor;
-            let wanted = if is_grantor && now >= self.retry_at { self.waiting.len() } else { 0 };
-            let held = if is_grantor || replica.reserved > 0 { self.held.len() } else { 0 };
+            let wanted = if is_grantor && may_request { needed } else { 0 };
+            let held = if is_grantor || replica.reserved > 0 { held } else { 0 };
             let row = ClaimRow {
                 key: self.report.key.0.to_be_bytes(),
                 total: self.report.total as u32,
                 unacked: (self.admitted - replica.admitted) as u32,
                 cached,
-                held: held as u32,
-                wanted: wanted as u32,
+                held,
+                wanted,
                 force: targets.failover || overdue,
                 forward: is_grantor && targets.owner_missing && self.replicated < self.admitted,
             };
@@ -174,10 +204,19 @@ impl Claim {
             // A request for tokens may replace a pure report, but never another request for tokens.
             let send = match replica.in_flight {
                 Some(in_flight) => wanted > 0 && in_flight.row.wanted == 0,
-                None => wanted > 0 || (outdated && self.report_at.is_none()),
+                None => {
+                    wanted > 0
+                        || (is_grantor && self.is_probing)
+                        || (outdated && self.report_at.is_none())
+                }
             };
             if send {
-                replica.in_flight = Some(InFlight { seq: None, admitted: self.admitted, row });
+                replica.in_flight = Some(InFlight {
+                    seq: None,
+                    admitted: self.admitted,
+                    row,
+                    to_grantor: is_grantor,
+                });
                 rows.push((replica.node, row));
             }
         }
@@ -220,19 +259,28 @@ impl Claim {
         if sent.row.forward {
             self.replicated = self.replicated.max(sent.admitted);
         }
-        let decided = if grant.retry { granted } else { sent.row.wanted };
-        let mut replies = Vec::new();
-        for position in 1..=decided {
-            let Some((id, _)) = self.waiting.pop_front() else { break };
-            if position <= granted {
-                self.hold_token(now);
-                replies.push((id, OwnerReply::Granted { level: level - f64::from(position) }));
-            } else {
+        self.is_probing &= !sent.to_grantor;
+        // After a grant, `level` also excludes reservations, which may still be released.
+        let is_level_final = sent.to_grantor && granted == 0;
+        let (mut undecided, mut assigned, mut replies) = (sent.row.wanted, 0, Vec::new());
+        self.waiting.retain(|&Waiter { id, cost, .. }| {
+            let was_requested = undecided > 0;
+            undecided = undecided.saturating_sub(cost);
+            let is_too_expensive = cost > 1 && level + ROUNDING_TOLERANCE < f64::from(cost);
+            if was_requested && cost <= granted - assigned {
+                assigned += cost;
+                self.held.push_back((now, cost));
+                replies.push((id, OwnerReply::Granted { level: level - f64::from(assigned) }));
+            } else if (was_requested && !grant.retry) || (is_level_final && is_too_expensive) {
                 replies.push((id, OwnerReply::Refused { level }));
+            } else {
+                self.is_probing |= was_requested && cost > 1 && granted > 0;
+                return true;
             }
-        }
-        if let Some((_, since)) = self.waiting.front().filter(|_| grant.retry) {
-            let waited = now.saturating_duration_since(*since);
+            false
+        });
+        if let Some(waiter) = self.waiting.front().filter(|_| grant.retry) {
+            let waited = now.saturating_duration_since(waiter.since);
             self.retry_at = now + (waited / 8).clamp(MIN_RETRY, MAX_RETRY);
         }
         replies

@@ -20,8 +20,8 @@ const GRACE_PERIOD: Duration = Duration::from_millis(10);
 /// not cause a limit to be exceeded.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request and the channel for its reply.
-pub(in crate::cluster) type QueuedRequest = (OwnerRequest, oneshot::Sender<OwnerReply>);
+/// A request, its cost in tokens, and the channel for its reply.
+pub(in crate::cluster) type QueuedRequest = ((OwnerRequest, u32), oneshot::Sender<OwnerReply>);
 
 /// The workers' side of the channel.
 pub(in crate::cluster) struct RequestQueue {
@@ -60,11 +60,15 @@ impl RequestQueue {
 }
 
 impl OwnerClient for RequestQueue {
+    fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
+        self.ask_tokens(request, 1)
+    }
+
     /// Passes a worker's request to the gossip agent, and waits for the reply of the key's owner.
     /// Resolves to `OwnerReply::Nobody` if the queue is full, or the agent stalls or restarts.
-    fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
+    fn ask_tokens(&self, request: OwnerRequest, cost: u32) -> OwnerFuture<'_> {
         let (reply_tx, mut reply_rx) = oneshot::channel();
-        if self.requests.try_send((request, reply_tx)).is_err() {
+        if self.requests.try_send(((request, cost), reply_tx)).is_err() {
             self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
         }
@@ -144,7 +148,7 @@ mod tests {
         clock.record_run(Duration::from_millis(20));
         let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
             let (request, reply_tx) = requests.recv().await.unwrap();
-            assert_eq!(request, PERMITS);
+            assert_eq!(request, (PERMITS, 1));
             reply_tx.send(OwnerReply::Granted { level: 3.0 }).unwrap();
         });
         assert_eq!(reply, OwnerReply::Granted { level: 3.0 });

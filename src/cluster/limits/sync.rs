@@ -23,6 +23,7 @@ mod claims;
 mod exchange;
 mod grants;
 mod handover;
+mod keys;
 mod legacy;
 mod levels;
 mod limit_tables;
@@ -37,6 +38,7 @@ use std::time::{Duration, Instant};
 use self::catch_up::CatchUp;
 use self::claims::Claims;
 use self::handover::Handover;
+use self::keys::Moves;
 use self::legacy::LegacyRequest;
 use self::levels::ReportSource;
 use self::limit_tables::{ForeignLimits, LimitTable};
@@ -108,6 +110,7 @@ pub struct LimitSync {
     /// Links of the usage protocol.
     peers: Links,
     claims: Claims,
+    moves: Moves,
     legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     reservations: Reservations,
     catch_up: CatchUp,
@@ -164,6 +167,7 @@ impl LimitSync {
             placed_for_legacy: None,
             peers: Links::new(local, now),
             claims: Claims::default(),
+            moves: Moves::default(),
             legacy_requests: BTreeMap::new(),
             reservations: Reservations::default(),
             catch_up: CatchUp::default(),
@@ -279,6 +283,7 @@ impl LimitSync {
         self.detect_stall(now);
         self.expire_reservations(now, levels);
         self.expire_fetches(now);
+        self.expire_moves(now);
         let interval_elapsed = now >= self.next_interval;
         let mut has_more = false;
         if budget_bytes > 0 {

@@ -217,7 +217,10 @@ impl GossipMachine {
                     self.record_rejected(now, from, reason);
                 }
             }
-            Input::Request { id, request } => self.start_request(now, id, request),
+            Input::Request { id, request } => self.start_request(now, id, request, 1),
+            Input::WeightedRequest { id, request, cost } => {
+                self.start_request(now, id, request, cost)
+            }
             Input::Seeds(addresses) => {
                 self.set_seeds(&addresses);
                 self.request_join(now, &addresses);

@@ -3,15 +3,32 @@
 use std::time::Instant;
 
 use super::{GossipMachine, Output};
+use crate::base::{KeyHash, LimitId};
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::limits::sync::Snapshot;
 use crate::cluster::limits::usage_file::UsageFileError;
 use crate::traffic::{CapKey, OwnerReply, OwnerRequest, UsageReport};
 
 impl GossipMachine {
-    /// Releases a token whose grant could not be delivered, because the client has disconnected.
-    pub fn release_token(&mut self, now: Instant, report: UsageReport) {
-        self.limit_sync.release_token(now, report);
+    /// Returns the tokens used by each of `keys` according to this node's owner tables. With
+    /// `reset`, their buckets are refilled afterward.
+    pub fn key_usage(
+        &mut self,
+        now: Instant,
+        keys: &[(LimitId, KeyHash)],
+        reset: bool,
+    ) -> Vec<f64> {
+        let levels = &*self.deps.levels;
+        let used = keys.iter().map(|key| self.limit_sync.tokens_used(now, *key, levels)).collect();
+        if reset {
+            keys.iter().for_each(|key| self.limit_sync.reset_key(now, *key, levels));
+        }
+        used
+    }
+
+    /// Releases tokens whose grant could not be delivered, because the client has disconnected.
+    pub fn release_token(&mut self, now: Instant, report: UsageReport, cost: u32) {
+        self.limit_sync.release_token(now, report, cost);
     }
 
     /// Adds the next batch of this node's rate limit counters to `snapshot`, which is saved to
@@ -31,7 +48,13 @@ impl GossipMachine {
 
     /// Starts a worker's request for a rate limit token or for concurrency permits from the node
     /// that owns the key. Replies `Nobody` immediately if the request cannot be tracked or sent.
-    pub(super) fn start_request(&mut self, now: Instant, id: RequestId, request: OwnerRequest) {
+    pub(super) fn start_request(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        request: OwnerRequest,
+        cost: u32,
+    ) {
         if !self.requests.open(now, id, &request) {
             self.outputs.push_back(Output::Reply { id, reply: OwnerReply::Nobody });
             return;
@@ -45,7 +68,7 @@ impl GossipMachine {
                 // Other requests may have been admitted while this one was queued. With its older
                 // total, the owner would take those admissions for tokens that are still unused.
                 let current = self.deps.usage.report(now, report.limit, report.key);
-                self.limit_sync.request_token(now, id, current.unwrap_or(report));
+                self.limit_sync.request_token(now, id, current.unwrap_or(report), cost);
             }
             OwnerRequest::Permits { limit, key, cap } => {
                 self.request_permits(now, id, CapKey { limit, key }, cap);

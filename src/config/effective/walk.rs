@@ -148,6 +148,12 @@ impl Walker<'_> {
                     false => entries,
                 })
             }
+            // The key of a rate limit is shown as a string unless it is a combination.
+            (Kind::OneOrMore(item), Yaml::Sequence(items))
+                if field.ends_with(".key") && items.len() == 1 =>
+            {
+                return self.explicit_node(item, &items[0], filled, field, mode);
+            }
             (
                 Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item),
                 Yaml::Sequence(items),

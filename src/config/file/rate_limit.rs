@@ -1,7 +1,10 @@
-//! The `rate_limit:` section.
+//! The `rate_limit:` and `shared_limits:` sections.
+
+use std::collections::BTreeMap;
 
 use super::*;
-use crate::config::schema::parsers::header_name;
+use crate::config::error::{Problem, quote};
+use crate::config::schema::parsers::non_empty;
 use crate::traffic;
 
 section! {
@@ -31,7 +34,38 @@ section! {
         shadow: bool => optional(Bool);
         max_keys: u32 = traffic::MAX_KEYS => optional(Int(1, 1 << 26));
         headers: bool => optional(Bool), omit_if "is_false";
+        overrides: Items<LimitOverride> => optional(List(&Section(LimitOverride::KEYS))),
+            omit_if "Vec::is_empty";
+        overrides_file: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
     }
+}
+
+section! {
+    /// An item of `overrides:`. The schema check also accepts a mapping from keys to items.
+    struct LimitOverride {
+        key: Option<String> => required(Kind::Secret(non_empty));
+        limit: Option<u32> => optional(COUNT);
+        window: Option<Scalar<Duration>> => optional(TIMEOUT);
+        requests_per_second: Option<f64> => optional(Kind::Rate);
+        burst: Option<u32> => optional(COUNT);
+        exempt: bool => optional(Bool);
+    }
+}
+
+/// The limits of `shared_limits:` by name. A rejected or disabled limit is `None`.
+pub(in crate::config) type SharedLimits = BTreeMap<String, Option<RateLimit>>;
+
+pub(super) const SHARED_LIMITS: Kind = Kind::Map(shared_limit_name, &Section(RateLimit::KEYS));
+
+/// Checks the name of a shared limit. It starts with a letter, because `rule#2` already names the
+/// second limit of a rule.
+pub(super) fn shared_limit_name(text: &str) -> Result<(), Problem> {
+    let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.len() <= 64
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let hint = "write up to 64 letters, digits, `-` and `_`, starting with a letter";
+    let problem = || Problem::new(format!("{} is not a valid limit name", quote(text)), hint);
+    is_valid.then_some(()).ok_or_else(problem)
 }
 
 const FULL_RATE: &str = "each side of a network partition allows the full rate";
@@ -54,51 +88,3 @@ keywords! {
     enum OnIsolated { LocalFull = "local_full", LocalShare = "local_share", Deny = "deny" }
 }
 keywords! { enum Action { Reject = "reject", Drop = "drop", Delay = "delay" } }
-
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(from = "String", into = "String")]
-pub(in crate::config) enum LimitKey {
-    Client,
-    Rule,
-    Identity,
-    User,
-    /// The value of the header with this lowercase name.
-    Header(String),
-}
-
-impl LimitKey {
-    const KIND: Kind = Words(&[
-        Word::Name("client"),
-        Word::Name("rule"),
-        Word::Name("identity"),
-        Word::Name("user"),
-        Word::Prefix("header:", "\"header:NAME\"", header_name),
-    ]);
-}
-
-impl From<String> for LimitKey {
-    /// Parses `rate_limit.key`. The schema has already rejected unknown values.
-    fn from(text: String) -> Self {
-        match text.as_str() {
-            "rule" => LimitKey::Rule,
-            "identity" => LimitKey::Identity,
-            "user" => LimitKey::User,
-            other => match other.strip_prefix("header:") {
-                Some(name) => LimitKey::Header(name.to_ascii_lowercase()),
-                None => LimitKey::Client,
-            },
-        }
-    }
-}
-
-impl From<LimitKey> for String {
-    fn from(key: LimitKey) -> Self {
-        match key {
-            LimitKey::Client => "client".to_owned(),
-            LimitKey::Rule => "rule".to_owned(),
-            LimitKey::Identity => "identity".to_owned(),
-            LimitKey::User => "user".to_owned(),
-            LimitKey::Header(name) => format!("header:{name}"),
-        }
-    }
-}

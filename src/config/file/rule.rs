@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::Ratio;
 use crate::config::schema::parsers::{route_name, route_path};
+use crate::traffic::request_limits::MAX_COST;
 use crate::upstream::PoolPlan;
 
 rule_and_route! {
@@ -39,6 +40,12 @@ rule_and_route! {
     #[serde(serialize_with = "single_or_list")]
     shared rate_limit: Items<RateLimit>
         => guard(OneOrMore(&Section(RateLimit::KEYS)), "there is no rate limit");
+    rule shared_limits: SharedLimits
+        => guard(SHARED_LIMITS, "there are no shared limits").http_only(),
+        omit_if "SharedLimits::is_empty";
+    route use_limits: Items<String>
+        => guard(OneOrMore(&Text(shared_limit_name)), "no shared limit applies to the route");
+    route cost: Option<u32> => optional(Int(1, MAX_COST as u64));
     shared connection_limit: ConnectionLimit
         => guard(AnyOf(&["per_client", "total"], ConnectionLimit::KEYS), NO_CONNECTION_LIMIT);
     shared bandwidth_limit: Option<BandwidthLimit>

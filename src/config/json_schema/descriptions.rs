@@ -65,6 +65,7 @@ impl Reference {
             ("backends" | "auth" | "health_check", "tls") => {
                 Scope { section: "backend_tls", prefix: String::new() }
             }
+            (_, "shared_limits") => Scope { section: "rate_limit", prefix: String::new() },
             _ if scope.has_subsections() && self.0.contains_key(key) => {
                 Scope { section: key, prefix: String::new() }
             }

@@ -82,6 +82,24 @@ impl ConfigScalar for Timestamp {
     }
 }
 
+/// A window in the largest unit that divides it: "day", "90 seconds".
+pub(in crate::config) fn format_window(window: Duration) -> String {
+    const SECOND: u128 = 1_000_000_000;
+    const UNITS: [(&str, u128); 5] = [
+        ("day", 86_400 * SECOND),
+        ("hour", 3600 * SECOND),
+        ("minute", 60 * SECOND),
+        ("second", SECOND),
+        ("millisecond", SECOND / 1000),
+    ];
+    let nanos = window.as_nanos();
+    match UNITS.into_iter().find(|(_, length)| nanos.is_multiple_of(*length)) {
+        Some((unit, length)) if nanos == length => unit.to_owned(),
+        Some((unit, length)) => format!("{} {unit}s", nanos / length),
+        None => humantime::format_duration(window).to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

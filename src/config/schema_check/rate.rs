@@ -32,7 +32,7 @@ const NOUNS: &[&str] =
 
 /// Whether these are the keys of a `rate_limit`.
 fn is_rate_limit(keys: &[Key]) -> bool {
-    keys.iter().any(|key| key.name == "requests_per_second")
+    keys.iter().any(|key| key.name == "connections_per_second")
 }
 
 /// The key that `name` is an alias for.

@@ -11,7 +11,7 @@ use crate::config::schema::{Kind, Word};
 use crate::config::yaml::{SpannedNode, Value};
 
 /// Validates a scalar against its schema type, and returns it as a typed YAML value.
-pub(super) fn check_scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Problem> {
+pub(in crate::config) fn check_scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Problem> {
     let Value::Scalar { text: verbatim, .. } = &node.value else {
         return Err(type_mismatch(describe_kind(kind), node));
     };

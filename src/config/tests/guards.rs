@@ -31,6 +31,8 @@ rule.rate_limit.connections_per_second rule.rate_limit.burst rule.rate_limit.typ
 rule.rate_limit.limit rule.rate_limit.window rule.rate_limit.scope rule.rate_limit.key rule.rate_limit.consistency
 rule.rate_limit.action rule.rate_limit.status rule.rate_limit.delay_queue rule.rate_limit.delay_max rule.rate_limit.ipv6_prefix
 rule.rate_limit.exempt rule.rate_limit.shadow rule.rate_limit.max_keys rule.rate_limit.headers rule.bandwidth_limit.enabled
+rule.rate_limit.overrides rule.rate_limit.overrides_file rule.rate_limit.overrides.limit rule.rate_limit.overrides.window
+rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.handshake_timeout
 rule.tls.routes

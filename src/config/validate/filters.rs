@@ -5,8 +5,8 @@ mod cors;
 
 use std::collections::HashMap;
 
-use super::Diagnostics;
 use super::context::RuleContext;
+use super::{Diagnostics, quotas};
 use crate::base::RuleName;
 use crate::config::file::{self, File};
 use crate::proxy::RulePlan;
@@ -28,6 +28,8 @@ pub(super) fn plans(
             RuleContext { rule, rule_path: &path, name: &plan.name, path: &path, clustered };
         let cache = CacheContext::new(file, plan, context, diagnostics);
         let base = for_rule(&cache, context, diagnostics);
+        let shared_limits = quotas::shared_limits(context, diagnostics);
+        let rule_limits = plan.http.as_ref().map_or(&[][..], |http| &http.rate_limits[..]);
         let mut routes = Vec::with_capacity(rule.routes.len());
         // The plan also omits rejected routes, so the indexes agree.
         let route_configs = rule.routes.iter().enumerate();
@@ -38,11 +40,18 @@ pub(super) fn plans(
             let name = super::http::full_name(&plan.name, &route_plan.name);
             let context =
                 RuleContext { name: &name, path: &format!("{path}.routes[{j}]"), ..context };
-            routes.push(for_route((route, route_plan), (&base, &cache), context, diagnostics));
+            let mut settings =
+                for_route((route, route_plan), (&base, &cache), context, diagnostics);
+            let limits = (rule_limits, &shared_limits[..]);
+            settings.quotas = quotas::for_route((route, route_plan), limits, context, diagnostics);
+            routes.push(settings);
         }
         let is_cached = routes.iter().chain([&base]).any(|settings| settings.cache.is_some());
         let cache_size = is_cached.then_some(cache.max_size);
-        plans.insert(plan.name.clone(), RuleFilterSettings { rule: base, routes, cache_size });
+        plans.insert(
+            plan.name.clone(),
+            RuleFilterSettings { rule: base, routes, cache_size, shared_limits },
+        );
     }
     plans
 }
@@ -55,7 +64,11 @@ fn for_rule(
 ) -> FilterSettings {
     let rule = context.rule;
     let cors = cors::plan(rule.cors.as_ref(), None, &rule.response_headers, context, diagnostics);
-    FilterSettings { cors, cache: cache.for_rule(context, diagnostics) }
+    FilterSettings {
+        cors,
+        cache: cache.for_rule(context, diagnostics),
+        quotas: quotas::for_rule(context, diagnostics),
+    }
 }
 
 /// Builds the HTTP filter settings of a route, which inherits the rule's settings in `base`.
@@ -67,5 +80,9 @@ fn for_route(
 ) -> FilterSettings {
     let (config, edits) = (route.cors.as_ref(), &route.response_headers);
     let cors = cors::plan(config, base.cors.as_ref(), edits, context, diagnostics);
-    FilterSettings { cors, cache: cache.for_route(route, plan, context, diagnostics) }
+    FilterSettings {
+        cors,
+        cache: cache.for_route(route, plan, context, diagnostics),
+        ..FilterSettings::default()
+    }
 }

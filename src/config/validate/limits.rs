@@ -25,40 +25,68 @@ pub(super) fn rate_limits(
     for (i, limit) in limits.iter().enumerate() {
         let Some(limit) = limit else { continue };
         let key = if is_list { format!("rate_limit[{i}]") } else { "rate_limit".to_owned() };
-        if limit.key == file::LimitKey::Identity {
-            authorization::require_identity(context, &format!("{key}.key"), diagnostics);
-        }
-        let Some(mut plan) = rate_limit(limit, context, &context.field(&key), diagnostics) else {
-            continue;
-        };
-        let header = match &limit.key {
-            file::LimitKey::Header(name) => Some(name.as_str().into()),
-            _ => None,
-        };
-        let per_user = limit.key == file::LimitKey::User;
+        let Some(mut plan) = request_limit(limit, &key, context, diagnostics) else { continue };
         // The first limit uses the rule's ID for compatibility. The others are identified by what
         // they count, so that they keep their counters when the list changes.
-        let mut name = context.name.to_string();
         if !plans.is_empty() {
             let has_same_key = |other: &&RequestLimitPlan| {
-                other.limit.key == plan.key && other.header == header && other.per_user == per_user
+                other.limit.key == plan.limit.key
+                    && other.header == plan.header
+                    && other.per_user == plan.per_user
             };
             let ordinal = plans.iter().filter(has_same_key).count();
-            plan.id =
-                plan.id.part(&format!("rate_limit {} {ordinal}", String::from(limit.key.clone())));
-            name = format!("{name}#{}", plans.len() + 1);
+            plan.limit.id = plan.limit.id.part(&format!("rate_limit {} {ordinal}", limit.key));
+            plan.name = format!("{}#{}", context.name, plans.len() + 1).into();
         }
-        let advertise_quota = limit.headers;
-        plans.push(RequestLimitPlan {
-            name: name.as_str().into(),
-            limit: plan,
-            header,
-            per_user,
-            advertise_quota,
-            status: limit.status.unwrap_or(429),
-        });
+        plans.push(plan);
     }
     plans
+}
+
+/// Builds the plan of the limit under `key`, with the name and ID of its rule or route.
+pub(super) fn request_limit(
+    limit: &file::RateLimit,
+    key: &str,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<RequestLimitPlan> {
+    if limit.key.parts().contains(&file::LimitKey::Identity) {
+        authorization::require_identity(context, &format!("{key}.key"), diagnostics);
+    }
+    check_combination(&limit.key, &context.field(&format!("{key}.key")), diagnostics);
+    let header = match &limit.key {
+        file::LimitKey::Header(name) => Some(name.as_str().into()),
+        file::LimitKey::Cookie(_) | file::LimitKey::Query(_) | file::LimitKey::Combination(_) => {
+            Some(limit.key.to_string().into())
+        }
+        _ => None,
+    };
+    Some(RequestLimitPlan {
+        name: context.name.to_string().into(),
+        limit: rate_limit(limit, context, &context.field(key), diagnostics)?,
+        header,
+        per_user: limit.key == file::LimitKey::User,
+        advertise_quota: limit.headers,
+        status: limit.status.unwrap_or(429),
+    })
+}
+
+/// Checks that the parts of a combined key are distinct, and known before authentication.
+fn check_combination(key: &file::LimitKey, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    const MAX_PARTS: usize = 8;
+    let file::LimitKey::Combination(parts) = key else { return };
+    if parts.is_empty() || parts.len() > MAX_PARTS {
+        let hint = format!("list 1 to {MAX_PARTS} keys");
+        return diagnostics.error(field, format!("has {} parts", parts.len()), hint);
+    }
+    for (index, part) in parts.iter().enumerate() {
+        if matches!(part, file::LimitKey::Rule | file::LimitKey::User) {
+            let message = format!("`{part}` cannot be combined with other keys");
+            diagnostics.error(field, message, "give it a limit of its own");
+        } else if parts[..index].contains(part) {
+            diagnostics.error(field, format!("`{part}` appears twice"), "keep one of them");
+        }
+    }
 }
 
 /// Builds the plan of one rate limit. Returns `None` if its rate is missing or invalid.
@@ -96,12 +124,10 @@ fn rate_limit(
             _ => LimitScope::Node,
         },
         key: match &limit.key {
-            // A request without the header or a user is counted by client address.
-            file::LimitKey::Client | file::LimitKey::Header(_) | file::LimitKey::User => {
-                LimitKey::Client
-            }
             file::LimitKey::Rule => LimitKey::Rule,
             file::LimitKey::Identity => LimitKey::Identity,
+            // A request that lacks the value of any other key is counted by client address.
+            _ => LimitKey::Client,
         },
         action: match limit.action {
             file::Action::Reject => Action::Reject,

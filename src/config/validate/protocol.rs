@@ -26,7 +26,10 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
     let requires_http = |limit: &file::RateLimit| {
-        limit.headers || matches!(limit.key, LimitKey::Header(_) | LimitKey::User)
+        let has_overrides = !limit.overrides.is_empty() || limit.overrides_file.is_some();
+        let has_tcp_key =
+            matches!(limit.key, LimitKey::Client | LimitKey::Rule | LimitKey::Identity);
+        limit.headers || has_overrides || !has_tcp_key
     };
     let limits = || rule.rate_limit.iter().flatten();
     let http_keys = file::Rule::KEYS.iter().filter(|key| key.http_only).map(|key| key.name);

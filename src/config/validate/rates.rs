@@ -1,10 +1,9 @@
 //! Rate limits as they were written, for display. The plan stores a token bucket as tokens per
 //! second, which does not distinguish "60 per minute" from "1 per second".
 
-use std::time::Duration;
-
 use crate::config::file::{File, Items, RateLimit};
 use crate::config::plan::WrittenRates;
+use crate::config::scalars::format_window;
 use crate::proxy::RulePlan;
 use crate::traffic::LimitPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
@@ -19,6 +18,12 @@ pub(super) fn collect(file: &File, rules: &[(usize, RulePlan)]) -> WrittenRates 
             continue;
         };
         add(&mut rates, &config.rate_limit, limits(&http.rate_limits));
+        for (name, limit) in &config.shared_limits {
+            let text = limit.as_ref().and_then(format_rate);
+            rates
+                .0
+                .extend(text.map(|text| (super::quotas::shared_limit_id(&rule.name, name), text)));
+        }
         for (config, route) in config.routes.iter().flatten().zip(&http.routes) {
             add(&mut rates, &config.rate_limit, limits(&route.rate_limits));
         }
@@ -44,23 +49,5 @@ fn format_rate(limit: &RateLimit) -> Option<String> {
     match limit.requests_per_second {
         Some(rate) => Some(format!("{rate} per second")),
         None => Some(format!("{} per {}", limit.limit?, format_window(limit.window.as_ref()?.0))),
-    }
-}
-
-/// A window in the largest unit that divides it: "day", "90 seconds".
-fn format_window(window: Duration) -> String {
-    const SECOND: u128 = 1_000_000_000;
-    const UNITS: [(&str, u128); 5] = [
-        ("day", 86_400 * SECOND),
-        ("hour", 3600 * SECOND),
-        ("minute", 60 * SECOND),
-        ("second", SECOND),
-        ("millisecond", SECOND / 1000),
-    ];
-    let nanos = window.as_nanos();
-    match UNITS.into_iter().find(|(_, length)| nanos.is_multiple_of(*length)) {
-        Some((unit, length)) if nanos == length => unit.to_owned(),
-        Some((unit, length)) => format!("{} {unit}s", nanos / length),
-        None => humantime::format_duration(window).to_string(),
     }
 }

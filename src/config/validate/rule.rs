@@ -47,7 +47,8 @@ pub(super) fn plans(
         }
         if clustered
             && rule.name.is_none()
-            && (rule.rate_limit.iter().any(Option::is_some) || has_cluster_wide_limit(rule))
+            && (rule.rate_limit.iter().chain(rule.shared_limits.values()).any(Option::is_some)
+                || has_cluster_wide_limit(rule))
             && rule.listen.iter().flatten().any(|listen| !listen.0.ip().is_unspecified())
         {
             let message = "the rule has a cluster-wide limit but no name; nodes match limits by \

@@ -47,7 +47,7 @@ fn api_limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) ->
         algorithm: algorithm.to_owned(),
         counts: unit.to_owned(),
         rate,
-        rate_text: rates.text(plan.id).to_owned(),
+        rate_text: rates.text(limiter.configured_id()).to_owned(),
         burst,
         admitted: counts.admitted,
         refused: counts.refused,

@@ -1,6 +1,7 @@
 //! Builds the routes of a rule, and reuses unchanged pools, limits and counters.
 
 use std::collections::HashMap;
+use std::slice;
 use std::sync::Arc;
 
 use crate::net::prefetch;
@@ -9,7 +10,9 @@ use crate::proxy::http::RuleCache;
 use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
-use crate::traffic::request_limits::{PreviousLimits, RequestLimit, RequestLimitPlan, load_limits};
+use crate::traffic::request_limits::{
+    OverridePlan, PreviousLimits, RequestLimit, RequestLimitPlan, load_limits,
+};
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 use crate::upstream::{Pool, PoolPlan};
 
@@ -33,17 +36,16 @@ pub(super) fn build(
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpPlanError> {
     let previous = PreviousRule::new(old);
-    let limits = |plans: &[RequestLimitPlan]| previous.limits(plans, deps);
     let mut auth = Authenticators::new(previous.rule, deps);
-    let rule_limits = limits(&http.rate_limits);
-    let routes = http.routes.iter().map(|route| RouteParts {
+    let (rule_limits, route_limits) = previous.all_limits(http, filters, deps);
+    let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
         pools: match &route.action {
             RouteAction::Forward(groups) => {
                 groups.iter().map(|group| previous.pool(&group.pool, pools, deps)).collect()
             }
             _ => Vec::new(),
         },
-        limits: rule_limits.iter().cloned().chain(limits(&route.rate_limits)).collect(),
+        limits,
         caps: previous.caps(route, ipv6_prefix(plan), deps),
         client_pacers: previous.client_pacers(route, ipv6_prefix(plan), deps),
         auth: auth.get_or_create(route.options.auth.as_ref()),
@@ -79,6 +81,8 @@ pub(super) fn build(
     Ok(rule)
 }
 
+type Limits = Vec<Arc<RequestLimit>>;
+
 /// The reusable parts of the previous version of a rule.
 struct PreviousRule<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
@@ -109,11 +113,49 @@ impl<'a> PreviousRule<'a> {
         }
     }
 
-    /// Builds the request rate limits for `plans`, reusing the previous limits where possible.
-    fn limits(&self, plans: &[RequestLimitPlan], deps: &RuleDeps) -> Vec<Arc<RequestLimit>> {
+    /// Builds the rule's own rate limits, and for each route all limits that apply to it.
+    fn all_limits(
+        &self,
+        http: &HttpPlan,
+        filters: &RuleFilterSettings,
+        deps: &RuleDeps,
+    ) -> (Limits, Vec<Limits>) {
+        let rule_limits = self.limits(&http.rate_limits, &filters.rule.quotas.overrides, deps);
+        let shared = filters.shared_limits.iter().flat_map(|limit| {
+            self.limits(slice::from_ref(&limit.plan), slice::from_ref(&limit.overrides), deps)
+        });
+        let shared: Limits = shared.collect();
+        let mut max_costs: HashMap<_, (Arc<RequestLimit>, u32)> = HashMap::new();
+        let mut route_limits = Vec::with_capacity(http.routes.len());
+        for (index, route) in http.routes.iter().enumerate() {
+            let quotas = &filters.route(index).quotas;
+            let mut limits = rule_limits.clone();
+            limits.extend(self.limits(&route.rate_limits, &quotas.overrides, deps));
+            limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));
+            for limit in &limits {
+                let entry = max_costs.entry(Arc::as_ptr(limit));
+                let (_, max_cost) = entry.or_insert_with(|| (Arc::clone(limit), 1));
+                *max_cost = quotas.cost.max(*max_cost);
+            }
+            route_limits.push(limits);
+        }
+        max_costs.values().for_each(|(limit, cost)| limit.set_max_cost(*cost));
+        (rule_limits, route_limits)
+    }
+
+    /// Builds the request rate limits for `plans` with their `overrides`, reusing the previous
+    /// limits where possible.
+    fn limits(
+        &self,
+        plans: &[RequestLimitPlan],
+        overrides: &[Option<Arc<OverridePlan>>],
+        deps: &RuleDeps,
+    ) -> Limits {
         let (keys, origin) = ((deps.salt, deps.secret), clock_origin());
         let create = |plan| RequestLimit::new(plan, keys, origin, prefetch);
-        load_limits(plans, &self.limits, origin, create)
+        let limits = load_limits(plans, &self.limits, origin, create).into_iter().enumerate();
+        let overrides = |index: usize| overrides.get(index).and_then(Option::as_ref);
+        limits.map(|(index, limit)| limit.with_overrides(overrides(index), origin)).collect()
     }
 
     /// Builds the route's concurrency limits, carrying over the state of the previous ones.

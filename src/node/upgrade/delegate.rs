@@ -41,9 +41,14 @@ impl TokenDelegate {
 
 impl OwnerClient for TokenDelegate {
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
+        self.ask_tokens(request, 1)
+    }
+
+    fn ask_tokens(&self, request: OwnerRequest, cost: u32) -> OwnerFuture<'_> {
         Box::pin(async move {
             let OwnerRequest::Token(report) = request else { return OwnerReply::Nobody };
-            let request = Request::Token { limit: report.limit, key: report.key };
+            let cost = (cost > 1).then_some(cost);
+            let request = Request::Token { limit: report.limit, key: report.key, cost };
             match timeout(TOKEN_TIMEOUT, self.request_token(request)).await {
                 Ok(Some(TokenReply { granted: true, level })) => OwnerReply::Granted { level },
                 Ok(Some(TokenReply { granted: false, level })) => OwnerReply::Refused { level },
@@ -57,11 +62,11 @@ impl OwnerClient for TokenDelegate {
 /// process decides from its own table.
 pub(super) async fn grant_token(
     limiters: Arc<LimiterRegistry>,
-    (limit, key): (LimitId, KeyHash),
+    (limit, key, cost): (LimitId, KeyHash, u32),
     responder: Responder,
 ) {
     let reply = match limiters.find(limit) {
-        Some(limiter) => limiter.grant_delegated(key, time::now).await,
+        Some(limiter) => limiter.grant_delegated(key, cost, time::now).await,
         None => OwnerReply::Nobody,
     };
     match reply {

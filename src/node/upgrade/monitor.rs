@@ -47,9 +47,9 @@ impl OldProcess {
                 return;
             };
             match request {
-                Request::Token { limit, key } => {
+                Request::Token { limit, key, cost } => {
                     let limiters = Arc::clone(&node.rule_deps.limiters);
-                    tokio::spawn(grant_token(limiters, (limit, key), responder));
+                    tokio::spawn(grant_token(limiters, (limit, key, cost.unwrap_or(1)), responder));
                 }
                 Request::Commit => {
                     node.enforce_old_process_limit();

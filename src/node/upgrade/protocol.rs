@@ -43,8 +43,14 @@ pub(super) enum Request {
     /// To an old process: the attached descriptor is the link to the new current process.
     Switch,
 
-    /// From an old process: take a token of a rate limit. Returns a [`TokenReply`].
-    Token { limit: LimitId, key: KeyHash },
+    /// From an old process: take `cost` tokens of a rate limit, by default one. Returns a
+    /// [`TokenReply`].
+    Token {
+        limit: LimitId,
+        key: KeyHash,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cost: Option<u32>,
+    },
     /// From an old process: these are the final metrics. The reply is empty.
     Exit(MetricTotals),
 }

@@ -41,6 +41,7 @@ pub(super) use context::{HeadersContext, RequestContext};
 use cors::{CorsFilter, CorsPolicy, Preflights};
 pub(super) use hooks::RoutingContext;
 use rate_limit::RateLimitFilter;
+pub use rate_limit::{QuotaSettings, SharedLimit};
 pub(super) use response::{Response, ResponseSource};
 pub(super) use sticky::sticky_pool;
 
@@ -54,6 +55,8 @@ pub struct FilterSettings {
     pub cors: Option<Arc<CorsPolicy>>,
     /// `None` if the route does not use the cache.
     pub cache: Option<CacheSettings>,
+    /// The cost of a request, and the overrides and shared limits that apply to it.
+    pub quotas: QuotaSettings,
 }
 
 /// The filter settings of a rule and of its routes.
@@ -67,6 +70,8 @@ pub struct RuleFilterSettings {
     pub routes: Vec<FilterSettings>,
     /// The `max_size` of the rule's cache. `None` if no route uses it.
     pub cache_size: Option<u64>,
+    /// The limits that routes can share.
+    pub shared_limits: Vec<SharedLimit>,
 }
 
 impl RuleFilterSettings {
@@ -131,7 +136,7 @@ impl Filter {
         let options = &plan.options;
         let filters = [
             Some(Filter::Access(AccessFilter::new(plan))),
-            RateLimitFilter::new(options, parts).map(Filter::RateLimit),
+            RateLimitFilter::new(options, parts, &settings.quotas).map(Filter::RateLimit),
             AuthFilter::new(options, parts).map(Filter::Auth),
             parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency),
             options.sticky.is_some().then_some(Filter::Sticky),

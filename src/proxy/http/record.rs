@@ -54,7 +54,8 @@ impl<'c> RequestRecord<'c> {
     pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
         let log_fields = request.is_logged.then(|| {
             let route = request.route.as_ref().map(|route| Arc::clone(&route.name));
-            let strings = RequestStrings::new(&request.head, request.host());
+            let secrets = rule.http.as_ref().map_or(&[][..], |http| &http.key_parameters[..]);
+            let strings = RequestStrings::new(&request.head, request.host(), secrets);
             let version = request.head.version;
             Box::new(LogFields {
                 details: RequestDetails { strings, version, route, ..Default::default() },

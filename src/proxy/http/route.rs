@@ -118,7 +118,7 @@ impl Route {
             sticky: sticky.map(|(plan, pool)| {
                 StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)
             }),
-            protections: Protection::for_route(plan, &parts.limits),
+            protections: Protection::for_route(plan, &parts.limits, &settings.quotas),
             matches_delimiter: matches_delimiter(&plan.matches),
             // A connection that starts with a PROXY header is for a single client.
             keeps_connections: options.reuse_backends

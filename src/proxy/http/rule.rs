@@ -43,6 +43,8 @@ pub struct HttpRule {
     /// The edits for responses to requests without a route.
     pub(super) response_edits: RouteEdits,
     pub(super) filters: RuleFilters,
+    /// The query parameters by which any limit counts. The access log masks their values.
+    pub(super) key_parameters: Vec<Box<str>>,
     filter_settings: RuleFilterSettings,
     /// The source of http-01 responses.
     managed: Option<Arc<ManagedCertificates>>,
@@ -91,6 +93,9 @@ impl HttpRule {
         let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header =
             matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
+        let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
+        let key_parameters: HashSet<Box<str>> =
+            limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
         let filters = RuleFilters::new(plan, settings, cache);
         let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
             Route::new(plan, parts, settings, &filters, &identity_headers).map(Arc::new)
@@ -115,6 +120,7 @@ impl HttpRule {
             fallback: fallback.transpose()?,
             response_edits: RouteEdits::new(&plan.response_headers)?,
             filters,
+            key_parameters: key_parameters.into_iter().collect(),
             filter_settings: settings.clone(),
             managed: None,
             unrouted: Arc::default(),

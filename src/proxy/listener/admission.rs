@@ -140,7 +140,8 @@ async fn query_owners(
             RequestDecision::Admit => return Ok(shadow_rejections),
             RequestDecision::Reject(exceeded) => return Err(exceeded),
             RequestDecision::QueryOwner { limit, request } => {
-                let reply = limits.get(limit).limiter().asker().ask(request).await;
+                let reply =
+                    limits.get(limit).limiter().asker().ask_tokens(request, limits.cost()).await;
                 decision = pending.apply_reply(limit, request, reply, time::now());
                 shadow_rejections = pending.shadow_rejections();
             }

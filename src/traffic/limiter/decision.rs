@@ -5,6 +5,7 @@
 //! a cache: it supplies response headers, repeats a recent denial, and decides if no owner
 //! responds.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
@@ -62,6 +63,8 @@ pub(in crate::traffic) struct LockedKey<'a> {
     key: TableKey,
     mode: Mode,
     now: Ticks,
+    /// The tokens that the request takes.
+    cost: u32,
 }
 
 /// A token that the key's owner has reserved for one request.
@@ -85,12 +88,12 @@ impl Limiter {
     /// local table decides. Unlike `answered`, this does not count rejections.
     pub(super) fn apply_reply(
         &self,
-        request: OwnerRequest,
+        (request, cost): (OwnerRequest, u32),
         reply: OwnerReply,
         now: Instant,
     ) -> Decision {
         let OwnerRequest::Token(report) = request else { return DENIED };
-        let key = self.lock(TableKey::new(report.key.0), now);
+        let key = self.lock(TableKey::new(report.key.0), now).with_cost(cost);
         match reply {
             OwnerReply::Granted { level } => {
                 let grant = key.grant(level);
@@ -113,7 +116,7 @@ impl Limiter {
         table.prefetch(location);
         let now = self.ticks(now);
         let mode = if self.is_exact() { Mode::Exact } else { Mode::Optimistic };
-        LockedKey { limiter: self, shard: table.lock(location), location, key, mode, now }
+        LockedKey { limiter: self, shard: table.lock(location), location, key, mode, now, cost: 1 }
     }
 
     /// Sort key for the owner queries of one request. The limit that refills fastest goes first,
@@ -137,7 +140,10 @@ impl Limiter {
         nodes > 1
             && !self.plan.shadow
             && match self.plan.sharing.consistency {
-                Consistency::Auto => !optimistic::is_accurate_enough(&self.spec.meter, nodes),
+                Consistency::Auto => {
+                    let max_cost = self.max_cost.load(Ordering::Relaxed);
+                    !optimistic::is_accurate_enough(&self.spec.meter, nodes, max_cost)
+                }
                 Consistency::Optimistic => false,
                 Consistency::Strict => true,
             }
@@ -145,24 +151,25 @@ impl Limiter {
 
     /// Queues a message to the key's owner node on whether a request used its token. Returns
     /// `false` if there is no cluster or the queue is full.
-    fn report_outcome(&self, token: TokenUse, report: UsageReport) -> bool {
-        self.exact.get().is_some_and(|exact| exact.push(TokenOutcome { token, report }))
+    fn report_outcome(&self, (token, cost): (TokenUse, u32), report: UsageReport) -> bool {
+        self.exact.get().is_some_and(|exact| exact.push(TokenOutcome { token, cost, report }))
     }
 
     /// Counts an admission under an exact limit in `entry`, and queues a report for the node that
     /// owns the key. If that fails, the key is marked dirty for a later report.
     fn record_exact(
         &self,
-        token: TokenUse,
+        (token, cost): (TokenUse, u32),
         (key, mut entry): (TableKey, Entry<'_>),
         meter: &Meter,
         (location, now): (Location, Ticks),
     ) {
-        entry.slot.local_usage = meter.add_local_usage(entry.slot.local_usage, now, self.nodes());
-        entry.record_admission();
+        entry.slot.local_usage =
+            meter.add_local_usage(entry.slot.local_usage, now, self.nodes(), cost);
+        entry.record_admission(cost);
         let Entry { slot, reports } = entry;
         reports.ack(slot, 0);
-        if self.report_outcome(token, self.build_report(key, slot, reports, meter, now)) {
+        if self.report_outcome((token, cost), self.build_report(key, slot, reports, meter, now)) {
             slot.mark_reported(wrapping_millis(now));
         } else {
             self.state.dirty.mark(location.dirty_bit());
@@ -171,13 +178,22 @@ impl Limiter {
 }
 
 impl LockedKey<'_> {
+    /// Makes the request take `cost` tokens instead of one.
+    pub(in crate::traffic) fn with_cost(self, cost: u32) -> Self {
+        LockedKey { cost, ..self }
+    }
+
     /// Returns the decision that `take` would make, without taking a token. An exact limit returns
     /// a query for the key's owner node, unless that node recently denied a token and the bucket
     /// is still empty.
     pub(in crate::traffic) fn check(&mut self) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let (limiter, key, now) = (self.limiter, self.key, self.now);
-        let is_exact = self.mode == Mode::Exact;
+        let (is_exact, cost) = (self.mode == Mode::Exact, self.cost);
+        if cost > 1 && meter.take_tokens(meter.full(now), now, cost).is_err() {
+            // An override or a partition has left the bucket smaller than the request.
+            return Decision::Refuse { retry_after: duration(meter.period()) };
+        }
         let Some(Entry { slot, reports }) = self.shard.find(self.location, key) else {
             let query_owner = || Decision::Ask(OwnerRequest::Token(self.empty_report()));
             return if is_exact { query_owner() } else { Decision::Admit };
@@ -186,7 +202,7 @@ impl LockedKey<'_> {
             reports.denied_at != 0
                 && denial_timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL_MS
         };
-        match meter.take(slot.used, now) {
+        match meter.take_tokens(slot.used, now, cost) {
             Err(wait) if !is_exact || recently_denied() => {
                 Decision::Refuse { retry_after: duration(wait) }
             }
@@ -221,6 +237,7 @@ impl LockedKey<'_> {
             return DENIED;
         };
         let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
+        let taken = (TokenUse::Taken, self.cost);
         let mut used = meter.at_level(finite_or_zero(grant.level), grant.granted_at);
         if grant.granted_at < now
             && let Some(entry) = self.shard.find(location, key)
@@ -229,9 +246,7 @@ impl LockedKey<'_> {
             used = used.max(entry.slot.used);
         }
         match self.cache_level(&meter, used) {
-            Some(entry) => {
-                limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (location, now))
-            }
+            Some(entry) => limiter.record_exact(taken, (key, entry), &meter, (location, now)),
             None => self.record_untracked(TokenUse::Taken),
         }
         match limiter.active_delegate() {
@@ -250,7 +265,7 @@ impl LockedKey<'_> {
 
     /// Returns a reserved token to the owner, because the request was rejected or canceled.
     pub(in crate::traffic) fn release(self) {
-        self.limiter.report_outcome(TokenUse::Released, self.empty_report());
+        self.limiter.report_outcome((TokenUse::Released, self.cost), self.empty_report());
     }
 
     /// Rejects a request whose token the key's owner node denied with `level` tokens left. The
@@ -263,7 +278,9 @@ impl LockedKey<'_> {
             entry.reports.denied_at = denial_timestamp(now);
         }
         // The owner can deny a token that this node sees, if their limits or windows differ.
-        let retry_after = meter.take(used, now).map_or_else(duration, |_| Duration::from_millis(1));
+        let retry_after = meter
+            .take_tokens(used, now, self.cost)
+            .map_or_else(duration, |_| Duration::from_millis(1));
         Decision::Refuse { retry_after }
     }
 
@@ -292,18 +309,20 @@ impl LockedKey<'_> {
     /// admission for the cluster. If the table has no room, the request is admitted untracked.
     fn take_from_table(&mut self, meter: &Meter) -> Decision {
         let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
+        let cost = self.cost;
         let entry = match self.shard.find(location, key) {
             Some(entry) => {
-                match meter.take(entry.slot.used, now) {
+                match meter.take_tokens(entry.slot.used, now, cost) {
                     Ok(used) => entry.slot.used = used,
                     Err(wait) => return Decision::Refuse { retry_after: duration(wait) },
                 }
                 entry
             }
             None => {
-                // A full bucket always has a token.
                 let full = meter.full(now);
-                let used = meter.take(full, now).unwrap_or(full);
+                let Ok(used) = meter.take_tokens(full, now, cost) else {
+                    return Decision::Refuse { retry_after: duration(meter.period()) };
+                };
                 let table = &limiter.state.table;
                 let Some((entry, evicted)) =
                     table.insert(&mut self.shard, (location, key), used, full)
@@ -316,8 +335,13 @@ impl LockedKey<'_> {
             }
         };
         match self.mode {
-            Mode::Optimistic => limiter.record_admission(entry, meter, location, now),
-            _ => limiter.record_exact(TokenUse::Unreserved, (key, entry), meter, (location, now)),
+            Mode::Optimistic => limiter.record_admission(entry, meter, (location, now), cost),
+            _ => limiter.record_exact(
+                (TokenUse::Unreserved, cost),
+                (key, entry),
+                meter,
+                (location, now),
+            ),
         }
         Decision::Admit
     }
@@ -327,9 +351,10 @@ impl LockedKey<'_> {
         let state = &self.limiter.state;
         add(&state.counts.stripe(self.location.shard).untracked, 1);
         if self.mode != Mode::Optimistic {
-            let total = state.table.count_untracked(&mut self.shard);
-            let report = UsageReport { total, tenure: 1, recent: 1, ..self.empty_report() };
-            self.limiter.report_outcome(token, report);
+            let cost = self.cost;
+            let total = state.table.count_untracked(&mut self.shard, cost);
+            let report = UsageReport { total, tenure: cost, recent: cost, ..self.empty_report() };
+            self.limiter.report_outcome((token, cost), report);
         }
     }
 
@@ -360,7 +385,8 @@ impl LockedKey<'_> {
             Insertion::NoRoom => return None,
         };
         let counts = limiter.state.counts.stripe(location.shard);
-        let remote_tokens = meter.level(entry.slot.used, now) - meter.level(used, now) - 1.0;
+        let remote_tokens =
+            meter.level(entry.slot.used, now) - meter.level(used, now) - f64::from(self.cost);
         add(&counts.levels_received, 1);
         add(&counts.remote_tokens, remote_tokens.max(0.0).round() as u64);
         entry.slot.used = used;

@@ -28,15 +28,20 @@ impl Limiter {
         is_delegating.then(|| self.delegate.get()).flatten().map(|delegate| &**delegate)
     }
 
-    /// Takes a token of `key` for a request in another process. `now` is called again after a query
+    /// Takes `cost` tokens of `key` for a request in another process. `now` is called again after a query
     /// to the key's owner. The other process counts a rejection, and this process an admission.
     #[doc(hidden)]
-    pub async fn grant_delegated(&self, key: KeyHash, now: impl Fn() -> Instant) -> OwnerReply {
+    pub async fn grant_delegated(
+        &self,
+        key: KeyHash,
+        cost: u32,
+        now: impl Fn() -> Instant,
+    ) -> OwnerReply {
         let key = TableKey::new(key.0);
-        let mut decision = self.lock(key, now()).take();
+        let mut decision = self.lock(key, now()).with_cost(cost).take();
         if let Decision::Ask(request) = decision {
-            let reply = self.asker().ask(request).await;
-            decision = self.apply_reply(request, reply, now());
+            let reply = self.asker().ask_tokens(request, cost).await;
+            decision = self.apply_reply((request, cost), reply, now());
         }
         let level = self.lock(key, now()).level();
         match decision {

@@ -147,9 +147,21 @@ impl Meter {
 
     /// Takes one token and returns the new state, or returns the ticks until a token is available.
     pub fn take(&self, used: BucketState, now: Ticks) -> Result<BucketState, Ticks> {
+        self.take_tokens(used, now, 1)
+    }
+
+    /// Like [`Meter::take`], but takes all of `tokens` or none.
+    pub fn take_tokens(
+        &self,
+        used: BucketState,
+        now: Ticks,
+        tokens: u32,
+    ) -> Result<BucketState, Ticks> {
+        let tokens = u64::from(tokens);
         match &self.0 {
             Kind::Bucket(bucket) => {
-                let next = used.0.max(now).saturating_add(bucket.ticks_per_token);
+                let cost = bucket.ticks_per_token.saturating_mul(tokens);
+                let next = used.0.max(now).saturating_add(cost);
                 match (next - now).checked_sub(bucket.capacity) {
                     None | Some(0) => Ok(BucketState(next)),
                     Some(wait) => Err(wait),
@@ -157,8 +169,8 @@ impl Meter {
             }
             Kind::Window(window) => {
                 let (number, count) = window.unpack(used, now);
-                if count < window.limit {
-                    Ok(window.pack(number, count + 1))
+                if count + tokens <= window.limit {
+                    Ok(window.pack(number, count + tokens))
                 } else {
                     Err(window.ticks_until_end(number, now))
                 }
@@ -218,23 +230,25 @@ impl Meter {
         }
     }
 
-    /// Adds one token to `local`, a leaky bucket that tracks only this node's recent admissions.
+    /// Adds `tokens` to `local`, a leaky bucket that tracks only this node's recent admissions.
     /// It drains at `1 / nodes` of the limit's rate, or resets with a fixed window.
     pub(in crate::traffic) fn add_local_usage(
         &self,
         local: BucketState,
         now: Ticks,
         nodes: u32,
+        tokens: u32,
     ) -> BucketState {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                let next = local.0.max(now).saturating_add(bucket.leak_interval(nodes));
+                let added = bucket.leak_interval(nodes).saturating_mul(tokens.into());
+                let next = local.0.max(now).saturating_add(added);
                 let max_ticks = bucket.capacity.saturating_mul(u64::from(nodes.max(1)));
                 BucketState(next.min(now.saturating_add(max_ticks)))
             }
             Kind::Window(window) => {
                 let (number, count) = window.unpack(local, now);
-                window.pack(number, count + 1)
+                window.pack(number, count + u64::from(tokens))
             }
         }
     }
@@ -539,7 +553,7 @@ mod tests {
         let meter = bucket(90.0, 30.0);
         let mut local = BucketState::default();
         for _ in 0..20 {
-            local = meter.add_local_usage(local, 0, 3);
+            local = meter.add_local_usage(local, 0, 3, 1);
         }
         assert!((meter.local_usage(local, 0, 3) - 20.0).abs() < 1e-6);
         assert!((meter.local_usage(local, SECOND / 3, 3) - 10.0).abs() < 1e-6);
@@ -611,7 +625,7 @@ mod tests {
         let meter = bucket(10.0 / (30.0 * 86_400.0), 10.0);
         let now = ticks_of(365 * DAY);
         let local = (0..10)
-            .fold(BucketState::default(), |local, _| meter.add_local_usage(local, now, 1000));
+            .fold(BucketState::default(), |local, _| meter.add_local_usage(local, now, 1000, 1));
         assert!((meter.local_usage(local, now, 1000) - 10.0).abs() < 1e-3);
     }
 

@@ -22,12 +22,15 @@ const LARGE_BURST: f64 = 5000.0;
 
 /// Whether a cluster-wide limit stays accurate enough if each of `nodes` nodes admits from its
 /// local bucket and syncs afterwards. Fast limits and large bursts do. Small or slow limits do not,
-/// because simultaneous bursts on several nodes would far exceed them.
-pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32) -> bool {
+/// because simultaneous bursts on several nodes would far exceed them. `max_cost` is the most
+/// tokens that one request takes.
+pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32, max_cost: u32) -> bool {
     let (rate, burst, nodes) = (meter.rate(), meter.burst(), f64::from(nodes));
     if rate > MAX_EXACT_RATE {
         return true;
     }
+    // A few expensive requests can empty a large bucket, so the remaining tests count requests.
+    let (rate, burst) = (rate / f64::from(max_cost), burst / f64::from(max_cost));
     if burst >= SLOW_REFILL_SECS * rate {
         return burst >= LARGE_BURST;
     }
@@ -45,7 +48,7 @@ mod tests {
     fn only_small_or_slow_limits_need_exact_mode() {
         let is_accurate = |rate, burst, nodes| {
             let meter = Meter::new(Algorithm::TokenBucket(Quota { rate, burst }), 0);
-            is_accurate_enough(&meter, nodes)
+            is_accurate_enough(&meter, nodes, 1)
         };
         for burst in [1.0, 49.0, 100.0, 1000.0] {
             for seconds in [10.0, 60.0, 86_400.0] {

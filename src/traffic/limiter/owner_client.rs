@@ -52,6 +52,12 @@ pub trait OwnerClient: Send + Sync {
     /// failures. If too many requests are in flight, it is [`OwnerReply::Nobody`] immediately. The
     /// future may be dropped at any time.
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_>;
+
+    /// Like [`OwnerClient::ask`], for a request that needs all of `cost` tokens or none.
+    #[doc(hidden)]
+    fn ask_tokens(&self, request: OwnerRequest, _cost: u32) -> OwnerFuture<'_> {
+        self.ask(request)
+    }
 }
 
 impl OwnerClient for NoCluster {

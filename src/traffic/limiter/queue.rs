@@ -53,7 +53,7 @@ impl QueuePlace {
 
     /// Completes a queued connection's `Decision::Ask` with the reply from the key's owner node.
     pub fn answered(&mut self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
-        let decision = self.limiter.apply_reply(request, reply, now);
+        let decision = self.limiter.apply_reply((request, 1), reply, now);
         self.admitted |= decision == Decision::Admit;
         decision
     }

@@ -14,8 +14,8 @@ use super::owner_client::OwnerClient;
 use super::persistence::MIN_REFILL_TIME;
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
-    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, SavedBuckets, TokenOutcome,
-    UsageReport, UsageSource,
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, MovedKey, SavedBuckets,
+    TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
@@ -30,6 +30,8 @@ pub struct LimiterRegistry {
     all_limiters: Mutex<Vec<Arc<Limiter>>>,
     /// `None` until the limits are first loaded.
     catalog: Mutex<Option<Arc<LimitCatalog>>>,
+    /// Keys that have moved to another limit, until the cluster takes them.
+    moved_keys: Mutex<Vec<MovedKey>>,
     exact: Arc<ExactChannel>,
     /// Selects the limiter that the next drain starts with.
     drain_rotation: AtomicUsize,
@@ -69,6 +71,7 @@ impl LimiterRegistry {
             shared,
             all_limiters: Mutex::default(),
             catalog: Mutex::default(),
+            moved_keys: Mutex::default(),
             exact: Arc::default(),
             drain_rotation: AtomicUsize::new(0),
             initial: Mutex::new(InitialState {
@@ -126,8 +129,11 @@ impl LimiterRegistry {
         for saved in std::mem::take(&mut initial.saved) {
             restore(&limiters, &saved);
         }
+        let mut moved_keys = Vec::new();
+        limiters.iter().for_each(|limiter| limiter.take_over_keys(&mut moved_keys));
         let catalog = Arc::new(build_catalog(&shared));
         self.shared.publish(shared);
+        self.moved_keys.lock().append(&mut moved_keys);
         *self.catalog.lock() = Some(catalog);
         *self.all_limiters.lock() = limiters;
         self.exact.wakeup.notify();
@@ -268,6 +274,10 @@ impl LevelSink for LimiterRegistry {
 
     fn catalog(&self) -> Option<Arc<LimitCatalog>> {
         self.catalog.lock().clone()
+    }
+
+    fn take_moved_keys(&self) -> Vec<MovedKey> {
+        std::mem::take(&mut *self.moved_keys.lock())
     }
 
     fn restore_buckets(&self, saved: SavedBuckets) {

@@ -320,8 +320,8 @@ impl Table {
 
     /// Counts an admission of a key that has no entry, and returns the total to report for it. Each
     /// such total is higher than the last, so the key's owner counts every admission.
-    pub(in crate::traffic) fn count_untracked(&self, shard: &mut Shard) -> u64 {
-        shard.max_evicted_total = self.initial_total(shard) + 1;
+    pub(in crate::traffic) fn count_untracked(&self, shard: &mut Shard, tokens: u32) -> u64 {
+        shard.max_evicted_total = self.initial_total(shard) + u64::from(tokens);
         shard.max_evicted_total
     }
 

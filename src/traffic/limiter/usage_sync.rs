@@ -42,17 +42,18 @@ const LOW_LEVEL_TTL_TENTHS: u16 = 20;
 const SLOW_REFILL: Duration = Duration::from_secs(10);
 
 impl Limiter {
-    /// Records that a token was taken, and marks the key for the next usage report. Wakes the
+    /// Records that `tokens` were taken, and marks the key for the next usage report. Wakes the
     /// cluster agent if enough tokens are unreported.
     pub(super) fn record_admission(
         &self,
         mut entry: Entry<'_>,
         meter: &Meter,
-        location: Location,
-        now: Ticks,
+        (location, now): (Location, Ticks),
+        tokens: u32,
     ) {
-        entry.slot.local_usage = meter.add_local_usage(entry.slot.local_usage, now, self.nodes());
-        entry.record_admission();
+        entry.slot.local_usage =
+            meter.add_local_usage(entry.slot.local_usage, now, self.nodes(), tokens);
+        entry.record_admission(tokens);
         self.state.dirty.mark(location.dirty_bit());
         if f64::from(entry.slot.unreported()) >= self.urgent_threshold(entry.slot, meter, now) {
             self.state.urgent.mark(location.dirty_bit());

@@ -1,9 +1,12 @@
-//! One request limit: a named limiter, optionally keyed by a header.
+//! One request limit: a named limiter, optionally keyed by values from the request.
+
+pub(super) mod overrides;
 
 use std::fmt;
 use std::sync::Arc;
 
-use super::authorization_header;
+use self::overrides::Overrides;
+use super::key_parts::KeyParts;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
 use crate::traffic::{ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
@@ -17,6 +20,8 @@ pub struct RequestLimitPlan {
     pub limit: LimitPlan,
     /// The lowercase name of the header whose value is the key. A request without the header is
     /// keyed by identity if `limit.key` is `Identity`, and by address otherwise.
+    /// Other keys are named `cookie:NAME` or `query:NAME`. A combination lists its parts with
+    /// commas, as in `header:x-tenant,client`.
     pub header: Option<Arc<str>>,
     /// Whether requests count by their authenticated user. Without a user, `limit.key` applies.
     pub per_user: bool,
@@ -43,10 +48,15 @@ impl RequestLimitPlan {
 }
 
 /// One limit on requests.
+#[derive(Clone)]
 pub struct RequestLimit {
     plan: RequestLimitPlan,
     /// Salts the header's values.
     header_salt: u64,
+    parts: KeyParts,
+    /// The keys that have their own quota. After a reload, these are the predecessor's until
+    /// [`RequestLimit::with_overrides`] has run.
+    overrides: Option<Arc<Overrides>>,
     limiter: Arc<Limiter>,
 }
 
@@ -76,13 +86,15 @@ impl RequestLimit {
         } else {
             self.limiter.successor_without_usage(plan.limiter_plan(), origin)
         };
-        RequestLimit::with_limiter(plan, limiter)
+        let overrides = self.overrides.clone().filter(|_| limiter.shares_state_with(&self.limiter));
+        RequestLimit { overrides, ..RequestLimit::with_limiter(plan, limiter) }
     }
 
     fn with_limiter(plan: RequestLimitPlan, limiter: Limiter) -> Self {
         let header = plan.header.as_deref().unwrap_or_default();
         let header_salt = limiter.salt_for(&format!("header:{header}"));
-        RequestLimit { plan, header_salt, limiter: Arc::new(limiter) }
+        let parts = KeyParts::parse(header);
+        RequestLimit { plan, header_salt, parts, overrides: None, limiter: Arc::new(limiter) }
     }
 
     /// The limit's configuration.
@@ -101,20 +113,38 @@ impl RequestLimit {
         &self.limiter
     }
 
+    /// The names of the query parameters that are part of the key.
+    pub fn query_parameters(&self) -> impl Iterator<Item = &str> {
+        self.parts.query_parameters()
+    }
+
     /// The display name of the client whose key is `value`, or `None` if the limit is not keyed by
     /// header or user.
     pub fn name_of_value(&self, value: &[u8]) -> Option<ClientName> {
         let name = self.plan.value_name()?;
+        if self.parts.is_combination() {
+            // Any part may be a credential, so only the fingerprint is shown.
+            let key = self.key_of_text(str::from_utf8(value).ok()?)?;
+            return Some(ClientName::header(name, None, key.hash()));
+        }
         Some(ClientName::header(name, Some(value), self.key_of_value(value).hash()))
     }
 
     /// The key of requests whose header has this `value`.
     pub(super) fn key_of_value(&self, value: &[u8]) -> TableKey {
-        if self.plan.header.as_deref() == Some("authorization") {
-            let value = authorization_header::canonicalize(value);
-            return self.limiter.key_of_value(self.header_salt, &value);
+        self.limiter.key_of_value(self.header_salt, &self.parts.canonicalize(value))
+    }
+
+    /// The key that an override or a command names by `text`. Returns `None` if `text` does not
+    /// have the form of this limit's keys.
+    pub(super) fn key_of_text(&self, text: &str) -> Option<TableKey> {
+        if self.plan.per_user {
+            Some(self.key_of_value(text.as_bytes()))
+        } else if self.plan.header.is_some() {
+            self.parts.hash_text(text, self.header_salt, &self.limiter)
+        } else {
+            self.limiter.keys_named(text).first().map(|(_, key)| TableKey::new(key.0))
         }
-        self.limiter.key_of_value(self.header_salt, value)
     }
 
     /// The key of a request, or `None` if its client is exempt.
@@ -126,10 +156,7 @@ impl RequestLimit {
         if self.limiter.is_exempt(client.address) {
             return None;
         }
-        let value = self.plan.header.as_deref().and_then(header).filter(|value| !value.is_empty());
-        match value {
-            Some(value) => Some(self.key_of_value(value)),
-            None => self.limiter.key(client).map(|key| TableKey::new(key.0)),
-        }
+        let key = self.parts.hash_request(client, header, self.header_salt, &self.limiter);
+        self.unless_exempt(key.unwrap_or_else(|| self.limiter.table_key(client)))
     }
 }

@@ -22,7 +22,9 @@ impl RequestLimits {
 
     /// Returns the keys of a request that authenticated as `user`.
     pub fn keys_for_user(&self, anonymous: &RequestKeys, user: &str) -> RequestKeys {
-        self.map_user_keys(anonymous, |limit, _| Some(limit.key_of_value(user.as_bytes())))
+        self.map_user_keys(anonymous, |limit, _| {
+            limit.unless_exempt(limit.key_of_value(user.as_bytes()))
+        })
     }
 
     /// Returns the keys of a failed login. User limits count it by client IP address, unless
@@ -33,11 +35,7 @@ impl RequestLimits {
         if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(is_active_ip_limit) {
             return self.keys_without_user_limits(anonymous);
         }
-        self.map_user_keys(anonymous, |limit, ip_key| {
-            let limiter = limit.limiter();
-            let salt = limiter.salt_for("failed login");
-            Some(limiter.key_of_value(salt, &ip_key.hash().to_be_bytes()))
-        })
+        self.map_user_keys(anonymous, |limit, ip_key| Some(limit.failed_login_key(ip_key)))
     }
 
     /// Returns the keys of a request that no user limit counts.
@@ -54,7 +52,7 @@ impl RequestLimits {
         let exhausted = self.limits.iter().enumerate().filter_map(|(index, limit)| {
             let plan = limit.plan();
             let key = keys.0[index].filter(|_| !plan.limit.shadow)?;
-            let cached = limit.limiter().lock(key, now).without_owner().check();
+            let cached = self.lock(index, key, now).without_owner().check();
             let Decision::Refuse { retry_after } = cached else {
                 return None;
             };
@@ -75,7 +73,8 @@ impl RequestLimits {
     pub fn record_user_rejection(&self, index: usize, user: &str, now: Instant) {
         let (limit, user) = (self.get(index), user.as_bytes());
         let Some(name) = limit.plan().value_name() else { return };
-        limit.limiter().record_rejected_value(limit.key_of_value(user), (name, Some(user)), now);
+        let key = limit.key_of_value(user);
+        limit.limiter_for(key).record_rejected_value(key, (name, Some(user)), now);
     }
 
     /// Replaces the key of each user limit. An exempt client stays exempt.
@@ -91,6 +90,14 @@ impl RequestLimits {
             }
         }
         keys
+    }
+}
+
+impl RequestLimit {
+    /// The key that counts the failed logins of the address with the key `ip_key`.
+    pub(super) fn failed_login_key(&self, ip_key: TableKey) -> TableKey {
+        let salt = self.limiter().salt_for("failed login");
+        self.limiter().key_of_value(salt, &ip_key.hash().to_be_bytes())
     }
 }
 

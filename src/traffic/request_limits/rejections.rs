@@ -41,7 +41,7 @@ impl RequestLimits {
         now: Instant,
     ) {
         let (limit, Some(key)) = (self.get(limit), keys.0[limit]) else { return };
-        let limiter = limit.limiter();
+        let limiter = limit.limiter_for(key);
         let is_client_key = || limiter.key(client).map(|key| TableKey::new(key.0)) == Some(key);
         match &limit.plan().header {
             Some(name) if !is_client_key() => {

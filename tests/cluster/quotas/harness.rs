@@ -10,7 +10,8 @@ use tidegate::cluster::limits::requests::RequestId;
 use tidegate::cluster::limits::sync::Snapshot;
 use tidegate::cluster::machine::Input;
 use tidegate::traffic::request_limits::{
-    PendingAdmission, RequestDecision, RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
+    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, RequestDecision,
+    RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
 };
 use tidegate::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
 
@@ -30,6 +31,12 @@ pub(super) struct Harness {
     /// For each client and limit of its route: the tokens used, and when.
     reference: BTreeMap<Client, Vec<(f64, Instant)>>,
     pub(super) totals: Totals,
+    /// The costs that requests have in turn.
+    pub(super) costs: &'static [u32],
+    /// The number of requests so far.
+    requests: usize,
+    /// The overrides that a reload gives to every limit.
+    overrides: Option<Arc<OverridePlan>>,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +66,7 @@ struct Node {
 struct PendingRequest {
     node: usize,
     client: Client,
+    cost: u32,
     since: Instant,
     request: PendingAdmission<'static>,
     query: (usize, OwnerRequest),
@@ -69,8 +77,18 @@ impl Harness {
         let mut fabric = Fabric::new(seed, links);
         fabric.with_disks = true;
         let (waiting, reference, totals) = Default::default();
-        let mut harness =
-            Harness { fabric, routes, nodes: Vec::new(), waiting, last_id: 0, reference, totals };
+        let mut harness = Harness {
+            fabric,
+            routes,
+            nodes: Vec::new(),
+            waiting,
+            last_id: 0,
+            reference,
+            totals,
+            costs: &[1],
+            requests: 0,
+            overrides: None,
+        };
         (0..nodes).for_each(|_| _ = harness.add_node());
         harness.run_until("the cluster forms", |harness| harness.is_fully_serving());
         harness
@@ -126,13 +144,34 @@ impl Harness {
                 RequestLimit::new(plan, (7, node as u64), origin, |_| {})
             })
         };
-        let limits: Vec<Vec<_>> = self.routes.iter().enumerate().map(load).collect();
-        let limiters = limits.iter().flatten().map(|limit| Arc::clone(limit.limiter())).collect();
+        let with_overrides = |limits: Vec<Arc<RequestLimit>>| {
+            limits
+                .into_iter()
+                .map(|limit| limit.with_overrides(self.overrides.as_ref(), origin))
+                .collect()
+        };
+        let limits: Vec<Vec<Arc<RequestLimit>>> =
+            self.routes.iter().enumerate().map(load).map(with_overrides).collect();
+        let limiters =
+            limits.iter().flatten().flat_map(|limit| limit.limiters()).cloned().collect();
         self.fabric.hosts[node].registry.as_ref().expect("a started node").replace(limiters);
         // Waiting requests borrow their route for longer than any scope here.
         let leak = |limits: &Vec<_>| &*Box::leak(Box::new(RequestLimits::new(limits.clone())));
         self.nodes[node].routes = limits.iter().map(leak).collect();
         self.nodes[node].limits = limits;
+    }
+
+    /// Makes later reloads give the first `clients` clients an override with `algorithm`.
+    pub(super) fn set_overrides(&mut self, clients: u32, algorithm: Algorithm) {
+        let quota = Some(Arc::new(OverrideQuota { algorithm, text: String::new() }));
+        let key = |client: u32| IpAddr::V4(client.into()).to_string().into();
+        let inline =
+            (0..clients).map(|client| KeyOverride { key: key(client), quota: quota.clone() });
+        let syntax =
+            OverrideSyntax { is_fixed_window: false, window: STEP, is_address: vec![true] };
+        let plan =
+            OverridePlan { inline: inline.collect(), file: None, from_file: Vec::new(), syntax };
+        self.overrides = Some(Arc::new(plan));
     }
 
     pub(super) fn kill(&mut self, node: usize) {
@@ -186,14 +225,19 @@ impl Harness {
     /// Evaluates the local limits for a request now. Returns a function that continues the request
     /// later, by querying the key's owner if that is required.
     pub(super) fn delayed_request(
-        &self,
+        &mut self,
         node: usize,
         client: Client,
     ) -> impl FnOnce(&mut Self) + use<> {
-        let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
+        let (now, mut limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
+        let cost = self.costs[self.requests % self.costs.len()];
+        self.requests += 1;
+        if cost > 1 {
+            limits = Box::leak(Box::new(limits.clone().with_cost(cost)));
+        }
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
         let (request, decision) = (limits.wait_for_owners(&keys, now), limits.admit(&keys, now));
-        move |harness| harness.handle_decision((node, client, now), request, decision)
+        move |harness| harness.handle_decision((node, client, cost, now), request, decision)
     }
 
     /// Sends one request from `client` to `node`.
@@ -208,11 +252,11 @@ impl Harness {
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             if self.nodes[node].is_paused(now) {
                 self.fabric.owner_replies.push((node, id, reply));
-            } else if let Some(PendingRequest { client, since, mut request, query, .. }) =
+            } else if let Some(PendingRequest { client, cost, since, mut request, query, .. }) =
                 self.waiting.remove(&id)
             {
                 let decision = request.apply_reply(query.0, query.1, reply, now);
-                self.handle_decision((node, client, since), request, decision);
+                self.handle_decision((node, client, cost, since), request, decision);
             }
         }
         for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
@@ -243,16 +287,18 @@ impl Harness {
     /// and checks the final decision against the reference counter.
     fn handle_decision(
         &mut self,
-        (node, client, since): (usize, Client, Instant),
+        (node, client, cost, since): (usize, Client, u32, Instant),
         request: PendingAdmission<'static>,
         decision: RequestDecision,
     ) {
         if let RequestDecision::QueryOwner { limit, request: query } = decision {
             self.last_id += 1;
             let id = RequestId(self.last_id);
-            self.waiting
-                .insert(id, PendingRequest { node, client, since, request, query: (limit, query) });
-            return self.fabric.input(node, Input::Request { id, request: query });
+            self.waiting.insert(
+                id,
+                PendingRequest { node, client, cost, since, request, query: (limit, query) },
+            );
+            return self.fabric.input(node, Input::WeightedRequest { id, request: query, cost });
         }
         drop(request);
         self.fabric.wake_if_urgent(node);
@@ -263,7 +309,7 @@ impl Harness {
         }
         self.check_against_reference(
             node,
-            client,
+            (client, cost),
             (decision == RequestDecision::Admit, was_frozen),
         );
     }
@@ -274,7 +320,7 @@ impl Harness {
     fn check_against_reference(
         &mut self,
         node: usize,
-        client: Client,
+        (client, cost): (Client, u32),
         (admitted, was_frozen): (bool, bool),
     ) {
         let (now, limits) = (self.fabric.now, &self.routes[client.0]);
@@ -286,12 +332,14 @@ impl Harness {
                 Algorithm::TokenBucket(quota) => (quota.rate, quota.burst),
                 Algorithm::FixedWindow { limit, .. } => (0.0, limit.get().into()),
             };
-            *used =
-                (*used - rate * (now - *at).as_secs_f64()).max(0.0) + f64::from(u8::from(admitted));
+            *used = (*used - rate * (now - *at).as_secs_f64()).max(0.0)
+                + f64::from(u32::from(admitted) * cost);
             *at = now;
             // The owner decides slightly before the request learns the result.
             let tolerance = rate * 0.2 + 0.01;
-            remaining.push((quota - *used + if admitted { tolerance } else { -tolerance }, quota));
+            // A rejection is correct if less than the whole cost is left.
+            let margin = if admitted { tolerance } else { -tolerance - f64::from(cost - 1) };
+            remaining.push((quota - *used + margin, quota));
         }
         let (inexact, violation) = if admitted {
             self.totals.admitted += 1;

@@ -1,7 +1,9 @@
 //! The two invariants of exact limits under failures: a client with quota left is not rejected, and
 //! used quota is not handed out again. `QUOTA_SEEDS=100` runs more random schedules.
 
+mod costs;
 mod harness;
+mod overrides;
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -65,6 +67,10 @@ impl Workload {
             vec![bucket(60.0, 60.0)],
             vec![daily_window(1)],
         ];
+        Workload::with_routes(seed, links, nodes, routes)
+    }
+
+    fn with_routes(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
         let clients = (0..16).map(|n| ((n % routes.len(), 0), 0)).collect();
         Workload { harness: Harness::new(seed, links, nodes, routes), clients, last_client: 0 }
     }
@@ -160,9 +166,17 @@ impl Workload {
 
 /// Runs random schedules of `events` on 3 to 5 nodes, and returns each run's totals.
 fn run_schedules(links: Links, events: &[Event]) -> Vec<harness::Totals> {
+    run_workloads(events, |seed, nodes| Workload::new(seed, links, nodes))
+}
+
+/// Like [`run_schedules`], with the workload that `create` builds from a seed and a node count.
+fn run_workloads(
+    events: &[Event],
+    create: impl Fn(u64, usize) -> Workload,
+) -> Vec<harness::Totals> {
     let seeds = std::env::var("QUOTA_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     let run = |seed: u64| {
-        let mut workload = Workload::new(seed, links, 3 + seed as usize % 3);
+        let mut workload = create(seed, 3 + seed as usize % 3);
         workload.run(2 * SECOND);
         for _ in 0..8 {
             let event = *events.choose(&mut workload.harness.fabric.rng).unwrap();

@@ -234,6 +234,11 @@ rules:
         });
     }
 
+    for operation in ["limits/show", "limits/reset"] {
+        api.post(operation, &json!({ "key": "127.0.0.1", "rule": "web" }), 200);
+        api.post(operation, &json!({ "key": "not an address" }), 404);
+    }
+
     call_read_operations(&mut api);
     call_write_operations(&mut api, &a, &b);
     provoke_errors(&mut api, &a);

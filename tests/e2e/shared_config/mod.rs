@@ -2,6 +2,7 @@
 
 mod failures;
 mod measurements;
+mod quotas;
 mod site;
 
 use std::fs;

@@ -55,6 +55,16 @@ impl OwnerTable {
         })
     }
 
+    /// Refills the bucket of `key`. The reporters' totals stay, so that a repeated report of
+    /// earlier admissions debits nothing.
+    pub fn reset(&mut self, now: TableTime, meter: &Meter, key: KeyHash) {
+        let Some(index) = self.find(KeySlot::from_key(key)) else { return };
+        let entry = &mut self.entries[index];
+        entry.used = meter.full(now.ticks);
+        (entry.adopting_since, entry.excess) = (0, Default::default());
+        self.subtract_refill(now, meter, index);
+    }
+
     pub(super) fn tokens_used(&self, now: TableTime, meter: &Meter, index: usize) -> f64 {
         meter.burst() - self.level(now, meter, index)
     }

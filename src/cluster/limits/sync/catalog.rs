@@ -39,6 +39,7 @@ impl LimitSync {
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
         }
+        self.move_keys(now, levels);
         self.claims.rename_limits(&catalog.aliases);
         self.sweep(now, levels);
         self.placed_for_legacy = None;

@@ -102,16 +102,16 @@ impl Claims {
 }
 
 impl LimitSync {
-    /// Requests a token for a worker. The reply appears in [`LimitSync::take_replies`].
-    pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport) {
+    /// Requests `cost` tokens for a worker. The reply appears in [`LimitSync::take_replies`].
+    pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport, cost: u32) {
         self.detect_stall(now);
         let report = UsageReport { limit: self.resolve_limit_id(report.limit.0), ..report };
-        self.claims.get_or_create(now, report).enqueue_request(now, id, report);
+        self.claims.get_or_create(now, report).enqueue_request(now, (id, cost), report);
     }
 
-    /// Releases a token that was granted to a request which no longer waits for it.
-    pub fn release_token(&mut self, now: Instant, report: UsageReport) {
-        let outcome = TokenOutcome { token: TokenUse::Released, report };
+    /// Releases the tokens that were granted to a request which no longer waits for it.
+    pub fn release_token(&mut self, now: Instant, report: UsageReport, cost: u32) {
+        let outcome = TokenOutcome { token: TokenUse::Released, cost, report };
         self.claims.get_or_create(now, report).record_outcome(outcome, now);
     }
 
@@ -140,7 +140,7 @@ impl LimitSync {
                 self.claims.next_report.filter(|at| *at > now).unwrap_or(now + REPORT_DELAY);
             self.claims.next_report = Some(next_batch_at);
             // Requests on other nodes may be waiting for the outcome of the last token.
-            let was_last = outcome.report.level.is_some_and(|level| level < 1.0);
+            let was_last = outcome.report.level.is_some_and(|level| level < outcome.cost as f32);
             let report_at = if reserved_on_peer && !was_last { next_batch_at } else { now };
             self.claims.get_or_create(now, outcome.report).record_outcome(outcome, report_at);
             if outcome.token != TokenUse::Released {
@@ -216,7 +216,7 @@ impl LimitSync {
             // A reload has removed the limit.
             self.claims
                 .replies
-                .extend(claim.waiting.drain(..).map(|(id, _)| (id, OwnerReply::Nobody)));
+                .extend(claim.waiting.drain(..).map(|waiter| (waiter.id, OwnerReply::Nobody)));
             timer.map(|at| self.claims.timers.remove(&(at, key)));
             self.claims.open.remove(&key);
             return Vec::new();
@@ -227,8 +227,13 @@ impl LimitSync {
         let rows = claim.rows_to_send(now, &targets, is_responsive, cached);
         if targets.grantor.is_none() {
             let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
-            for (id, _) in waiting {
-                self.request_legacy_token(now, (id, grantor), report, spec.algorithm.into());
+            for waiter in waiting {
+                self.request_legacy_token(
+                    now,
+                    (waiter.id, grantor),
+                    (report, waiter.cost),
+                    spec.algorithm.into(),
+                );
             }
         }
         rows

@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::claim::ROUNDING_TOLERANCE;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::reservations::Reservation;
 use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, Response};
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
-/// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
-const ROUNDING_TOLERANCE: f64 = 1e-4;
 /// From this many tokens per second, reserved tokens count as used. Waiting to see whether one is
 /// released would take about as long as waiting for the next.
 const FAST_RATE_THRESHOLD: f64 = 50.0;
@@ -116,6 +115,7 @@ impl LimitSync {
             return false;
         };
         self.change_count += 1;
+        self.follow_move(now, key, levels);
         if self.is_primary(key) {
             // Lets a node that is later cut off reject this client from its local table.
             self.warn_if_low(now, key.0, meter, slot, levels);

@@ -25,6 +25,8 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) struct LegacyRequest {
     owner: Actor,
     report: UsageReport,
+    /// The owner grants one token, and debits the rest when the admission is reported.
+    cost: u32,
     pub(super) deadline: Instant,
 }
 
@@ -65,8 +67,8 @@ impl LimitSync {
             return;
         };
         let reply = if reply.granted {
-            self.claims.get_or_create(now, request.report).hold_token(now);
-            OwnerReply::Granted { level }
+            self.claims.get_or_create(now, request.report).hold_tokens(now, request.cost);
+            OwnerReply::Granted { level: level - f64::from(request.cost - 1) }
         } else {
             OwnerReply::Refused { level }
         };
@@ -108,12 +110,12 @@ impl LimitSync {
         &mut self,
         now: Instant,
         (id, owner): (RequestId, Option<Actor>),
-        report: UsageReport,
+        (report, cost): (UsageReport, u32),
         algorithm: WireAlgorithm,
     ) {
         let Some(owner) = owner else { return self.claims.replies.push((id, OwnerReply::Nobody)) };
         let deadline = now + MIN_TIMEOUT.max(2 * self.rtt());
-        self.legacy_requests.insert(id, LegacyRequest { owner, report, deadline });
+        self.legacy_requests.insert(id, LegacyRequest { owner, report, cost, deadline });
         let limit = self.limit_id_for_peer(owner, report.limit).0;
         let request = TokenRequest { request_id: id.0, limit, algorithm, row: report.into() };
         self.enqueue(now, owner, Record::TokenRequest(request));

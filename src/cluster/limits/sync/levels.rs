@@ -42,8 +42,12 @@ impl LimitSync {
             return;
         };
         self.change_count += 1;
-        if source.wants_response {
-            if let Some(message) = table.keys.level_message_for(table_time, meter, slot, reporter) {
+        let response = source
+            .wants_response
+            .then(|| table.keys.level_message_for(table_time, meter, slot, reporter));
+        self.follow_move(now, (limit, key), levels);
+        if let Some(response) = response {
+            if let Some(message) = response {
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
             }
         } else if self.owners.for_key(limit, key).is_none_or(|owners| owners.primary != self.local)

@@ -32,6 +32,18 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
         let auth = route.auth.as_ref().or(rule.auth.as_ref()).filter(|auth| auth.enabled);
         let route_only = [Destination { path: context.field(&name), name, auth }];
         check_limits(&route.rate_limit, &route_only[0].path, &route_only, context, diagnostics);
+        for name in route.use_limits.iter().flatten() {
+            if let Some(Some(limit)) = rule.shared_limits.get(name) {
+                let field = format!("{}.use_limits", route_only[0].path);
+                check_key(
+                    &limit.key,
+                    (&field, &route_only[0].path),
+                    &route_only,
+                    context,
+                    diagnostics,
+                );
+            }
+        }
         destinations.extend(route_only);
     }
     check_limits(&rule.rate_limit, context.path, &destinations, context, diagnostics);
@@ -52,7 +64,20 @@ fn check_limits(
         let Some(limit) = limit else { continue };
         let index = if is_list { format!("[{index}]") } else { String::new() };
         let field = format!("{path}.rate_limit{index}.key");
-        match &limit.key {
+        check_key(&limit.key, (&field, path), destinations, context, diagnostics);
+    }
+}
+
+/// Checks one limit's `key` for the rule or route at `path`, and reports problems at `field`.
+fn check_key(
+    key: &LimitKey,
+    (field, path): (&str, &str),
+    destinations: &[Destination<'_>],
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    for part in key.parts() {
+        match part {
             LimitKey::User => {
                 // An invalid `auth` section has its own error.
                 let is_invalid =
@@ -63,7 +88,7 @@ fn check_limits(
                 if let Some((problem, hint)) = valid
                     .find_map(|destination| missing_user(destination, destination.path != path))
                 {
-                    diagnostics.error(&field, problem, hint);
+                    diagnostics.error(field, problem, hint);
                 }
             }
             LimitKey::Header(name)
@@ -77,7 +102,7 @@ fn check_limits(
                      client's own header or IP address"
                 );
                 let hint = "write `key: user`, and name the header in `auth.user_header`";
-                diagnostics.warn(&field, problem, hint);
+                diagnostics.warn(field, problem, hint);
             }
             _ => {}
         }

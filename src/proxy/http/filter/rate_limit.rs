@@ -1,8 +1,11 @@
 //! Enforces the request rate limits of a route and its rule, and reports them in `RateLimit` headers.
 
+use std::sync::Arc;
+
 use crate::base::time;
 use crate::http::client::Origin;
 use crate::http::field_name::{Role, is_alias};
+use crate::http::key_values::{cookie_value, query_value};
 use crate::http::local::{RateLimit, write_rate_limit_headers};
 use crate::http::message::Field;
 use crate::proxy::admission;
@@ -14,12 +17,38 @@ use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::Reason;
 use crate::traffic::request_limits::{
-    LimitExceeded, RemainingQuota, RequestLimits, ShadowRejections,
+    LimitExceeded, OverridePlan, RemainingQuota, RequestLimitPlan, RequestLimits, ShadowRejections,
 };
 use crate::traffic::{Action, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
+
+/// The rate limit settings of a rule or route that are not in its plan.
+#[derive(Clone, Debug, PartialEq)]
+pub struct QuotaSettings {
+    /// The tokens that a request takes from each limit.
+    pub cost: u32,
+    /// The overrides of each limit in the plan, in the same order.
+    pub overrides: Vec<Option<Arc<OverridePlan>>>,
+    /// The rule's shared limits that apply, as indexes.
+    pub shared_limits: Vec<usize>,
+}
+
+impl Default for QuotaSettings {
+    fn default() -> Self {
+        QuotaSettings { cost: 1, overrides: Vec::new(), shared_limits: Vec::new() }
+    }
+}
+
+/// A named limit, which counts the requests of all routes that use it together.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SharedLimit {
+    /// The limit.
+    pub plan: RequestLimitPlan,
+    /// The keys that have their own quota.
+    pub overrides: Option<Arc<OverridePlan>>,
+}
 
 pub(in crate::proxy::http) struct RateLimitFilter {
     pub(super) limits: RequestLimits,
@@ -29,17 +58,22 @@ pub(in crate::proxy::http) struct RateLimitFilter {
 
 impl RateLimitFilter {
     /// Returns `None` if the route has no limits.
-    pub(super) fn new(options: &HttpOptions, parts: &RouteParts) -> Option<Self> {
-        let limits = RequestLimits::new(parts.limits.iter().cloned());
+    pub(super) fn new(
+        options: &HttpOptions,
+        parts: &RouteParts,
+        quotas: &QuotaSettings,
+    ) -> Option<Self> {
+        let limits = RequestLimits::new(parts.limits.iter().cloned()).with_cost(quotas.cost);
         let is_enforced_by_auth = options.auth.is_some() && limits.has_user_limit();
         (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
     }
 
-    /// Computes the request's key for each rate limit, from its address, identity or headers.
+    /// Computes the request's key for each rate limit, from its address, identity, headers or query.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let client = LimitSubject { address: cx.origin.client, identity: cx.identity };
         let fields = cx.head.fields.iter().copied();
-        let header = |name: &str| limit_key_header(cx.http, cx.origin, fields.clone(), name);
+        let header =
+            |name: &str| limit_key_value(cx.http, cx.origin, (fields.clone(), cx.head.query), name);
         request.limit_keys = Some(self.limits.keys(client, header));
     }
 
@@ -125,10 +159,26 @@ impl RateLimitFilter {
         };
         let origin = request.origin();
         let header = |name: &str| {
-            limit_key_header(cx.http, &origin, request.head.fields(), name)
+            limit_key_value(cx.http, &origin, (request.head.fields(), request.head.query()), name)
                 .filter(|_| is_visible(name))
         };
         self.limits.record_rejection(index, keys, client, header, time::now());
+    }
+}
+
+/// The value for `name`, which is `cookie:NAME`, `query:NAME` or the name of a header.
+fn limit_key_value<'f>(
+    rule: &HttpRule,
+    origin: &Origin<'_>,
+    (fields, query): (impl Iterator<Item = Field<'f>> + Clone, Option<&'f str>),
+    name: &str,
+) -> Option<&'f [u8]> {
+    if let Some(name) = name.strip_prefix("cookie:") {
+        cookie_value(fields, name)
+    } else if let Some(name) = name.strip_prefix("query:") {
+        query_value(query?, name)
+    } else {
+        limit_key_header(rule, origin, fields, name)
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::proxy::http::filter::QuotaSettings;
 use crate::proxy::http_plan::{RouteAction, RoutePlan};
 use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{Access, AccessPlan, AuthorizationPlan};
@@ -17,11 +18,19 @@ pub(super) enum Protection {
     Auth(Arc<AuthPlan>),
     Authorization(AuthorizationPlan),
     RateLimits(Vec<Arc<RequestLimit>>),
+    /// A request takes this many tokens, which is more than one.
+    Cost(u32),
 }
 
 impl Protection {
     /// The protections of the route of `plan`, which has these rate `limits`.
-    pub(super) fn for_route(plan: &RoutePlan, limits: &[Arc<RequestLimit>]) -> Vec<Protection> {
+    pub(super) fn for_route(
+        plan: &RoutePlan,
+        limits: &[Arc<RequestLimit>],
+        quotas: &QuotaSettings,
+    ) -> Vec<Protection> {
+        let has_limits = !plan.rate_limits.is_empty() || !quotas.shared_limits.is_empty();
+        let is_limited = limits.iter().any(|limit| !limit.plan().limit.shadow);
         let is_blocked = matches!(plan.action, RouteAction::Respond { status: 400.., .. });
         let has_access = plan.access != AccessPlan::default();
         let protections = [
@@ -30,7 +39,8 @@ impl Protection {
             plan.options.auth.clone().map(Protection::Auth),
             plan.authorization.clone().map(Protection::Authorization),
             // The rule's limits alone apply to every route, so they cannot be evaded.
-            (!plan.rate_limits.is_empty()).then(|| Protection::RateLimits(limits.to_vec())),
+            has_limits.then(|| Protection::RateLimits(limits.to_vec())),
+            (is_limited && quotas.cost > 1).then_some(Protection::Cost(quotas.cost)),
         ];
         protections.into_iter().flatten().collect()
     }
@@ -52,6 +62,9 @@ impl Protection {
             Protection::Authorization(plan) => !other_protections
                 .iter()
                 .any(|other| matches!(other, Protection::Authorization(other) if other == plan)),
+            Protection::Cost(cost) => !other_protections
+                .iter()
+                .any(|other| matches!(other, Protection::Cost(other) if other >= cost)),
             Protection::RateLimits(required_limits) => required_limits.iter().any(|limit| {
                 !limit.plan().limit.shadow && !limits.iter().any(|other| Arc::ptr_eq(other, limit))
             }),

@@ -174,10 +174,10 @@ impl ReportState {
 }
 
 impl Entry<'_> {
-    /// Counts an admitted token.
-    pub(in crate::traffic) fn record_admission(&mut self) {
-        self.slot.total += 1;
-        if self.slot.total.is_multiple_of(CLAMP_INTERVAL) {
+    /// Counts the `tokens` of an admitted request.
+    pub(in crate::traffic) fn record_admission(&mut self, tokens: u32) {
+        self.slot.total += u64::from(tokens);
+        if self.slot.total % CLAMP_INTERVAL < u64::from(tokens) {
             self.clamp_differences();
         }
     }
@@ -209,7 +209,7 @@ mod tests {
         let mut entry = set.entry(0);
         for round in 1..6 {
             entry.slot.total = round * CLAMP_INTERVAL - 1;
-            entry.record_admission();
+            entry.record_admission(1);
             let (slot, reports) = (&*entry.slot, &*entry.reports);
             let differences = [slot.unreported(), reports.tenure(slot), reports.unacked(slot)];
             assert!(
@@ -224,7 +224,7 @@ mod tests {
         }
         entry.slot.mark_reported(7);
         entry.reports.ack(entry.slot, 3);
-        entry.record_admission();
+        entry.record_admission(1);
         assert_eq!((entry.slot.unreported(), entry.reports.unacked(entry.slot)), (1, 4));
     }
 

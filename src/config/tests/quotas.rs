@@ -1,0 +1,78 @@
+//! Overrides, combined keys, shared limits and costs.
+
+use super::*;
+
+fn http_rule(keys: &str) -> String {
+    rule(&format!("protocol: http\n{keys}"))
+}
+
+fn limit(keys: &str) -> String {
+    http_rule(&format!("rate_limit: {{ limit: 5, window: 1h, {keys} }}"))
+}
+
+fn overrides(value: &str) -> String {
+    limit(&format!("key: \"header:K\", overrides: {value}"))
+}
+
+#[test]
+fn all_forms_of_an_override_are_equivalent() {
+    let expected = load_valid(&overrides("{ a: { limit: 9 }, b: { exempt: true } }")).plan;
+    for form in ["{ a: 9, b: exempt }", "[{ key: a, limit: 9 }, { b: { exempt: true } }]"] {
+        assert_eq!(load_valid(&overrides(form)).plan, expected, "{form}");
+    }
+}
+
+#[test]
+fn digest_covers_quotas_but_not_keys() {
+    let digest = |value| load_valid(&overrides(value)).plan.digest;
+    assert_eq!(digest("{ a: 9 }"), digest("{ b: 9 }"));
+    assert_ne!(digest("{ a: 9 }"), digest("{ a: 8 }"));
+}
+
+#[test]
+fn each_mistake_has_one_error_that_does_not_quote_the_key() {
+    let shared = |route: &str| {
+        let route = format!("routes: [{{ match: {{ path: /a }}, respond: 200, {route} }}]");
+        http_rule(&format!("shared_limits: {{ search: {{ limit: 5, window: 1h }} }}\n{route}"))
+    };
+    for (text, expected) in [
+        (overrides("s3cret"), "is not a mapping"),
+        (overrides("[s3cret]"), "is not a key with its settings"),
+        (overrides("{ gold: s3cret }"), "is not a key with its settings"),
+        (overrides("{ s3cret: {} }"), "has no rate"),
+        (overrides("{ s3cret: { limit: 0 } }"), "out of range"),
+        (overrides("{ s3cret: { limt: 1 } }"), "did you mean `limit`"),
+        (overrides("{ s3cret: 1, s3cret: 2 }"), "same key as overrides[0]"),
+        (overrides("{ s3cret: { limit: 1, exempt: true } }"), "an exempt key has no rate"),
+        (overrides("{ \"${s3cret}\": 1 }"), "not substituted"),
+        (limit("overrides: { s3cret: 1 }"), "not an IP address"),
+        (limit("key: rule, overrides: { s3cret: 1 }"), "cannot have overrides"),
+        (limit("key: [\"query:a\", client], overrides: { s3cret: 1 }"), "2 values separated"),
+        (limit("type: fixed_window, overrides: { \"::1\": { limit: 1, burst: 2 } }"), "no burst"),
+        (limit("overrides_file: absent"), "cannot be read"),
+        (limit("key: [client, rule]"), "cannot be combined"),
+        (limit("key: [client, client]"), "appears twice"),
+        (limit("key: \"query:a&b\""), "not a valid parameter name"),
+        (
+            rule("rate_limit: { limit: 5, window: 1h, key: \"cookie:a\" }"),
+            "not supported on a TCP rule",
+        ),
+        (shared("use_limits: serch"), "did you mean `search`"),
+        (shared("use_limits: search, cost: 6"), "holds only 5 tokens"),
+        (shared("use_limits: search, cost: 0"), "out of range"),
+    ] {
+        let errors = load_invalid(&text);
+        let shown = errors.to_string();
+        assert!(shown.contains(expected) && !shown.contains("s3cret"), "{text}{shown}");
+        assert_eq!(errors.iter().count(), 1, "{text}{shown}");
+    }
+}
+
+#[test]
+fn warns_about_settings_without_effect() {
+    let text = "shared_limits: { a: { limit: 5, window: 1h } }\n\
+                routes: [{ match: { path: /a }, cost: 2, respond: 200 }]";
+    let warnings = load_valid(&http_rule(text)).warnings;
+    let fields: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
+    assert_eq!(fields, ["rules[0].shared_limits.a", "rules[0].routes[0].cost"]);
+}

@@ -1,0 +1,57 @@
+//! Rate limit overrides in a bundle, and the commands that show and reset a key.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use super::site::{Member, REQUIREMENTS, Site, rules};
+use crate::harness::acquire_permit;
+
+const KEY: &str = "customer-99999";
+
+/// Sends four requests to each node, and counts the admissions.
+fn admitted(nodes: &[Member]) -> usize {
+    let is_admitted = |node: &&Member| {
+        let mut stream = node.host().run_inside(|| TcpStream::connect("127.0.0.1:8080")).unwrap();
+        write!(stream, "GET / HTTP/1.1\r\nHost: a\r\nK: {KEY}\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response.starts_with("HTTP/1.1 200")
+    };
+    nodes.iter().cycle().take(4 * nodes.len()).filter(is_admitted).count()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn bundled_overrides_apply_on_every_node_and_stay_secret() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    let apply = |quota: u32| {
+        let file: String = (0..100_000).map(|n| format!("customer-{n} {quota}\n")).collect();
+        site.write("plans.txt", &file);
+        let limit = format!(
+            "    rate_limit: {{ key: \"header:K\", limit: 1, window: 30d, overrides_file: plans.txt, \
+             overrides: {{ inline-secret-{quota}: {quota} }} }}\n"
+        );
+        site.write("quotas.yaml", &rules(81, &limit));
+        site.nodes[0].run("apply quotas.yaml").expect(true, &["active on 3 of 3 nodes"])
+    };
+    let mut shown = apply(5);
+    assert_eq!(admitted(&site.nodes), 5);
+    shown += &apply(8);
+    assert_eq!(admitted(&site.nodes), 3);
+    shown += &site.nodes[1]
+        .run(&format!("limits show {KEY}"))
+        .expect(true, &["8 per 30 days (override)"]);
+    shown +=
+        &site.nodes[2].run(&format!("limits reset {KEY} --rule web")).expect(true, &["CLEARED"]);
+    assert_eq!(admitted(&site.nodes), 8);
+    for node in &site.nodes {
+        for command in ["config show", "config history", "events", "limits --clients"] {
+            shown += &node.run(command).expect(true, &[]);
+        }
+        shown += &fs::read_to_string(node.dir.path().join("log")).unwrap();
+    }
+    assert!(!shown.contains(KEY) && !shown.contains("inline-secret"), "{shown}");
+}
