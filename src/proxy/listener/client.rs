@@ -6,12 +6,15 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 
 use crate::base::{ClientAddr, time};
 use crate::net::{ClientWatch, MaybeTlsStream, ReceivedData};
-use crate::traffic::{ClientPacer, Decision, LimitKey, LimitSubject, Limiter, Permit};
+use crate::traffic::{
+    CapDenial, ClientPacer, ConnectionCaps, Decision, LimitKey, LimitSubject, Limiter, Permit,
+};
 
 use super::admission::{self, RateLimitedClient};
 use super::context::{EvictionNotice, HandshakeSlot};
@@ -20,7 +23,7 @@ use super::validation::PendingChallenges;
 use crate::proxy::access_log::TlsDetails;
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::pending_close::PendingClose;
+use crate::proxy::pending_close::{CloseMode, PendingClose};
 use crate::proxy::session_record::SessionRecord;
 
 mod backend_access;
@@ -174,38 +177,19 @@ impl Client {
         }
     }
 
-    /// Whether this client, which is about to be rejected, is a CA that validates a pending ACME
-    /// challenge. If so, its connection is restricted to that validation.
-    async fn is_validation(&mut self, record: &SessionRecord) -> bool {
-        let Some(challenges) = PendingChallenges::for_rule(&record.rule) else { return false };
-        let Accepted { stream, handshake } = &mut self.peer.0;
-        // This wait has its own bound, so that rejected clients cannot occupy the slots of others.
-        drop(handshake.take());
-        let is_validation = Box::pin(challenges.is_validation(stream, &mut self.peeked)).await;
-        if is_validation {
-            record.restrict_to_validation();
-        }
-        is_validation
-    }
-
-    fn exempt_from_limits(self) -> Admitted {
-        Admitted { client: self, permit: None, pacer: None }
-    }
-
     /// Applies the rule's connection and rate limits. A health check from a proxy in front and an
     /// ACME validation are exempt.
+    ///
+    /// The steps for a client over a limit are boxed, because they would enlarge every connection.
     pub(in crate::proxy) async fn admit_client(
         mut self,
         record: &SessionRecord,
     ) -> Result<Admitted, PendingClose> {
-        if record.is_health_check {
-            return Ok(self.exempt_from_limits());
+        if record.is_validation_only() && !Box::pin(self.is_validation(record)).await {
+            return Err(self.peer.0.reject(Outcome::new(Reason::AccessDenied, Side::Client)));
         }
-        if record.is_validation_only() {
-            return match self.is_validation(record).await {
-                true => Ok(self.exempt_from_limits()),
-                false => Err(self.peer.0.reject(Outcome::new(Reason::AccessDenied, Side::Client))),
-            };
+        if record.is_health_check || record.is_validation_only() {
+            return Ok(Admitted { client: self, permit: None, pacer: None });
         }
         let (rule, ip) = (&record.rule, self.address.ip());
         // An HTTP rule rejects each request instead, with a response.
@@ -214,55 +198,84 @@ impl Client {
         }
         let permit = match &rule.caps {
             None => None,
-            Some(caps) => {
-                let acquired = match caps.acquire(ip) {
-                    Ok(permit) => Ok(permit),
-                    Err(denial) => {
-                        let watch = ClientWatch::new(
-                            &self.peer.0.stream,
-                            self.received(rule.tls.is_some()),
-                        );
-                        let permit = Box::pin(admission::request_permit(caps, ip, denial, watch));
-                        record.with_activity(Activity::Waiting, permit).await
-                    }
-                };
-                match acquired {
-                    // Boxed, because most rules have no connection limit and need no permit.
-                    Ok(permit) => Some(Box::new(permit)),
-                    Err(outcome) => {
-                        if self.is_validation(record).await {
-                            return Ok(self.exempt_from_limits());
-                        }
-                        admission::record_cap_rejection(caps, ip, outcome.reason);
-                        return Err(self.peer.0.reject(outcome));
-                    }
-                }
-            }
+            // The permit is boxed, because most rules have no connection limit.
+            Some(caps) => match caps.acquire(ip).map(Box::new) {
+                Ok(permit) => Some(permit),
+                Err(denial) => match Box::pin(self.request_permit(caps, denial, record)).await {
+                    Ok(permit) => permit,
+                    Err(outcome) => return Err(self.peer.0.reject(outcome)),
+                },
+            },
         };
         if let Some(limiter) = &rule.limiter
             && rule.http.is_none()
             && limiter.plan().key != LimitKey::Identity
+            && !record.is_validation_only()
             && !admission::admit_in_shadow_mode(limiter, ip.into(), record)
             && let Decision::Refuse { retry_after } =
                 admission::check_rate_limit(limiter, ip.into()).await
+            && let Err((mode, outcome)) =
+                Box::pin(self.apply_limit_action(limiter, retry_after, record)).await
         {
-            if self.is_validation(record).await {
-                return Ok(self.exempt_from_limits());
-            }
-            let received = self.received(rule.tls.is_some());
-            let Accepted { stream, handshake } = &mut self.peer.0;
-            let (watch, client) = (ClientWatch::new(stream, received), ip.into());
-            let limited = RateLimitedClient { limiter, client, retry_after };
-            let waiting = admission::apply_limit_action(limited, record, handshake, watch);
-            if let Err((mode, outcome)) =
-                record.with_activity(Activity::Waiting, Box::pin(waiting)).await
-            {
-                return Err(PendingClose::new(self.peer.0.stream, mode, outcome));
-            }
+            return Err(PendingClose::new(self.peer.0.stream, mode, outcome));
         }
         let pacers = rule.client_pacers.as_ref().filter(|_| rule.http.is_none());
         let pacer = pacers.map(|pacers| Box::new(pacers.for_address(ip, time::now())));
         Ok(Admitted { client: self, permit, pacer })
+    }
+
+    /// Requests a permit from the cluster after a local `denial`. An ACME validation is admitted
+    /// without one.
+    async fn request_permit(
+        &mut self,
+        caps: &Arc<ConnectionCaps>,
+        denial: CapDenial,
+        record: &SessionRecord,
+    ) -> Result<Option<Box<Permit>>, Outcome> {
+        let ip = self.address.ip();
+        let watch = ClientWatch::new(&self.peer.0.stream, self.received(record.rule.tls.is_some()));
+        let request = Box::pin(admission::request_permit(caps, ip, denial, watch));
+        let outcome = match record.with_activity(Activity::Waiting, request).await {
+            Ok(permit) => return Ok(Some(Box::new(permit))),
+            Err(outcome) => outcome,
+        };
+        if self.is_validation(record).await {
+            return Ok(None);
+        }
+        admission::record_cap_rejection(caps, ip, outcome.reason);
+        Err(outcome)
+    }
+
+    /// Delays or rejects a client that has exceeded the rate limit, unless it is an ACME validation.
+    async fn apply_limit_action(
+        &mut self,
+        limiter: &Arc<Limiter>,
+        retry_after: Duration,
+        record: &SessionRecord,
+    ) -> Result<(), (CloseMode, Outcome)> {
+        if self.is_validation(record).await {
+            return Ok(());
+        }
+        let received = self.received(record.rule.tls.is_some());
+        let Accepted { stream, handshake } = &mut self.peer.0;
+        let (watch, client) = (ClientWatch::new(stream, received), self.address.ip().into());
+        let limited = RateLimitedClient { limiter, client, retry_after };
+        let waiting = admission::apply_limit_action(limited, record, handshake, watch);
+        record.with_activity(Activity::Waiting, Box::pin(waiting)).await
+    }
+
+    /// Whether this client, which is about to be rejected, is a CA that validates a pending ACME
+    /// challenge. If so, its connection is restricted to that validation.
+    async fn is_validation(&mut self, record: &SessionRecord) -> bool {
+        let Some(challenges) = PendingChallenges::for_rule(&record.rule) else { return false };
+        let Accepted { stream, handshake } = &mut self.peer.0;
+        // This wait has its own bound, so that rejected clients cannot occupy the slots of others.
+        drop(handshake.take());
+        let is_validation = challenges.is_validation(stream, &mut self.peeked).await;
+        if is_validation {
+            record.restrict_to_validation();
+        }
+        is_validation
     }
 }
 
