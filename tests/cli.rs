@@ -648,6 +648,31 @@ fn missing_configuration_suggests_init_which_writes_a_valid_one() {
     assert!(code == Some(2) && error.contains("add `--cluster` or `--join HOST`"), "{error}");
 }
 
+/// The generated file names Let's Encrypt, so this test must never run it.
+#[test]
+fn init_with_domain_writes_an_https_site_with_a_redirect() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = "init --domain example.com --domain www.example.com --email ops@example.com \
+                --backend 127.0.0.1:1";
+    let (code, printed, error) = run_in(args, dir.path(), "");
+    assert_eq!(code, Some(0), "{printed}{error}");
+    let (_, printed, _) = run_in("-t", dir.path(), "");
+    for expected in [
+        "rule web: 0.0.0.0:443 → 1 backend; HTTP; TLS termination (2 ACME certificates)",
+        "rule redirect: 0.0.0.0:80 → ",
+    ] {
+        assert!(printed.contains(expected), "{printed}");
+    }
+    let text = std::fs::read_to_string(dir.path().join("lb.yaml")).unwrap();
+    for expected in ["\"https://{host}{path}{query}\"", "  email: \"ops@", "\nstate_dir: \"./state"]
+    {
+        assert!(text.contains(expected), "{text}");
+    }
+    assert!(!dir.path().join("state").exists());
+    let (code, _, error) = run_in("init a.yaml --email ops@example.com", dir.path(), "");
+    assert!(code == Some(2) && error.contains("--domain"), "{error}");
+}
+
 #[test]
 fn check_rejects_syslog_url_as_unsupported_log_destination() {
     let dir = tempfile::tempdir().unwrap();

@@ -2,6 +2,7 @@
 //! reload, drain, and cluster-wide limits.
 
 mod access_control;
+mod acme_serving;
 mod backend_down;
 mod cache;
 mod cache_explain;

@@ -285,6 +285,12 @@ impl TestCert {
         Arc::new(Certificate::read(self.files.clone()).unwrap())
     }
 
+    /// This certificate and its key, as rustls presents them.
+    pub(crate) fn certified_key(&self) -> Arc<rustls::sign::CertifiedKey> {
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&self.key).unwrap();
+        Arc::new(rustls::sign::CertifiedKey::new(self.chain.clone(), key))
+    }
+
     /// The settings that serve this certificate without a configured server name.
     pub(crate) fn served_plan(&self) -> ServedPlan {
         ServedPlan { server_name: None, certificate: self.certificate() }

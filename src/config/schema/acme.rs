@@ -114,9 +114,10 @@ pub(in crate::config) fn key_name(text: &str) -> Result<(), Problem> {
 }
 
 pub(in crate::config) fn propagation_delay(text: &str) -> Result<(), Problem> {
-    let delay = super::parsers::read_duration(text, Duration::ZERO..=MAX_PROPAGATION_DELAY)?;
+    const HINT: &str = "write a duration of up to `30m`, for example `10s`";
+    let delay = Duration::read(text).map_err(|problem| Problem::new(problem.message, HINT))?;
     if delay > MAX_PROPAGATION_DELAY {
-        return Err(Problem::new(format!("{} is too long", quote(text)), "write at most `30m`"));
+        return Err(Problem::new(format!("{} is too long", quote(text)), HINT));
     }
     Ok(())
 }

@@ -21,10 +21,7 @@ pub(in crate::config) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem>
 }
 
 /// Reads a duration with hints that are valid for a key limited to `range`.
-pub(super) fn read_duration(
-    text: &str,
-    range: RangeInclusive<Duration>,
-) -> Result<Duration, Problem> {
+fn read_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, Problem> {
     match text.starts_with(|first: char| first.is_ascii_digit()) {
         true => duration_within(text, range),
         false => Duration::read(text),
