@@ -12,6 +12,7 @@
 //! packages need a static binary in `TIDEGATE_STATIC_BIN`.
 
 mod access_log;
+mod acme;
 mod acme_doctor;
 mod alerts;
 mod backend_kinds;

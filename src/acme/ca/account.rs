@@ -151,3 +151,45 @@ async fn open_session(
 fn mailto(email: &str) -> String {
     format!("mailto:{email}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NoJournal;
+
+    impl Journal for NoJournal {
+        async fn save(&self, _: Option<PendingOrder>) -> Result<(), Failure> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn closed_port_means_that_the_ca_is_unavailable() {
+        // A bound socket that does not listen refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let issuer = IssuerPlan {
+            directory: format!("https://{address}/dir"),
+            ca: None,
+            email: None,
+            profile: None,
+            eab: None,
+            dns: None,
+            challenges: Vec::new(),
+        };
+        // Spawning also checks that the futures are `Send`.
+        let task = tokio::spawn(async move {
+            let resolver = Resolver::with_nameserver(address);
+            let account = Ca::register(&issuer, &resolver).await?;
+            let ca = Ca::open(&issuer, &resolver, &account).await?;
+            ca.update_contact(None).await?;
+            let issued = ca.issue("a.test", &issuer, None, None, &NoJournal).await?;
+            ca.renewal_window(&issued.chain).await
+        });
+        let failure = task.await.unwrap().unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Unavailable);
+        assert!(failure.message.contains("Connection refused"), "{failure}");
+    }
+}

@@ -3,11 +3,10 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::thread;
 use std::time::Duration;
-use std::{io, thread};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -15,42 +14,14 @@ use tidegate::cli::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
+use crate::harness::namespace::Namespace;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, binary, load, run, signal, try_run, wait_until_with_message};
+use crate::harness::{Requirement, binary, load, signal, try_run, wait_until_with_message};
 
 pub(super) const REQUIREMENTS: [Requirement; 2] =
     [Requirement::Root, Requirement::Tool("ip", "iproute2")];
 /// The limit for every wait, which allows for a heavily loaded host.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// A network namespace, which exists as long as its descriptor is open.
-struct Namespace(File);
-
-impl Namespace {
-    fn new() -> Namespace {
-        let create = || {
-            // SAFETY: unshare takes only flags, and affects only the calling thread.
-            let result = unsafe { libc::unshare(libc::CLONE_NEWNET) };
-            assert_eq!(result, 0, "unshare: {}", io::Error::last_os_error());
-            File::open("/proc/thread-self/ns/net").unwrap()
-        };
-        let namespace = Namespace(thread::spawn(create).join().unwrap());
-        namespace.ip("link set lo up");
-        namespace
-    }
-
-    fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
-    }
-
-    fn host(&self) -> Host {
-        Host::from_netns(self.path())
-    }
-
-    fn ip(&self, arguments: &str) {
-        self.host().run_inside(|| run(Command::new("ip").args(arguments.split(' ')), TIMEOUT));
-    }
-}
 
 /// The result of a command. `text` has its standard output followed by its standard error.
 pub(super) struct Output {

@@ -1,0 +1,39 @@
+//! Automatic certificates, with real nodes against Pebble and Knot.
+//!
+//! Each test has its own network namespaces without a route to the outside, so it cannot reach a
+//! public CA. `PEBBLE_BIN` selects another Pebble binary. With Pebble 2.10 or later, the test of
+//! Pebble's own renewal information and profiles also runs.
+
+mod ca;
+mod challenges;
+mod client;
+mod cluster;
+mod dns;
+mod failures;
+mod front;
+mod lifecycle;
+mod measurements;
+mod renewal;
+mod site;
+
+use crate::harness::{Requirement, acquire_permit};
+use crate::namespace::isolated;
+
+const REQUIREMENTS: [Requirement; 4] = [
+    Requirement::Root,
+    Requirement::Tool("ip", "iproute2"),
+    Requirement::Tool("pebble", "pebble"),
+    Requirement::Tool("pebble-challtestsrv", "pebble"),
+];
+
+/// Runs `test` in new namespaces, unless a requirement is missing.
+fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
+    let Some(_permit) = acquire_permit(&[&REQUIREMENTS, extra].concat()) else { return };
+    isolated(test);
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn benchmark_runs_with_a_few_names() {
+    scenario(&[], || measurements::run(2));
+}

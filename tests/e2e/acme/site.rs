@@ -1,0 +1,252 @@
+//! Nodes `lb1`, `lb2`, … at 10.0.0.1, 10.0.0.2, …, each in its own network namespace. The calling
+//! thread's namespace contains their bridge, the DNS server, the CA and the clients.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tidegate::cli::keys;
+
+use super::ca::Ca;
+use super::client::Connection;
+use crate::harness::namespace::Namespace;
+use crate::harness::node::Node;
+use crate::harness::server::{Server, path_string, temp_dir};
+use crate::harness::{binary, run, wait_until, wait_until_with_message};
+
+pub(crate) const GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 254));
+/// The limit for every wait, which allows for a heavily loaded host.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(100);
+/// A rule on port 80 that redirects every request to HTTPS.
+pub(crate) const REDIRECT: &str = "  - { name: plain, listen: \"0.0.0.0:80\", protocol: http, \
+     routes: [{ redirect: \"https://{host}/\" }] }\n";
+
+/// The `rules` section: a rule on port 443 with the entries `tls`, followed by `others`.
+pub(crate) fn rules(tls: &str, others: &str) -> String {
+    format!(
+        "rules:\n  - {{ name: site, listen: \"0.0.0.0:443\", protocol: http, tls: {{ {tls} }}, \
+         routes: [{{ respond: {{ status: 200, body: hello }} }}] }}\n{others}"
+    )
+}
+
+#[track_caller]
+pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    // Many tests poll at the same time, and each poll costs a node some CPU time.
+    let slow_poll = || {
+        poll().or_else(|| {
+            std::thread::sleep(Duration::from_millis(40));
+            None
+        })
+    };
+    wait_until(description, TIMEOUT, slow_poll).0
+}
+
+pub(crate) struct Site {
+    pub(crate) nodes: Vec<Node>,
+    namespaces: Vec<Namespace>,
+    dns: Server,
+    dir: TempDir,
+}
+
+impl Site {
+    /// Creates `size` hosts and a DNS server that resolves every name to the first. The calling
+    /// thread must have its own network and mount namespaces.
+    pub(crate) fn new(size: usize) -> Site {
+        let ip = |arguments: &str| run(Command::new("ip").args(arguments.split(' ')), TIMEOUT);
+        // Without a fixed address, the bridge would change its own with each new port.
+        ip("link add br0 address 02:00:00:00:00:fe up type bridge");
+        ip("address add 10.0.0.254/24 dev br0");
+        let add_host = |number| {
+            let namespace = Namespace::new();
+            let path = namespace.path();
+            ip(&format!("link add port{number} type veth peer name eth0 netns {path}"));
+            ip(&format!("link set port{number} master br0 up"));
+            namespace.ip(&format!("address add 10.0.0.{number}/24 dev eth0"));
+            namespace.ip("link set eth0 up");
+            namespace
+        };
+        let namespaces = (1..=size).map(add_host).collect();
+        let mut dns = Command::new("pebble-challtestsrv");
+        dns.args(["-dns01", "10.0.0.254:53", "-management", "10.0.0.254:8055"]);
+        dns.args([
+            "-http01=",
+            "-https01=",
+            "-tlsalpn01=",
+            "-defaultIPv6=",
+            "-defaultIPv4=10.0.0.1",
+        ]);
+        let dns = Server::launch(dns, (GATEWAY, 8055).into(), temp_dir());
+        let site = Site { nodes: Vec::new(), namespaces, dns, dir: temp_dir() };
+        keys::generate(&site.dir.path().join("cluster.keys")).unwrap();
+        let resolv_conf = site.write("resolv.conf", "nameserver 10.0.0.254\n");
+        run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
+        site
+    }
+
+    /// Writes a file that all hosts can read, and returns its path.
+    pub(crate) fn write(&self, name: &str, text: &str) -> String {
+        fs::write(self.dir.path().join(name), text).unwrap();
+        path_string(&self.dir.path().join(name))
+    }
+
+    /// The configuration of a node without `admin`. A single node has no `cluster` section.
+    pub(crate) fn config(&self, index: usize, rules: &str) -> String {
+        let base = format!("workers: 1\nshutdown_timeout: 1s\nstate_dir: state\n{rules}");
+        if self.namespaces.len() == 1 {
+            return base;
+        }
+        let peers: Vec<_> = (0..self.namespaces.len()).map(|i| format!("{}:9090", ip(i))).collect();
+        format!(
+            "{base}cluster:\n  node_name: lb{}\n  bind_addr: {:?}\n  peers: {peers:?}\n  \
+             keys_file: {:?}\n",
+            index + 1,
+            peers[index],
+            self.dir.path().join("cluster.keys")
+        )
+    }
+
+    /// Starts all nodes, and waits until they are ready and see each other.
+    pub(crate) fn start(&mut self, rules: &str) {
+        for (index, namespace) in self.namespaces.iter().enumerate() {
+            let (name, config) = (format!("lb{}", index + 1), self.config(index, rules));
+            self.nodes.push(Node::launch(namespace.host(), &name, &config));
+        }
+        self.wait_for_cluster();
+    }
+
+    pub(crate) fn wait_for_cluster(&self) {
+        let names: Vec<_> = self.nodes.iter().map(|node| node.name.as_str()).collect();
+        for node in &self.nodes {
+            node.wait_ready();
+            wait_for("the cluster forms", || {
+                (names.len() == 1 || node.sees_alive(&names)).then_some(())
+            });
+        }
+    }
+
+    /// Replaces the rules of all nodes. Does not wait for the reload.
+    pub(crate) fn reload(&mut self, rules: &str) {
+        for index in 0..self.nodes.len() {
+            let config = self.config(index, rules);
+            self.nodes[index].replace_config(&config);
+            self.nodes[index].signal(libc::SIGHUP);
+        }
+    }
+
+    /// Stops a node gracefully and starts it again, optionally with an empty state directory.
+    pub(crate) fn restart(&mut self, index: usize, keeps_state: bool) {
+        let node = &mut self.nodes[index];
+        node.signal(libc::SIGTERM);
+        node.wait_exit(TIMEOUT);
+        if !keeps_state {
+            fs::remove_dir_all(node.config_path().with_file_name("state")).unwrap();
+        }
+        node.relaunch();
+        node.wait_ready();
+    }
+
+    /// Connects a node to the other nodes, or drops the packets between them. The CA can still
+    /// reach every node.
+    pub(crate) fn set_connected(&self, index: usize, is_connected: bool) {
+        let others = (0..self.nodes.len()).filter(|other| *other != index);
+        for (from, to) in others.flat_map(|other| [(index, other), (other, index)]) {
+            self.namespaces[from].ip(&match is_connected {
+                true => format!("neighbor delete {} dev eth0", ip(to)),
+                false => format!("neighbor replace {} dev eth0 lladdr 02:00:00:00:00:01", ip(to)),
+            });
+        }
+    }
+
+    /// Sends a command to the DNS server, such as `add-a`.
+    pub(crate) fn change_dns(&self, command: &str, arguments: &Value) {
+        let (mut stream, body) =
+            (TcpStream::connect(self.dns.address).unwrap(), arguments.to_string());
+        let length = body.len();
+        write!(stream, "POST /{command} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}")
+            .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.0 200"), "{response}");
+    }
+
+    /// Resolves every name to this node.
+    pub(crate) fn point_dns_at(&self, index: usize) {
+        self.change_dns("set-default-ipv4", &json!({ "ip": ip(index) }));
+    }
+
+    /// Runs a `tidegate` command against a node, and returns its output.
+    #[track_caller]
+    pub(crate) fn run(&self, index: usize, arguments: &str) -> String {
+        let (node, mut command) = (&self.nodes[index], Command::new(binary()));
+        command.args(arguments.split(' ')).current_dir(self.dir.path());
+        command.env("TIDEGATE_ADMIN", format!("http://{}", node.admin));
+        if self.dir.path().join("token").exists() {
+            command.env("TIDEGATE_TOKEN_FILE", "token");
+        }
+        node.host.run_inside(|| run(&mut command, TIMEOUT))
+    }
+
+    /// Waits until a node's entry for `name` in the admin API satisfies `condition`.
+    #[track_caller]
+    pub(crate) fn wait_for_entry(
+        &self,
+        index: usize,
+        name: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
+        let poll = || {
+            std::thread::sleep(Duration::from_millis(40));
+            Some(self.entry(index, name)).filter(&condition)
+        };
+        wait_until_with_message(TIMEOUT, poll, || format!("{:#}", self.entry(index, name))).0
+    }
+
+    /// A node's entry for `name` in the admin API, or null.
+    pub(crate) fn entry(&self, index: usize, name: &str) -> Value {
+        let view = self.nodes[index].api_view("certificates");
+        let mut entries = view["certificates"].as_array().into_iter().flatten();
+        entries.find(|entry| entry["name"] == name).cloned().unwrap_or_default()
+    }
+
+    /// Waits until a node reports a failed order whose message contains `text`. Returns the message.
+    #[track_caller]
+    pub(crate) fn wait_for_error(&self, index: usize, name: &str, text: &str) -> String {
+        let message = |entry: &Value| entry["error"]["message"].as_str().unwrap_or("").to_owned();
+        message(&self.wait_for_entry(index, name, |entry| message(entry).contains(text)))
+    }
+
+    /// Waits until all nodes serve the same valid certificate, and returns its serial number.
+    #[track_caller]
+    pub(crate) fn wait_for_certificate(&self, ca: &Ca, name: &str) -> String {
+        self.wait_for_renewal(ca, name, "")
+    }
+
+    /// Like [`Site::wait_for_certificate`], for a serial number other than `old`.
+    #[track_caller]
+    pub(crate) fn wait_for_renewal(&self, ca: &Ca, name: &str, old: &str) -> String {
+        wait_for(&format!("all nodes serve a new certificate for {name}"), || {
+            let first = served(0, ca, name).filter(|serial| serial != old)?;
+            let is_shared =
+                (1..self.nodes.len()).all(|i| served(i, ca, name).as_ref() == Some(&first));
+            is_shared.then_some(first)
+        })
+    }
+}
+
+/// The address of the node with this index.
+pub(crate) fn ip(index: usize) -> IpAddr {
+    IpAddr::from([10, 0, 0, index as u8 + 1])
+}
+
+pub(crate) fn https(index: usize) -> SocketAddr {
+    SocketAddr::new(ip(index), 443)
+}
+
+/// The serial number that a node serves for `name`, if the certificate is valid and from `ca`.
+pub(crate) fn served(index: usize, ca: &Ca, name: &str) -> Option<String> {
+    Some(Connection::open(https(index), name, &ca.trust).ok()?.certificate().serial)
+}
