@@ -118,7 +118,7 @@ impl Plan {
                 let file = match material {
                     Material::Certificate(current) => current.files.cert.clone(),
                     Material::Roots(current) => current.file.clone(),
-                    Material::Pinned(_) | Material::Crl(_) | Material::Users(_) => return,
+                    _ => return,
                 };
                 rules.entry(file).or_default().insert(rule.name.to_string());
             });
