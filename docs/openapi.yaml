@@ -1679,7 +1679,7 @@ components:
         left_s: {type: [number, 'null'], description: 'Remaining time, or null for a permanent ban.'}
         expires_s: {type: [number, 'null'], description: Expiry as Unix time.}
         cut: {type: boolean, description: Whether live connections were closed.}
-        by: {type: string, description: Node that issued the ban.}
+        by: {type: string, description: 'Node that issued the ban, prefixed with `auto:` for an automatic ban.'}
         since: {type: string, format: date-time}
 
     Peers:

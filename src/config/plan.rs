@@ -1,6 +1,6 @@
 //! The plan: the validated configuration, expressed in the types of the runtime modules.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,6 +53,8 @@ pub struct Plan {
     pub state_dir_key: &'static str,
     /// The settings that a `PoolPlan` has no field for, by pool name. Defaults are omitted.
     pub pools: HashMap<RuleName, PoolSettings>,
+    /// The rules with `tls.strict_sni`.
+    pub strict_sni: HashSet<RuleName>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The floating IPs, in file order.

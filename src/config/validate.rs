@@ -201,6 +201,7 @@ pub(super) fn plan(
         trusted_proxies: trusted,
         tcp,
         rates: rates::collect(file, &rules),
+        strict_sni: tls::strict_sni_rules(file, &rules),
         rules: rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect(),
         filters,
         acme,

@@ -23,6 +23,14 @@ pub fn cookies<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = (&'b [u8], &
     values.flat_map(|value| value.split(|byte| *byte == b';')).filter_map(split_cookie)
 }
 
+/// Whether a response with these `fields` gives the cookie `name` a value.
+pub fn sets_cookie(fields: &[Field<'_>], name: &str) -> bool {
+    let headers = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("set-cookie"));
+    headers
+        .filter_map(|field| split_cookie(field.value.split(|byte| *byte == b';').next()?))
+        .any(|(found, value)| found == name.as_bytes() && !value.is_empty())
+}
+
 /// Splits a cookie into name and value, trimming whitespace and quotes around the value.
 pub(super) fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
     let equals = cookie.iter().position(|byte| *byte == b'=')?;

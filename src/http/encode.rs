@@ -100,6 +100,17 @@ pub fn replace_control_chars(out: &mut [u8], start: usize) {
     }
 }
 
+/// Writes `text` as the value of a query parameter, percent-encoding all but unreserved characters.
+pub fn uri_component(out: &mut Vec<u8>, text: &str) {
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            out.push(byte);
+        } else {
+            _ = write!(out, "%{byte:02X}");
+        }
+    }
+}
+
 /// Writes a URI reference, percent-encoding disallowed bytes. `%` is left unchanged.
 pub fn uri(out: &mut Vec<u8>, text: &[u8]) {
     for byte in text {

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::acme::{Acme, AcmeDeps};
 use super::admin_view::AdminView;
+use super::auto_bans::{AutoBans, count_offenses};
 use super::backend_overrides;
 use super::build::{self, RuleDeps};
 use super::cache::{self, PeerListener};
@@ -48,6 +49,7 @@ use crate::http::sticky_cookie::CookieKeys;
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
 use crate::net::{ResolveError, Resolver, port_in_use_hint};
+use crate::proxy::offenses::OffenseQueue;
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::{Bans, LimiterRegistry, PermitStore, SharedPacers};
 
@@ -264,6 +266,8 @@ impl Node {
             overrides.on_change(move || notify.notify_one());
         }
         let workers = Workers::start(plan.workers, view, drain).map_err(BootError::Workers)?;
+        let (offense_queue, offenses) = OffenseQueue::open();
+        workers.report_offenses_to(&offense_queue);
         let memory = MemoryMonitor::start(
             plan.max_memory,
             memory_source,
@@ -302,6 +306,7 @@ impl Node {
             purges,
             floating_ips,
             bans,
+            auto_bans: AutoBans::new(offense_queue),
             closing_bans: Mutex::default(),
             closing_drains: Mutex::default(),
             pool_update_lock: Mutex::new(()),
@@ -380,6 +385,7 @@ impl Node {
         let expiry = watch_expiry(Arc::downgrade(&node));
         let tasks = [
             spawn_supervised("overrides", bans_and_drains),
+            spawn_supervised("automatic bans", count_offenses(Arc::downgrade(&node), offenses)),
             spawn_supervised("overlay", backends),
             spawn_supervised("floating IPs", monitor_health(Arc::downgrade(&node))),
             spawn_supervised("expiry", expiry),

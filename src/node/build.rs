@@ -169,6 +169,15 @@ pub(super) fn install_certificates(next: &Snapshot, acme: &AcmePlan) {
     }
 }
 
+/// Applies `tls.strict_sni` to the terminators, which the running snapshot may share.
+pub(super) fn apply_strict_sni(plan: &Plan, next: &Snapshot) {
+    for rule in &next.rules {
+        if let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref()) {
+            terminator.set_strict_sni(plan.strict_sni.contains(&rule.plan.name));
+        }
+    }
+}
+
 /// Hashes every setting that affects whether a session may be resumed. A ticket is valid only in
 /// the context that issued it.
 fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {

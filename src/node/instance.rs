@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::acme::Acme;
+use super::auto_bans::AutoBans;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
@@ -71,6 +72,7 @@ pub struct Node {
     pub(super) purges: Arc<Purges>,
     pub(super) floating_ips: FloatingIpService,
     pub(super) bans: Publisher<Bans>,
+    pub(super) auto_bans: AutoBans,
     pub(super) closing_bans: Mutex<ClosingBans>,
     /// The currently applied drains that close open connections, with their versions.
     pub(super) closing_drains: Mutex<HashMap<BackendRef, u64>>,
@@ -181,13 +183,15 @@ impl Node {
     /// Publishes `next` in place of `previous`, and closes the pools that only `previous` used.
     pub(super) fn publish_snapshot(&self, mut next: Snapshot, previous: &Snapshot) {
         next.bans = self.bans.view();
-        self.rule_deps.limiters.replace(build::limiters(&next));
         let plan = self.plan();
+        let limiters = [build::limiters(&next), self.configure_auto_bans(&plan)].concat();
+        self.rule_deps.limiters.replace(limiters);
         self.sync_pool_overrides(&plan, &next);
         build::install_certificates(&next, &plan.acme);
         if !self.is_superseded() {
             super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         }
+        build::apply_strict_sni(&plan, &next);
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
         build::close_replaced_pools(&next, previous);

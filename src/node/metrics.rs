@@ -17,6 +17,7 @@ impl Node {
         out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.check_ready().is_ok());
         collect_config_metrics(self, out);
         collect_override_metrics(self, out);
+        self.auto_bans.collect(out);
         collect_tls_metrics(self, out);
 
         self.shared_config.iter().for_each(|shared| shared.collect(out));

@@ -12,6 +12,7 @@
 
 mod acme;
 mod admin_view;
+mod auto_bans;
 mod backend_overrides;
 mod boot;
 mod build;

@@ -13,7 +13,9 @@ use tokio::sync::Notify;
 use super::instance::{ClosingBans, Node};
 use super::{backend_overrides, build};
 use crate::base::time;
-use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
+use crate::cluster::overrides::{
+    BackendRef, Override, OverrideKey, OverrideStore, OverrideValue, issued_at_ms,
+};
 use crate::config::Plan;
 use crate::crdt::Register;
 use crate::proxy::Snapshot;
@@ -234,14 +236,14 @@ fn active_ban(
 
 fn ban_entries(store: &OverrideStore, now: Instant) -> Vec<BanEntry> {
     let to_entry = |(key, register): (&OverrideKey, &Register<Override>)| {
-        let (client, close_connections, since_ms) = active_ban(key, register, now)?;
+        let (client, close_connections, _) = active_ban(key, register, now)?;
         let entry = &register.value;
         Some(BanEntry {
             client,
             close_connections,
             expires_at: entry.expires_at,
             issued_by: entry.issued_by.to_string(),
-            since_ms,
+            since_ms: issued_at_ms(register),
         })
     };
     store.clients().filter_map(to_entry).collect()

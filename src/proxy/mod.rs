@@ -22,6 +22,8 @@ mod live_connection;
 mod memory_control;
 mod memory_pressure;
 mod metrics;
+#[doc(hidden)]
+pub mod offenses;
 mod outcome;
 mod pending_close;
 pub mod plan;

@@ -58,6 +58,11 @@ impl Rule {
             && self.plan.proxy_from.is_some() == other.plan.proxy_from.is_some()
     }
 
+    /// Whether backends receive the client's certificate in a header.
+    pub(super) fn forwards_client_cert(&self) -> bool {
+        self.http.as_ref().is_some_and(|http| http.filter_settings().rule.forwards_client_cert)
+    }
+
     /// The distinct pools of the rule's forward-auth services.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let mut seen = HashSet::new();
@@ -146,6 +151,7 @@ impl Snapshot {
                 && current.plan.name == rule.plan.name
                 && current.http.is_some()
                 && current.has_same_transport(rule)
+                && (rule.forwards_client_cert() || !current.forwards_client_cert())
                 && client_requirements(&current.plan) == client_requirements(&rule.plan));
         is_compatible.then_some(current)
     }

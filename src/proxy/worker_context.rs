@@ -1,7 +1,7 @@
 //! The shared state of one worker, including its count of open connections.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -11,6 +11,7 @@ use crate::net::Pauses;
 
 use super::http::HttpWorker;
 use super::memory_pressure::WorkerMemory;
+use super::offenses::OffenseQueue;
 use super::registry::ConnectionRegistry;
 use super::rule::Snapshot;
 
@@ -28,6 +29,8 @@ pub(super) struct WorkerContext {
     pub(super) pauses: Pauses,
     pub(super) lingering: AtomicU32,
     pub(super) memory: WorkerMemory,
+    /// Set by a node. Without one, nothing issues bans.
+    pub(super) offenses: OnceLock<Arc<OffenseQueue>>,
     /// Only the worker itself locks this, so it is never contended.
     pub(super) http: Mutex<HttpWorker>,
     /// See [`WorkerContext::start_draining`].
@@ -55,6 +58,7 @@ impl WorkerContext {
             pauses: Pauses::default(),
             lingering: AtomicU32::new(0),
             memory: WorkerMemory::default(),
+            offenses: OnceLock::new(),
             http: Mutex::default(),
             draining: AtomicBool::new(false),
             stopping: AtomicBool::new(false),

@@ -15,6 +15,7 @@ use crate::cache::Caches;
 use crate::traffic::Bans;
 
 use super::memory_control::MemoryControl;
+use super::offenses::OffenseQueue;
 use super::rule::Snapshot;
 use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use super::worker::{Command, run};
@@ -164,6 +165,14 @@ impl Workers {
             .iter()
             .map(|handle| handle.worker.registry.close_clients(|client| bans.cuts(client)))
             .sum()
+    }
+
+    /// Makes the workers report the responses that count toward automatic bans to `queue`.
+    #[doc(hidden)]
+    pub fn report_offenses_to(&self, queue: &Arc<OffenseQueue>) {
+        for handle in &self.0 {
+            handle.worker.offenses.get_or_init(|| Arc::clone(queue));
+        }
     }
 
     /// Makes every open connection check whether its backend's sessions were cut.

@@ -13,6 +13,8 @@ pub mod plan;
 
 mod access;
 mod authorization;
+#[doc(hidden)]
+pub mod auto_ban;
 mod bandwidth;
 mod caps;
 mod client_key;

@@ -5,8 +5,10 @@ mod admin_token;
 mod client;
 mod client_certificates;
 mod credential_files;
+mod forwarded_certificate;
 mod networks;
 mod route_kinds;
+mod strict_sni;
 
 use std::net::Ipv4Addr;
 

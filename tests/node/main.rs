@@ -3,6 +3,7 @@
 
 mod access_control;
 mod acme_serving;
+mod auto_bans;
 mod backend_down;
 mod cache;
 mod cache_explain;
@@ -36,7 +37,9 @@ mod reload;
 mod retries;
 mod route_overrides;
 mod running_config;
+mod session_cookie;
 mod shutdown;
+mod sign_in;
 mod sockets;
 mod startup;
 #[path = "../support/mod.rs"]

@@ -21,7 +21,7 @@ pub struct Ban {
     pub expires_s: Option<f64>,
     /// Whether open connections were closed.
     pub cut: bool,
-    /// The node that received the command.
+    /// The node that issued the ban, prefixed with `auto:` for an automatic ban.
     pub by: String,
     /// Approximate time of the command, RFC 3339 UTC.
     pub since: String,

@@ -21,6 +21,7 @@ pub(super) static ALL: &[Document] = documents![
     "acme",
     "admin-api",
     "authentication",
+    "auto-bans",
     "capacity",
     "cli",
     "client-ip",

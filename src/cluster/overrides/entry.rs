@@ -8,6 +8,9 @@ use ipnet::IpNet;
 use crate::base::{Endpoint, NodeName, RuleName};
 use crate::cluster::wire::overrides::MAX_NAME_LEN;
 
+/// Starts the issuer of an automatic ban. Older versions store and forward the issuer unchanged.
+pub(super) const AUTOMATIC_PREFIX: &str = "auto:";
+
 /// The key of an override. Each key has one register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OverrideKey {
@@ -86,6 +89,12 @@ pub struct Override {
 }
 
 impl Override {
+    /// Whether `auto_ban` issued this override, rather than an operator.
+    pub fn is_automatic(&self) -> bool {
+        matches!(self.value, OverrideValue::Ban { .. })
+            && self.issued_by.0.starts_with(AUTOMATIC_PREFIX)
+    }
+
     /// Whether the override is in effect.
     pub fn is_active(&self, now: Instant) -> bool {
         self.value != OverrideValue::Lifted

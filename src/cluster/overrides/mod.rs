@@ -27,7 +27,10 @@ pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client}
 pub(super) use protocol::OverrideProtocol;
 pub use row::OverrideRow;
 pub use shared::Overrides;
-pub use store::{MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull, TOMBSTONE_RETENTION};
+pub use store::{
+    AutomaticBan, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull, TOMBSTONE_RETENTION,
+    issued_at_ms,
+};
 pub use sums::Digest;
 
 pub use crate::cluster::wire::overrides::{

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::OverrideRow;
-use super::store::{OverrideStore, StoreFull};
+use super::store::{AutomaticBan, OverrideStore, StoreFull};
 use super::sums::Digest;
 use crate::base::{Actor, BootId, NodeId, NodeName};
 
@@ -81,6 +81,32 @@ impl Overrides {
         self.has_unsent.store(true, Relaxed);
         self.notify_changed();
         result
+    }
+
+    /// Issues an automatic ban for the whole cluster. Returns `false` if an operator has banned the
+    /// same network.
+    ///
+    /// # Errors
+    /// The store has no room for automatic bans.
+    pub fn issue_automatic(
+        &self,
+        now: Instant,
+        unix_ms: u64,
+        ban: AutomaticBan,
+    ) -> Result<bool, StoreFull> {
+        if !self.store.lock().issue_automatic(now, unix_ms, ban)? {
+            return Ok(false);
+        }
+        {
+            // Leave room for the operators' overrides.
+            let mut unsent = self.unsent.lock();
+            if unsent.len() < MAX_UNSENT / 4 {
+                unsent.push_back(OverrideKey::Client(ban.client));
+            }
+        }
+        self.has_unsent.store(true, Relaxed);
+        self.notify_changed();
+        Ok(true)
     }
 
     /// Merges rows from a peer or from disk, and returns how many were new.

@@ -1,5 +1,7 @@
 //! The overrides of one node. The store is pure and bounded, and merges converge in any order.
 
+mod automatic;
+
 use std::time::{Duration, Instant};
 
 use super::change_log::ChangeLog;
@@ -9,6 +11,8 @@ use super::sums::{BucketSums, Digest, EntryHash};
 use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
+
+pub use automatic::{AutomaticBan, issued_at_ms};
 
 /// Maximum stored bans, including lifted and expired bans that are still retained.
 pub const MAX_BANS: usize = 65_536;
@@ -37,6 +41,8 @@ pub struct OverrideStore {
     clients: Registers<OverrideKey, Override>,
     backends: Registers<OverrideKey, Override>,
     sums: BucketSums,
+    /// The number of automatic bans in `clients`.
+    automatic_bans: usize,
     rejected: u64,
     /// When the next entry expires or may be removed.
     next_sweep: Option<Instant>,
@@ -52,6 +58,7 @@ impl OverrideStore {
             clients: Registers::new(MAX_BANS),
             backends: Registers::new(MAX_BACKEND_OVERRIDES),
             sums: BucketSums::ZERO,
+            automatic_bans: 0,
             rejected: 0,
             next_sweep: None,
         }
@@ -136,7 +143,9 @@ impl OverrideStore {
         key: OverrideKey,
         mut register: Register<Override>,
     ) -> Insertion {
+        let is_automatic = register.value.is_automatic();
         let existing = self.table(&key).register(&key);
+        let was_automatic = existing.is_some_and(|existing| existing.value.is_automatic());
         if let Some(existing) = existing {
             if (register.version, register.writer) <= (existing.version, existing.writer) {
                 return self.upgrade_to_closing_drain(&key, &register);
@@ -152,10 +161,14 @@ impl OverrideStore {
             }
             let old_hash = EntryHash::new(&key, existing);
             self.sums.remove(old_hash);
+        } else if is_automatic && !self.has_room_for_automatic_ban() {
+            return Insertion::Full(MAX_BANS);
         } else if !self.make_room(now, &key) {
             self.rejected += 1;
             return Insertion::Full(self.table(&key).max_keys());
         }
+        self.automatic_bans += usize::from(is_automatic);
+        self.automatic_bans -= usize::from(was_automatic);
         self.sums.add(EntryHash::new(&key, &register));
         let entry = &register.value;
         let deadline =
@@ -189,6 +202,9 @@ impl OverrideStore {
     /// Makes room for another override of the same kind as `key`, by evicting the lifted or expired
     /// entries that are closest to removal. Returns whether there is room.
     fn make_room(&mut self, now: Instant, key: &OverrideKey) -> bool {
+        if matches!(key, OverrideKey::Client(_)) && !self.clients.has_room() {
+            self.evict_automatic_bans();
+        }
         let table = self.table(key);
         if table.has_room() {
             return true;
@@ -241,12 +257,13 @@ impl OverrideStore {
     }
 
     fn remove_where(&mut self, should_remove: impl Fn(&Override) -> bool) {
-        let OverrideStore { clients, backends, sums, .. } = self;
+        let OverrideStore { clients, backends, sums, automatic_bans, .. } = self;
         for table in [clients, backends] {
             table.retain(|key, existing, _| {
                 let remove = should_remove(&existing.value);
                 if remove {
                     sums.remove(EntryHash::new(key, existing));
+                    *automatic_bans -= usize::from(existing.value.is_automatic());
                 }
                 !remove
             });

@@ -68,6 +68,18 @@ fn unchecked(text: &str) -> Bundle {
 }
 
 #[test]
+fn strict_sni_is_applied_with_its_rule() {
+    let dir = tempfile::tempdir().unwrap();
+    crate::net::tls::testing::write_self_signed(dir.path(), &["a.test"]);
+    let text = "rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"], \
+                tls: { cert: cert.pem, key: key.pem, strict_sni: true } }]";
+    let texts = vec![(String::new(), text.to_owned())];
+    let (bundle, _) = Bundle::from_texts(texts, "rules.yaml", dir.path(), &|_: &str| None).unwrap();
+    let plan = TestNode::new().load(&bundle).unwrap();
+    assert!(plan.strict_sni.contains(&plan.rules[0].name));
+}
+
+#[test]
 fn node_loads_the_files_and_variables_of_the_bundle() {
     let node = TestNode::new();
     assert!(node.plan.rules.is_empty());

@@ -68,9 +68,9 @@ pub(super) fn shown_default(
         }
         ("health_check", "on_down") => ShownDefault::Value("keep".into()),
         // These keys apply only to cookie-based sticky sessions.
-        ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => {
-            only_if(!has("by") || has_value("by", "cookie"))
-        }
+        ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => only_if(
+            written.get("by").and_then(Yaml::as_str).is_none_or(|by| by.starts_with("cookie")),
+        ),
         // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
         ("circuit_breaker", "min_requests") => only_if(has("error_rate")),

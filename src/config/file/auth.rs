@@ -1,8 +1,10 @@
 //! The `auth:` section.
 
 use super::*;
+use crate::config::error::Problem;
 use crate::config::schema::parsers::{header_name, realm};
 use crate::config::url::Url;
+use crate::proxy::http::filter::sign_in::SignInUrl;
 
 section! {
     struct Auth {
@@ -15,6 +17,7 @@ section! {
         backend_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
         client_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
         user_header: Option<String> => optional(Text(header_name));
+        sign_in: Option<Scalar<SignInUrl>> => optional(Text(any::<SignInUrl>)), omit_if "Option::is_none";
         allow_preflight: bool => optional(Bool);
         hide_credentials: bool => guard(Bool, "backends receive the clients' passwords");
     }
@@ -26,5 +29,16 @@ impl Auth {
     /// A disabled section, whose other keys are ignored.
     pub(in crate::config) fn disabled() -> Self {
         Auth { enabled: false, ..Auth::default() }
+    }
+}
+
+impl ConfigScalar for SignInUrl {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        let hint = "write a URL such as `https://login.example.com/?rd={url}`";
+        SignInUrl::parse(text).map_err(|error| Problem::new(error.to_string(), hint))
+    }
+
+    fn canonical(&self) -> String {
+        self.as_str().to_owned()
     }
 }

@@ -91,6 +91,10 @@ rule_and_route! {
     shared auth: Option<Auth>
         => guard(AnyOf(&["basic", "forward"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
         omit_if "Option::is_none";
+    /// A route's entries apply in addition to the rule's.
+    shared auto_ban: Items<AutoBan>
+        => guard(OneOrMore(&Section(AutoBan::KEYS)), "no client is banned automatically").http_only(),
+        omit_if "Vec::is_empty";
     /// A route's section replaces the rule's, except for `max_size`.
     shared cache: Option<Cache>
         => optional(Shorthand(Cache::KEYS)).http_only(), omit_if "Option::is_none";

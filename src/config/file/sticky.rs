@@ -21,6 +21,8 @@ section! {
 #[serde(from = "String", into = "String")]
 pub(in crate::config) enum StickyBy {
     Cookie,
+    /// The application's cookie with this name.
+    SessionCookie(String),
     Client,
     /// The value of the header with this lowercase name.
     Header(String),
@@ -31,6 +33,7 @@ pub(in crate::config) enum StickyBy {
 impl StickyBy {
     const KIND: Kind = Words(&[
         Word::Name("cookie"),
+        Word::Prefix("cookie:", "\"cookie:NAME\"", cookie_name),
         Word::Name("client"),
         Word::Prefix("header:", "\"header:NAME\"", header_name),
         Word::Name("none"),
@@ -43,9 +46,10 @@ impl From<String> for StickyBy {
         match text.as_str() {
             "client" => StickyBy::Client,
             "none" => StickyBy::None,
-            other => match other.strip_prefix("header:") {
-                Some(name) => StickyBy::Header(name.to_ascii_lowercase()),
-                None => StickyBy::Cookie,
+            other => match other.split_once(':') {
+                Some(("header", name)) => StickyBy::Header(name.to_ascii_lowercase()),
+                Some(("cookie", name)) => StickyBy::SessionCookie(name.to_owned()),
+                _ => StickyBy::Cookie,
             },
         }
     }
@@ -55,6 +59,7 @@ impl From<StickyBy> for String {
     fn from(by: StickyBy) -> Self {
         match by {
             StickyBy::Cookie => "cookie".to_owned(),
+            StickyBy::SessionCookie(name) => format!("cookie:{name}"),
             StickyBy::Client => "client".to_owned(),
             StickyBy::Header(name) => format!("header:{name}"),
             StickyBy::None => "none".to_owned(),

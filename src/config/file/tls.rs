@@ -13,10 +13,12 @@ section! {
         ocsp: Option<PathBuf> => optional(PATH);
         certificates: Items<Certificate> => optional(List(&Section(Certificate::KEYS)));
         acme: Option<Acme> => optional(Section(Acme::KEYS)), omit_if "Option::is_none";
+        strict_sni: bool => guard(Bool, "unknown server names get the default certificate"), omit_if "is_false";
         client_ca: Option<PathBuf> => guard(PATH, NO_CLIENT_AUTH);
         client_auth: Option<ClientAuth>
             => guard_unless(ClientAuth::KIND, ("client_ca", None), NO_CLIENT_AUTH);
         client_crl: Option<PathBuf> => guard(PATH, "revoked certificates are accepted");
+        forward_client_cert: bool => optional(Bool), omit_if "is_false";
         min_version: Option<MinVersion> => guard(Text(tls_version), "TLS 1.2 is allowed");
         alpn: Items<String> => optional(List(&Text(application_protocol)));
         handshake_timeout: Scalar<Duration> = seconds(5) => optional(TIMEOUT);

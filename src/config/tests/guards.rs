@@ -34,7 +34,7 @@ rule.rate_limit.exempt rule.rate_limit.shadow rule.rate_limit.max_keys rule.rate
 rule.rate_limit.overrides rule.rate_limit.overrides_file rule.rate_limit.overrides.limit rule.rate_limit.overrides.window
 rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
-rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.handshake_timeout
+rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.forward_client_cert rule.tls.handshake_timeout
 rule.tls.routes
 rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
 rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay
@@ -52,10 +52,11 @@ rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
 rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
+rule.auto_ban.exempt rule.auto_ban.ipv6_prefix
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
-rule.auth.allow_preflight rule.auth.tls.enabled rule.auth.tls.server_name rule.auth.tls.cert rule.auth.tls.key
+rule.auth.allow_preflight rule.auth.sign_in rule.auth.tls.enabled rule.auth.tls.server_name rule.auth.tls.cert rule.auth.tls.key
 rule.auth.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify

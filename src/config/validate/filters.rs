@@ -1,15 +1,19 @@
 //! Builds the filter settings, which are stored separately from the released plan types.
 
+mod auto_ban;
 mod cache;
+mod client_cert;
 mod cors;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use super::context::RuleContext;
 use super::{Diagnostics, quotas};
 use crate::base::RuleName;
 use crate::config::file::{self, File};
 use crate::proxy::RulePlan;
+use crate::proxy::http::filter::sign_in::SignInUrl;
 use crate::proxy::http::filter::{FilterSettings, RuleFilterSettings};
 use crate::proxy::http_plan::RoutePlan;
 use cache::CacheContext;
@@ -21,15 +25,17 @@ pub(super) fn plans(
     diagnostics: &mut Diagnostics<'_>,
 ) -> HashMap<RuleName, RuleFilterSettings> {
     let mut plans = HashMap::new();
+    let exemptions = auto_ban::exemptions(file);
     for (i, plan) in rules.iter().filter(|(_, plan)| plan.http.is_some()) {
         let Some(rule) = &file.rules[*i] else { continue };
         let (path, clustered) = (format!("rules[{i}]"), file.cluster.is_some());
         let context =
             RuleContext { rule, rule_path: &path, name: &plan.name, path: &path, clustered };
         let cache = CacheContext::new(file, plan, context, diagnostics);
-        let base = for_rule(&cache, context, diagnostics);
         let shared_limits = quotas::shared_limits(context, diagnostics);
         let rule_limits = plan.http.as_ref().map_or(&[][..], |http| &http.rate_limits[..]);
+        let mut base = for_rule(&cache, context, diagnostics);
+        base.auto_bans = auto_ban::plans(&rule.auto_ban, &exemptions, context, diagnostics);
         let mut routes = Vec::with_capacity(rule.routes.len());
         // The plan also omits rejected routes, so the indexes agree.
         let route_configs = rule.routes.iter().enumerate();
@@ -44,6 +50,12 @@ pub(super) fn plans(
                 for_route((route, route_plan), (&base, &cache), context, diagnostics);
             let limits = (rule_limits, &shared_limits[..]);
             settings.quotas = quotas::for_route((route, route_plan), limits, context, diagnostics);
+            settings.auto_bans.extend(auto_ban::plans(
+                &route.auto_ban,
+                &exemptions,
+                context,
+                diagnostics,
+            ));
             routes.push(settings);
         }
         let is_cached = routes.iter().chain([&base]).any(|settings| settings.cache.is_some());
@@ -68,6 +80,15 @@ fn for_rule(
         cors,
         cache: cache.for_rule(context, diagnostics),
         quotas: quotas::for_rule(context, diagnostics),
+        auto_bans: Vec::new(),
+        forwards_client_cert: client_cert::plan(
+            &rule.request_headers,
+            rule.auth.as_ref(),
+            context,
+            diagnostics,
+        ),
+        session_cookie: session_cookie(rule.sticky.as_ref()),
+        sign_in: sign_in(rule.auth.as_ref()),
     }
 }
 
@@ -83,6 +104,24 @@ fn for_route(
     FilterSettings {
         cors,
         cache: cache.for_route(route, plan, context, diagnostics),
+        auto_bans: base.auto_bans.clone(),
+        forwards_client_cert: client_cert::plan(
+            &route.request_headers,
+            route.auth.as_ref(),
+            context,
+            diagnostics,
+        ),
+        session_cookie: session_cookie(route.sticky.as_ref().or(context.rule.sticky.as_ref())),
+        sign_in: sign_in(route.auth.as_ref().or(context.rule.auth.as_ref())),
         ..FilterSettings::default()
     }
+}
+
+fn session_cookie(sticky: Option<&file::Sticky>) -> Option<Arc<str>> {
+    let file::StickyBy::SessionCookie(name) = &sticky?.by else { return None };
+    Some(name.as_str().into())
+}
+
+fn sign_in(auth: Option<&file::Auth>) -> Option<Arc<SignInUrl>> {
+    Some(Arc::new(auth?.sign_in.as_ref()?.0.clone()))
 }

@@ -38,6 +38,8 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
 fn value_context(value: &TextValue<'_>) -> Option<Context> {
     Some(match (value.kind, value.keys) {
         (Kind::Secret(_), _) => return None,
+        // Its parser rejects other proxies' variables.
+        (_, [.., "auth", "sign_in"]) => return None,
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,

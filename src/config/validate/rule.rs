@@ -99,10 +99,7 @@ fn plan(
     if http.is_some() {
         pool::check_grpc_protocol(&pool, context, diagnostics);
     }
-    http::apply_sticky_policy(
-        http.as_ref().and_then(|http| http.options.sticky.as_ref()),
-        &mut pool,
-    );
+    http::apply_sticky_policy(http.as_ref().and(rule.sticky.as_ref()), &mut pool);
     if let Some(http) = &http {
         check_auto_protocol(&pool, http, context, diagnostics);
         shadowing::check(http, context, diagnostics);

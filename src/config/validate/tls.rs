@@ -1,15 +1,17 @@
 //! Validation of `tls:`: termination, server and client certificates, and SNI routing.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::Diagnostics;
+use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, ClientAuth, MinVersion, Mode, Protocol, values};
 use crate::net::tls::{
     Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
     TlsRoute, TlsVersion,
 };
+use crate::proxy::RulePlan;
 
 pub(super) fn plan(
     tls: &file::Tls,
@@ -32,6 +34,16 @@ pub(super) fn plan(
     }
 }
 
+/// The names of the rules with `tls.strict_sni`. `rules` has each plan with its index in `file`.
+pub(super) fn strict_sni_rules(
+    file: &file::File,
+    rules: &[(usize, RulePlan)],
+) -> HashSet<RuleName> {
+    let tls = |index: usize| file.rules[index].as_ref()?.tls.as_ref();
+    let strict = rules.iter().filter(|(index, _)| tls(*index).is_some_and(|tls| tls.strict_sni));
+    strict.map(|(_, rule)| rule.name.clone()).collect()
+}
+
 /// Reports keys that require TLS termination.
 fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
     for (key, is_set) in [
@@ -40,9 +52,11 @@ fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagno
         ("ocsp", tls.ocsp.is_some()),
         ("certificates", !tls.certificates.is_empty()),
         ("acme", tls.acme.is_some()),
+        ("strict_sni", tls.strict_sni),
         ("client_ca", tls.client_ca.is_some()),
         ("client_auth", tls.client_auth.is_some()),
         ("client_crl", tls.client_crl.is_some()),
+        ("forward_client_cert", tls.forward_client_cert),
         ("min_version", tls.min_version.is_some()),
         ("alpn", !tls.alpn.is_empty()),
     ] {
@@ -78,6 +92,7 @@ fn termination_plan(
         let message = "`h2` is advertised to clients, so the TCP backends must support HTTP/2";
         diagnostics.warn(&format!("{field_path}.alpn"), message, "remove `h2` if they do not");
     }
+    check_forward_client_cert(tls, protocol, field_path, diagnostics);
     let plan = TerminatePlan {
         certificates: certificates(tls, field_path, diagnostics),
         clients: client_auth_plan(tls, field_path, diagnostics),
@@ -93,6 +108,24 @@ fn termination_plan(
         diagnostics.error(field_path, error.to_string(), "fix the certificate files");
     }
     plan
+}
+
+/// Reports `forward_client_cert` in a rule that has no requests or no client certificates.
+fn check_forward_client_cert(
+    tls: &file::Tls,
+    protocol: Protocol,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let field = format!("{field_path}.forward_client_cert");
+    if tls.forward_client_cert && protocol == Protocol::Tcp {
+        let hint = "write `protocol: http` in the rule, or remove it";
+        diagnostics.error(&field, "a TCP rule cannot add HTTP headers", hint);
+    } else if tls.forward_client_cert
+        && !diagnostics.positions.has(&format!("{field_path}.client_ca"))
+    {
+        diagnostics.error(&field, "client certificates are not requested", "add `client_ca:`");
+    }
 }
 
 /// Loads the default server certificate and those in `certificates:`. Reports missing keys, and

@@ -58,6 +58,20 @@ impl CertificateStore {
             .or_else(|| from_files(&files.default))
             .or_else(|| managed.default.as_ref()?.load_full())
     }
+
+    /// Whether a certificate is configured for the lowercase `name`, apart from the default. Clients
+    /// send no name for an IP address, so `None` matches a managed certificate for any address.
+    pub(super) fn has_name(&self, name: Option<&str>) -> bool {
+        let index = self.0.load();
+        let (files, managed) = &**index;
+        let Some(name) = name else { return !managed.addresses.is_empty() };
+        let has_wildcard = |suffix: &str| {
+            files.wildcard.contains_key(suffix) || managed.wildcard.contains_key(suffix)
+        };
+        files.exact.contains_key(name)
+            || managed.exact.contains_key(name)
+            || name.find('.').is_some_and(|dot| has_wildcard(&name[dot..]))
+    }
 }
 
 impl ResolvesServerCert for CertificateStore {

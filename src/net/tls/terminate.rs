@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
@@ -26,6 +27,7 @@ pub struct Terminator {
     /// A copy of `config` that never resumes a session.
     full_handshake_config: Arc<ServerConfig>,
     certificates: Arc<CertificateStore>,
+    strict_sni: AtomicBool,
     client_verifier: Option<Arc<ClientVerifier>>,
     min_version: TlsVersion,
     managed: Option<Arc<ManagedCertificates>>,
@@ -62,6 +64,7 @@ impl Terminator {
             config: Arc::new(config),
             full_handshake_config: Arc::new(full_handshake_config),
             certificates,
+            strict_sni: AtomicBool::new(false),
             client_verifier: verifier,
             min_version: plan.min_version,
             managed: None,
@@ -149,6 +152,17 @@ impl Terminator {
         let stream = acceptor.accept(stream).await?;
         let identity = self.client_identity(stream.get_ref().1)?;
         Ok((stream, identity))
+    }
+
+    /// Sets whether clients must request a name that one of the certificates matches.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_strict_sni(&self, is_strict: bool) {
+        self.strict_sni.store(is_strict, Relaxed);
+    }
+
+    /// Whether a client that requests `server_name` may start a handshake, full or resumed.
+    pub(crate) fn accepts_name(&self, server_name: Option<&str>) -> bool {
+        !self.strict_sni.load(Relaxed) || self.certificates.has_name(server_name)
     }
 
     /// Checks a session from before a reload against this terminator's settings. Returns `false` if

@@ -4,7 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use crate::http::client::{Connection, Scheme};
 use crate::net::{HeaderVersion, MaybeTlsStream, MessageStream};
-use crate::proxy::http::{ClientInfo, ClientProtocol, HttpClient, ProxyProtocolInfo};
+use crate::proxy::http::{
+    ClientCertificate, ClientInfo, ClientProtocol, HttpClient, ProxyProtocolInfo,
+};
 use crate::proxy::listener::client::{Admitted, Authenticated, Client};
 use crate::proxy::session_record::SessionRecord;
 use crate::upstream::PrivateConnections;
@@ -21,7 +23,7 @@ impl Authenticated {
         let headers = || [HeaderVersion::V1, HeaderVersion::V2].map(header);
         let sender = record.rule.plan.proxy_from.is_some().then(|| self.socket_peer());
         let proxy = ProxyProtocolInfo::new(sender, sends_proxy_headers.then(headers));
-        let identity = self.identity().cloned().map(Box::new);
+        let certificate = self.certificate(record.rule.forwards_client_cert());
         // The pacer is looked up per request, because a proxy may send requests of many clients.
         let Admitted { client: Client { peer, peeked, address, .. }, permit, .. } = self.admitted;
         let session = self.client_tls.and_then(|client_tls| client_tls.session);
@@ -29,9 +31,20 @@ impl Authenticated {
         let connection =
             Connection { peer: address.ip(), scheme, port: record.listener.address.0.port() };
         let private_connections = PrivateConnections::default();
-        let info = ClientInfo { connection, identity, _permit: permit, proxy, private_connections };
+        let info =
+            ClientInfo { connection, certificate, _permit: permit, proxy, private_connections };
         let stream = MaybeTlsStream::with_optional_tls(peer.0.stream, session);
         HttpClient { stream: MessageStream::new(stream, peeked), info, protocol }
+    }
+
+    /// The client's certificate. rustls restores it from the ticket of a resumed session.
+    fn certificate(&self, is_forwarded: bool) -> Option<Box<ClientCertificate>> {
+        let identity = self.identity()?.clone();
+        let session = self.client_tls.as_ref().and_then(|client_tls| client_tls.session.as_ref());
+        let der = session
+            .filter(|_| is_forwarded)
+            .and_then(|session| session.agreed().peer_certificates()?.first());
+        Some(Box::new(ClientCertificate::new(identity, der.map(|der| &der[..]))))
     }
 
     /// The address of the socket's peer, ignoring any PROXY header. If the connection was reset, this

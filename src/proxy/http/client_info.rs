@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use base64ct::{Base64, Encoding as _};
+
 use crate::base::Identity;
 use crate::http::client::Connection;
 use crate::net::HeaderVersion;
@@ -11,7 +13,7 @@ use crate::upstream::PrivateConnections;
 /// The properties of a client that are known before its first request.
 pub(in crate::proxy) struct ClientInfo {
     pub(in crate::proxy) connection: Connection,
-    pub(in crate::proxy) identity: Option<Box<Identity>>,
+    pub(in crate::proxy) certificate: Option<Box<ClientCertificate>>,
     pub(in crate::proxy) _permit: Option<Box<Permit>>,
     pub(in crate::proxy) proxy: ProxyProtocolInfo,
     /// Backend connections that only this client may use. They close when this is dropped.
@@ -20,13 +22,34 @@ pub(in crate::proxy) struct ClientInfo {
 
 impl ClientInfo {
     pub(super) fn identity(&self) -> Option<&str> {
-        self.identity.as_ref().map(|identity| identity.name())
+        self.full_identity().map(Identity::name)
+    }
+
+    /// All names in the client's certificate.
+    pub(super) fn full_identity(&self) -> Option<&Identity> {
+        self.certificate.as_ref().map(|certificate| &certificate.identity)
     }
 
     /// The PROXY protocol header to send to a backend for this client. Empty if the rule sends none.
     pub(super) fn proxy_header(&self, version: HeaderVersion) -> Vec<u8> {
         let index = usize::from(version == HeaderVersion::V2);
         self.proxy.0.as_ref().map(|proxy| proxy.headers[index].clone()).unwrap_or_default()
+    }
+}
+
+/// The verified certificate of a client.
+pub(in crate::proxy) struct ClientCertificate {
+    identity: Identity,
+    /// The value of `Client-Cert`, if the rule forwarded certificates when the client connected.
+    pub(super) header: Option<Box<str>>,
+}
+
+impl ClientCertificate {
+    /// `forwarded_der` is the certificate itself, if backends receive it.
+    pub(in crate::proxy) fn new(identity: Identity, forwarded_der: Option<&[u8]>) -> Self {
+        // A byte sequence of RFC 8941, section 3.3.5.
+        let header = forwarded_der.map(|der| format!(":{}:", Base64::encode_string(der)).into());
+        ClientCertificate { identity, header }
     }
 }
 

@@ -67,7 +67,7 @@ fn check_local_response(request: &Request, info: &ClientInfo, rule: &Rule) -> Re
     let route = request.route.as_ref().filter(|route| !route.is_forwarding());
     let Some(route) = route.filter(|_| request.rejection.is_none()) else { return Ok(()) };
     let mut policies = rule.authorization.as_deref().into_iter().chain(&route.authorization);
-    match policies.all(|policy| policy.allows_any_backend(info.identity.as_deref())) {
+    match policies.all(|policy| policy.allows_any_backend(info.full_identity())) {
         true => Ok(()),
         false => Err(Reason::NotAuthorized),
     }

@@ -13,7 +13,9 @@
 
 mod access;
 mod auth;
+mod auto_ban;
 mod cache;
+mod client_cert;
 mod compression;
 mod concurrency;
 mod context;
@@ -23,15 +25,18 @@ mod headers;
 mod hooks;
 mod rate_limit;
 mod response;
+pub mod sign_in;
 mod sticky;
 
 use std::sync::Arc;
 
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
+use crate::traffic::auto_ban::AutoBanPlan;
 
 use super::route::{CacheSettings, RouteParts, RuleCache};
 use access::AccessFilter;
 use auth::AuthFilter;
+use auto_ban::AutoBanFilter;
 use cache::CacheFilter;
 use compression::CompressionFilter;
 #[cfg(test)]
@@ -43,6 +48,7 @@ pub(super) use hooks::RoutingContext;
 use rate_limit::RateLimitFilter;
 pub use rate_limit::{QuotaSettings, SharedLimit};
 pub(super) use response::{Response, ResponseSource};
+use sign_in::SignInUrl;
 pub(super) use sticky::sticky_pool;
 
 /// The settings of a route that are not in its [`RoutePlan`]. The plan types are released with public
@@ -57,6 +63,14 @@ pub struct FilterSettings {
     pub cache: Option<CacheSettings>,
     /// The cost of a request, and the overrides and shared limits that apply to it.
     pub quotas: QuotaSettings,
+    /// The `auto_ban` entries of the rule, followed by the route's.
+    pub auto_bans: Vec<Arc<AutoBanPlan>>,
+    /// `tls.forward_client_cert`, which is the same for all routes of a rule.
+    pub forwards_client_cert: bool,
+    /// The application's cookie, if sticky sessions follow it.
+    pub session_cookie: Option<Arc<str>>,
+    /// Where a client goes to sign in after a 401 from the auth service.
+    pub sign_in: Option<Arc<SignInUrl>>,
 }
 
 /// The filter settings of a rule and of its routes.
@@ -101,8 +115,9 @@ impl RuleFilters {
     ) -> Self {
         let matches_origin = cors::matches_origin(plan);
         let cors = CorsFilter::new(&settings.rule, matches_origin).map(Filter::Cors);
+        let auto_ban = AutoBanFilter::new(&settings.rule.auto_bans).map(Filter::AutoBan);
         RuleFilters {
-            unrouted: cors.into_iter().chain([Filter::Grpc]).collect(),
+            unrouted: cors.into_iter().chain(auto_ban).chain([Filter::Grpc]).collect(),
             preflights: Preflights::new(plan, settings),
             matches_origin,
             cache,
@@ -118,9 +133,11 @@ pub(super) enum Filter {
     Concurrency(ConcurrencyFilter),
     Sticky,
     Headers,
+    ClientCert,
     Cache(CacheFilter),
     Compression(CompressionFilter),
     Cors(CorsFilter),
+    AutoBan(AutoBanFilter),
     Grpc,
 }
 
@@ -137,13 +154,16 @@ impl Filter {
         let filters = [
             Some(Filter::Access(AccessFilter::new(plan))),
             RateLimitFilter::new(options, parts, &settings.quotas).map(Filter::RateLimit),
-            AuthFilter::new(options, parts).map(Filter::Auth),
+            AuthFilter::new(options, parts, settings).map(Filter::Auth),
             parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency),
             options.sticky.is_some().then_some(Filter::Sticky),
             Some(Filter::Headers),
+            (settings.forwards_client_cert && client_cert::is_wanted(plan))
+                .then_some(Filter::ClientCert),
             rule_filters.cache.as_ref().map(CacheFilter::new).map(Filter::Cache),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
             CorsFilter::new(settings, rule_filters.matches_origin).map(Filter::Cors),
+            AutoBanFilter::new(&settings.auto_bans).map(Filter::AutoBan),
             Some(Filter::Grpc),
         ];
         filters.into_iter().flatten().collect()

@@ -336,7 +336,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         };
         BackendPolicy {
             authorizations: [rule.authorization.as_deref(), route.authorization.as_ref()],
-            identity: self.cx.info.identity.as_deref(),
+            identity: self.cx.info.full_identity(),
             route: Some(&*route.name).filter(|name| !name.is_empty()),
         }
     }

@@ -35,6 +35,9 @@ const IDENTITY_WORDS: [&str; 16] = [
 const CLIENT_HEADERS: [&str; 6] =
     ["authorization", "baggage", "cookie", "origin", "referer", "user-agent"];
 
+/// The headers of RFC 9440.
+pub(super) const CLIENT_CERT_HEADERS: [&str; 2] = ["Client-Cert", "Client-Cert-Chain"];
+
 /// The identity headers of one rule.
 #[derive(Debug, Default)]
 pub(super) struct IdentityHeaders {
@@ -64,6 +67,12 @@ impl IdentityHeaders {
         let user_names = reservable_names(names.clone());
         names.extend(address_names);
         Self { names: reservable_names(names), user_names }
+    }
+
+    /// Also withholds the certificate headers of every peer, including trusted proxies.
+    pub(super) fn reserve_client_cert(&mut self) {
+        self.names.extend(CLIENT_CERT_HEADERS.map(str::to_owned));
+        self.user_names.extend(CLIENT_CERT_HEADERS.map(str::to_owned));
     }
 
     pub(super) fn names(&self) -> &[String] {

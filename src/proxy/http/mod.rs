@@ -47,7 +47,7 @@ mod worker;
 pub use auth::{Authenticator, PasswordThreads};
 pub(super) use cache::accept_peers;
 pub(super) use client::{ClientProtocol, HttpClient};
-pub(super) use client_info::{ClientInfo, ProxyProtocolInfo};
+pub(super) use client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
 pub use matches::ShadowedRoute;
 #[cfg(feature = "node")]
 pub(crate) use matches::match_plans;

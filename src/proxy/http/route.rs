@@ -117,6 +117,7 @@ impl Route {
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(plan, pool)| {
                 StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)
+                    .with_session_cookie(settings.session_cookie.clone())
             }),
             protections: Protection::for_route(plan, &parts.limits, &settings.quotas),
             matches_delimiter: matches_delimiter(&plan.matches),

@@ -89,7 +89,10 @@ impl HttpRule {
             matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
-        let identity_headers = IdentityHeaders::from_plan(plan);
+        let mut identity_headers = IdentityHeaders::from_plan(plan);
+        if settings.rule.forwards_client_cert {
+            identity_headers.reserve_client_cert();
+        }
         let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header =
             matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));

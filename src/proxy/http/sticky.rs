@@ -3,12 +3,16 @@
 //! A route sets a cookie with its own name (`tg-` and a number derived from the route's name), and
 //! accepts any such cookie that names one of its backends. Applications on one host therefore do not
 //! overwrite each other's cookie, while routes and rules with the same backends share one.
+//!
+//! With `by: "cookie:NAME"`, that cookie accompanies the application's own: it is set when the
+//! application starts a session, and ignored without one. It is needed because the backend that
+//! creates a session is not the one that the session ID hashes to.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::stable_hash;
-use crate::http::cookie::{Attributes, cookies, write_set_cookie};
+use crate::http::cookie::{Attributes, cookies, sets_cookie, write_set_cookie};
 use crate::http::message::Field;
 use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
@@ -24,6 +28,8 @@ pub(super) struct StickySessions {
     keys: Arc<CookieKeys>,
     /// The number in the name of this route's cookie.
     scope: u32,
+    /// The name of the application's cookie, if sessions follow it.
+    session_cookie: Option<Arc<str>>,
 }
 
 /// The hash or cookie that binds one request to a backend.
@@ -38,6 +44,8 @@ pub(super) enum Binding {
 #[derive(Clone, Debug)]
 pub(super) struct CookieBinding {
     current: Option<ParsedCookie>,
+    /// The hash of the application's cookie. It selects the backend if `current` does not.
+    session_hash: Option<u64>,
     /// The current Unix time, in seconds.
     now: u32,
     /// The placement to set in the response, if it changes.
@@ -64,7 +72,23 @@ impl StickySessions {
         pool_name: &str,
         keys: &Arc<CookieKeys>,
     ) -> StickySessions {
-        StickySessions { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(pool_name) }
+        StickySessions {
+            plan: plan.clone(),
+            keys: Arc::clone(keys),
+            scope: keys.scope(pool_name),
+            session_cookie: None,
+        }
+    }
+
+    /// Ties sessions to the application's cookie called `name`, if there is one.
+    pub(super) fn with_session_cookie(self, name: Option<Arc<str>>) -> StickySessions {
+        StickySessions { session_cookie: name, ..self }
+    }
+
+    /// Whether the client has a session to bind after a response with these `fields`.
+    pub(super) fn has_session(&self, binding: &Binding, fields: &[Field<'_>]) -> bool {
+        let Some(name) = &self.session_cookie else { return true };
+        binding.hash().is_some() || sets_cookie(fields, name)
     }
 
     /// Returns the hash key or cookie that ties a request with these `fields` to a backend. `now` is
@@ -85,8 +109,15 @@ impl StickySessions {
                 Binding::Hash(value.map_or(choice.hash_key, |value| stable_hash(0, value)))
             }
             StickyPlan::Cookie(plan) => {
-                let current = self.find_cookie(plan, fields, now, has_backend);
-                Binding::Cookie(Box::new(CookieBinding { current, now, next: None }))
+                let session_hash = self.session_cookie.as_ref().and_then(|session| {
+                    let (_, value) = cookies(fields)
+                        .find(|(name, value)| *name == session.as_bytes() && !value.is_empty())?;
+                    Some(stable_hash(0, value))
+                });
+                let has_session = self.session_cookie.is_none() || session_hash.is_some();
+                let current =
+                    has_session.then(|| self.find_cookie(plan, fields, now, has_backend)).flatten();
+                Binding::Cookie(Box::new(CookieBinding { current, session_hash, now, next: None }))
             }
         }
     }
@@ -175,8 +206,17 @@ impl Binding {
             Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
             Binding::Cookie(cookie) => SelectionParams {
                 sticky: cookie.current.as_ref().map(|found| &found.backend),
+                hash_key: cookie.session_hash.unwrap_or(choice.hash_key),
                 ..choice
             },
+        }
+    }
+
+    /// The hash that selects the backend unless a sticky cookie does.
+    pub(super) fn hash(&self) -> Option<u64> {
+        match self {
+            Binding::Hash(hash) => Some(*hash),
+            Binding::Cookie(cookie) => cookie.session_hash,
         }
     }
 

@@ -211,6 +211,11 @@ async fn terminate_tls(
         // rustls detects the other errors itself and sends the alert.
         Err(_) => None,
     };
+    if !terminator.accepts_name(server_name.as_deref()) {
+        partial.error.get_or_insert_with(|| "no certificate matches the server name".to_owned());
+        send_alert(stream, UNRECOGNIZED_NAME);
+        return Err(Outcome::new(Reason::NoRoute, Side::Client));
+    }
     let accepted = terminator.accept(stream, std::mem::take(peeked)).await;
     let (session, identity) = accepted.map_err(|error| {
         partial.error = Some(error.to_string());

@@ -75,7 +75,7 @@ fn prefix_bits(bits: u128, host_bits: u32) -> u128 {
 }
 
 /// Converts an IPv4-mapped IPv6 network to IPv4.
-fn canonical(network: IpNet) -> IpNet {
+pub(in crate::traffic) fn canonical(network: IpNet) -> IpNet {
     if let IpNet::V6(net) = network
         && let Some(ip) = net.addr().to_ipv4_mapped()
         && let Some(prefix) = net.prefix_len().checked_sub(96)

@@ -26,7 +26,10 @@ pub(super) fn plan(
     }
     let field_path = context.field("auth");
     for (method, keys) in [
-        ("basic", &["tls", "timeout", "backend_headers", "client_headers", "user_header"][..]),
+        (
+            "basic",
+            &["tls", "timeout", "backend_headers", "client_headers", "user_header", "sign_in"][..],
+        ),
         ("forward", &["realm"]),
     ] {
         let has = |key: &str| diagnostics.positions.has(&format!("{field_path}.{key}"));

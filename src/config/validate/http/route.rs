@@ -27,9 +27,8 @@ pub(super) fn plan(
         None => base.rule.options.sticky.clone(),
     };
     if let RouteAction::Forward(groups) = &mut action {
-        groups
-            .iter_mut()
-            .for_each(|group| sticky::apply_sticky_policy(sticky.as_ref(), &mut group.pool));
+        let config = route.sticky.as_ref().or(context.rule.sticky.as_ref());
+        groups.iter_mut().for_each(|group| sticky::apply_sticky_policy(config, &mut group.pool));
     }
     let (mut strip_prefix, mut rewrite_prefix) = prefixes(route, context, diagnostics);
     let has_path_conflict = !route.matches.path.is_empty() && !route.matches.path_prefix.is_empty();

@@ -21,9 +21,21 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<StickyPlan> {
     let field_path = context.field("sticky");
-    if config.by == StickyBy::Cookie {
-        return Some(StickyPlan::Cookie(cookie_plan(config, hosts, &field_path, diagnostics)));
+    let field = context.field("balance");
+    let is_other_policy =
+        balance.is_some_and(|balance| !matches!(balance, Balance::ConsistentHash));
+    if uses_hashing(config) && is_other_policy && diagnostics.positions.has(&field) {
+        let message = "has no effect, because `sticky` selects the backend by consistent hashing";
+        diagnostics.warn(&field, message, "remove it, or write `sticky: { by: cookie }`");
     }
+    let plan = match &config.by {
+        StickyBy::Cookie | StickyBy::SessionCookie(_) => {
+            return Some(StickyPlan::Cookie(cookie_plan(config, hosts, &field_path, diagnostics)));
+        }
+        StickyBy::Header(name) => Some(StickyPlan::Header(name.clone())),
+        StickyBy::Client => Some(StickyPlan::Client),
+        StickyBy::None => None,
+    };
     for key in COOKIE_KEYS {
         let field = format!("{field_path}.{key}");
         if diagnostics.positions.has(&field) {
@@ -31,19 +43,12 @@ pub(super) fn plan(
             diagnostics.warn(&field, message, "write `by: cookie`, or remove it");
         }
     }
-    let plan = match &config.by {
-        StickyBy::Header(name) => StickyPlan::Header(name.clone()),
-        StickyBy::Client | StickyBy::Cookie => StickyPlan::Client,
-        StickyBy::None => return None,
-    };
-    let field = context.field("balance");
-    let is_other_policy =
-        balance.is_some_and(|balance| !matches!(balance, Balance::ConsistentHash));
-    if is_other_policy && diagnostics.positions.has(&field) {
-        let message = "has no effect, because `sticky` selects the backend by consistent hashing";
-        diagnostics.warn(&field, message, "remove it, or write `sticky: { by: cookie }`");
-    }
-    Some(plan)
+    plan
+}
+
+/// Whether consistent hashing replaces `balance`.
+fn uses_hashing(config: &Sticky) -> bool {
+    !matches!(config.by, StickyBy::Cookie | StickyBy::None)
 }
 
 /// Builds the sticky cookie's settings, and reports combinations that browsers would reject.
@@ -117,10 +122,10 @@ fn cookie_plan(
 
 /// Switches `pool` to consistent hashing if sticky sessions are hash-based.
 pub(in crate::config::validate) fn apply_sticky_policy(
-    sticky: Option<&StickyPlan>,
+    sticky: Option<&Sticky>,
     pool: &mut PoolPlan,
 ) {
-    if sticky.is_some_and(StickyPlan::is_by_hash) {
+    if sticky.is_some_and(uses_hashing) {
         pool.policy = Policy::ConsistentHash;
     }
 }

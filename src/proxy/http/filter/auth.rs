@@ -21,9 +21,11 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::Pool;
 
+use super::FilterSettings;
 use super::context::{HeadersContext, RequestContext};
 use super::rate_limit::RateLimitFilter;
 use super::response::{Response, ResponseSource};
+use super::sign_in::SignInUrl;
 
 /// Headers with which a denial leads the client to log in. The route's edits are meant for its
 /// backends and do not change them.
@@ -36,15 +38,21 @@ pub(in crate::proxy::http) struct AuthFilter {
     authenticator: Option<Arc<Authenticator>>,
     /// The route's limits, if one of them has `key: user`.
     user_limits: Option<RateLimitFilter>,
+    sign_in: Option<Arc<SignInUrl>>,
 }
 
 impl AuthFilter {
     /// Returns `None` if the route has no `auth`.
-    pub(super) fn new(options: &HttpOptions, parts: &RouteParts) -> Option<Self> {
+    pub(super) fn new(
+        options: &HttpOptions,
+        parts: &RouteParts,
+        settings: &FilterSettings,
+    ) -> Option<Self> {
         Some(AuthFilter {
             plan: options.auth.clone()?,
             authenticator: parts.auth.clone(),
-            user_limits: RateLimitFilter::new(options, parts)
+            sign_in: settings.sign_in.clone(),
+            user_limits: RateLimitFilter::new(options, parts, &settings.quotas)
                 .filter(|limits| limits.is_enforced_by_auth),
         })
     }
@@ -98,7 +106,7 @@ impl AuthFilter {
             _ if state.is_exempt => Ok(None),
             (Method::Basic(basic), _) => verify_password(basic, cx).await.map(|()| None),
             (Method::Forward(pool), AuthMethod::Forward(plan)) => {
-                query_auth_service(plan, pool, cx).await
+                query_auth_service(plan, pool, self.sign_in.as_deref(), cx).await
             }
             (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable_reply()),
         }
@@ -128,6 +136,7 @@ async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) ->
 async fn query_auth_service(
     plan: &ForwardPlan,
     pool: &Arc<Pool>,
+    sign_in: Option<&SignInUrl>,
     cx: &mut RequestContext<'_>,
 ) -> Result<Option<String>, Reply> {
     let deadline =
@@ -151,7 +160,12 @@ async fn query_auth_service(
             }
             Ok(user)
         }
-        Decision::Deny(denial) => Err(denial_reply(denial, cx.request)),
+        Decision::Deny(mut denial) => {
+            if let Some(sign_in) = sign_in {
+                sign_in.redirect(&mut denial, cx.request);
+            }
+            Err(denial_reply(denial, cx.request))
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::proxy::rule::Rule;
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::Response;
-use super::{Filter, RuleFilters, grpc, headers, sticky};
+use super::{Filter, RuleFilters, client_cert, grpc, headers, sticky};
 
 impl RuleFilters {
     /// Inspects a request after the route lookup, whether or not a route matched.
@@ -73,6 +73,7 @@ impl Filter {
             Filter::RateLimit(filter) => filter.on_request(cx).await,
             Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
             Filter::Concurrency(filter) => filter.on_request(cx).await,
+            Filter::ClientCert => client_cert::on_request(cx),
             _ => Ok(()),
         }
     }
@@ -88,9 +89,11 @@ impl Filter {
             Filter::Auth(filter) => filter.on_response(request, response),
             Filter::Sticky => sticky::on_response(request, response),
             Filter::Headers => headers::on_response(response),
+            Filter::ClientCert => client_cert::on_response(response),
             Filter::Cache(filter) => filter.on_response(request, response),
             Filter::Compression(filter) => filter.on_response(request, response),
             Filter::Cors(filter) => filter.on_response(request, response),
+            Filter::AutoBan(filter) => filter.on_response(request, response),
             Filter::Grpc => grpc::on_response(request, response),
             _ => {}
         }

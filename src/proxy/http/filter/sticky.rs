@@ -30,6 +30,7 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
     let sticky = request.route.as_ref().and_then(|route| route.sticky.as_ref());
     if let (Some(sticky), Some(binding), Some(head)) =
         (sticky, &request.binding, response.backend_head())
+        && sticky.has_session(binding, head.fields)
     {
         let (is_secure, worker) = (request.origin().scheme == Scheme::Https, response.worker);
         let nonce = || worker.http.lock().new_cookie_nonce();
@@ -46,7 +47,7 @@ pub(in crate::proxy::http) fn sticky_pool<'r>(
     route: &Route,
     groups: &'r Groups,
 ) -> Option<&'r Arc<Pool>> {
-    if let Binding::Hash(mut hash) = *binding {
+    if let (Some(mut hash), None) = (binding.hash(), binding.placement()) {
         return groups.pick(|bound| {
             let index = ((hash >> 32) * u64::from(bound)) >> 32;
             hash = hash.rotate_left(32);

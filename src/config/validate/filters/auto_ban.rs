@@ -1,0 +1,88 @@
+//! Validation of `auto_ban:`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::LimitId;
+use crate::config::file::{self, AutoBan, File, Items};
+use crate::config::validate::Diagnostics;
+use crate::config::validate::context::RuleContext;
+use crate::traffic::auto_ban::{AutoBanPlan, Exemptions};
+
+/// Maximum number of entries in one rule or route.
+const MAX_ENTRIES: usize = 4;
+const MAX_WINDOW_DAYS: u64 = 7;
+const MAX_DURATION_DAYS: u64 = 365;
+
+/// The trusted proxies, and the `exempt` networks of every entry in `file`.
+pub(super) fn exemptions(file: &File) -> Arc<Exemptions> {
+    let lists = file.rules.iter().flatten().flat_map(|rule| {
+        rule.routes.iter().flatten().map(|route| &route.auto_ban).chain([&rule.auto_ban])
+    });
+    let exempt = lists.flatten().flatten().flat_map(|entry| file::values(&entry.exempt));
+    Arc::new(exempt.chain(file::values(&file.trusted_proxies)).collect())
+}
+
+/// Builds the plans of the `entries` of a rule or route.
+pub(super) fn plans(
+    entries: &Items<AutoBan>,
+    exemptions: &Arc<Exemptions>,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Vec<Arc<AutoBanPlan>> {
+    let field = context.field("auto_ban");
+    if entries.len() > MAX_ENTRIES {
+        let message = format!("has {} entries", entries.len());
+        diagnostics.error(&field, message, format!("keep at most {MAX_ENTRIES}"));
+        return Vec::new();
+    }
+    let is_list = diagnostics.positions.has(&format!("{field}[0]"));
+    let mut plans: Vec<Arc<AutoBanPlan>> = Vec::new();
+    for (i, entry) in entries.iter().enumerate() {
+        // A missing key has already been reported.
+        let Some(
+            entry @ AutoBan {
+                count: Some(count),
+                window: Some(window),
+                duration: Some(duration),
+                ..
+            },
+        ) = entry
+        else {
+            continue;
+        };
+        let path = if is_list { format!("{field}[{i}]") } else { field.clone() };
+        check_duration(window.0, MAX_WINDOW_DAYS, &format!("{path}.window"), diagnostics);
+        check_duration(duration.0, MAX_DURATION_DAYS, &format!("{path}.duration"), diagnostics);
+        let mut statuses: Vec<_> = entry.status.iter().flatten().map(|range| range.0.0).collect();
+        statuses.sort_unstable();
+        statuses.dedup();
+        if statuses.iter().any(|(_, to)| *to >= 500) {
+            let message = "includes server errors, so a backend outage would ban its clients";
+            let hint = "list only statuses that a client causes, such as `401` or `429`";
+            diagnostics.warn(&format!("{path}.status"), message, hint);
+        }
+        // Nodes share counters under this ID, so its derivation must not change.
+        let ordinal = plans.iter().filter(|other| other.statuses == statuses).count();
+        let ranges: Vec<_> = statuses.iter().map(|(from, to)| format!("{from}-{to}")).collect();
+        let id_part = format!("auto_ban {} {ordinal}", ranges.join(","));
+        plans.push(Arc::new(AutoBanPlan {
+            id: LimitId::of_rule(context.name).part(&id_part),
+            name: context.name.clone(),
+            statuses,
+            count: *count,
+            window: window.0,
+            duration: duration.0,
+            ipv6_prefix: entry.ipv6_prefix,
+            exemptions: Arc::clone(exemptions),
+        }));
+    }
+    plans
+}
+
+fn check_duration(value: Duration, max_days: u64, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    if !(Duration::from_secs(1)..=Duration::from_secs(max_days * 86_400)).contains(&value) {
+        let hint = format!("write a duration from `1s` to `{max_days}d`");
+        diagnostics.error(field, "is out of range", hint);
+    }
+}

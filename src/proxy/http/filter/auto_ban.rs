@@ -1,0 +1,37 @@
+//! Reports the responses that count toward an automatic ban.
+
+use std::sync::Arc;
+
+use crate::proxy::http::error::RequestReason;
+use crate::proxy::http::request::Request;
+use crate::proxy::offenses::Offense;
+use crate::proxy::outcome::Reason;
+use crate::traffic::auto_ban::AutoBanPlan;
+
+use super::response::{Response, ResponseSource};
+
+pub(in crate::proxy::http) struct AutoBanFilter(Box<[Arc<AutoBanPlan>]>);
+
+impl AutoBanFilter {
+    /// Returns `None` if there are no `plans`.
+    pub(super) fn new(plans: &[Arc<AutoBanPlan>]) -> Option<Self> {
+        (!plans.is_empty()).then(|| AutoBanFilter(plans.into()))
+    }
+
+    pub(super) fn on_response(&self, request: &Request, response: &Response<'_>) {
+        // A ban must not prolong itself. A basic auth challenge precedes every successful login.
+        let is_harmless = response.error().is_some_and(|error| {
+            error.has_reason(Reason::Banned) || error.reason == RequestReason::AuthRequired
+        });
+        let Some(queue) = response.worker.offenses.get().filter(|_| !is_harmless) else { return };
+        let status = match response.source {
+            ResponseSource::Backend(head) => head.status,
+            ResponseSource::Local(reply) => reply.outcome().0,
+        };
+        for plan in &self.0 {
+            if let Some(client) = plan.offender(status, request.client.ip()) {
+                queue.push(Offense { plan: Arc::clone(plan), client });
+            }
+        }
+    }
+}
