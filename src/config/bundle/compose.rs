@@ -36,12 +36,14 @@ impl Plan {
             return Err(bundle_errors(vec![file_error("has no rules", "add at least one rule")]));
         }
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
-        let Plan { rules, filters, strict_sni, acme, trusted_proxies, rates, digest, .. } =
-            loaded.plan;
+        let Plan {
+            rules, filters, pools, strict_sni, acme, trusted_proxies, rates, digest, ..
+        } = loaded.plan;
         let written = PlanSource::new(source, name, dir, loaded.fingerprints);
         let plan = Plan {
             rules,
             filters,
+            pools,
             strict_sni,
             acme,
             trusted_proxies,
