@@ -111,8 +111,7 @@ impl Endpoint {
     }
 
     /// The host name that a Unix socket or an SRV name has in TLS and in health checks. For SRV it
-    /// is the service's domain, because an attacker who forges DNS replies chooses the targets
-    /// (RFC 9525, section 6.1).
+    /// is the service's domain, because an attacker who forges DNS replies chooses the targets.
     pub fn implied_host(&self) -> Option<&str> {
         if self.unix_path().is_some() {
             return Some("localhost");

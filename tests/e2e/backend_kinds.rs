@@ -101,7 +101,8 @@ fn srv_records_from_dnsmasq_set_ports_weights_and_priorities() {
     isolated(|| {
         let directory = temp_dir();
         let resolv_conf = path_string(&directory.path().join("resolv.conf"));
-        fs::write(&resolv_conf, "nameserver 127.0.0.1\nsearch app.test\n").unwrap();
+        fs::write(&resolv_conf, "nameserver 127.0.0.1\nsearch app.test\noptions ndots:2\n")
+            .unwrap();
         let mut mount = Command::new("mount");
         run(mount.args(["--bind", &resolv_conf, "/etc/resolv.conf"]), DEFAULT_TIMEOUT);
 

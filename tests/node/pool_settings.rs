@@ -68,6 +68,23 @@ async fn passthrough_rule_checks_over_verified_https() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn check_can_be_plaintext_although_traffic_uses_tls() {
+    let (backend, host) = (http_backend(200, "").await, unique_host());
+    let config = |check_tls: &str| {
+        let keys = format!(
+            "backends: [{}], backend_tls: {{ insecure_skip_verify: true }}, \
+             health_check: {{ type: http, interval: 1h, timeout: 20s{check_tls} }}",
+            backend.address
+        );
+        web_rule(host, &keys)
+    };
+    let node = TestNode::start(host, &config("")).await;
+    wait_for_states(&node, &["down"]).await;
+    assert_eq!(node.reload(&config(", tls: false")).await, ReloadOutcome::Applied);
+    wait_for_states(&node, &["up"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_backend_has_its_own_check_port() {
     let (ca, host) = (TestCa::new(), unique_host());
     let (a, b) = (http_backend(200, "a").await, http_backend(200, "b").await);

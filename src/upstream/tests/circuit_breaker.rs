@@ -453,3 +453,22 @@ async fn reenabled_breaker_starts_with_closed_circuit() {
     let enabled = Pool::start(plan, old_deps(&pool), Some(&disabled), 1);
     assert!(!is_circuit_open(&enabled, failing.1));
 }
+
+/// A probe is a client's request, which must not reach a second writer.
+#[tokio::test]
+async fn later_backup_is_not_probed_while_the_first_is_usable() {
+    let (first, second) = (dead_backend(), dead_backend());
+    let mut plan = breaker_plan(&[first.1, second.1], opens_after(1, SHORT_DELAY));
+    plan.backends.iter_mut().for_each(|backend| backend.backup = true);
+    let backup_policy = crate::health::BackupPolicy::First;
+    let settings = PoolSettings { backup_policy, ..PoolSettings::default() };
+    let pool = Pool::start_with_settings(plan, settings, deps(), None, 1);
+    pool.drain([Endpoint::from(first.1)].into());
+    let lease = acquire_lease_at(&pool, second.1).await;
+    pool.drain(Default::default());
+    report_status(&lease, 500);
+    assert!(is_circuit_open(&pool, second.1));
+
+    tokio::time::sleep(4 * SHORT_DELAY).await;
+    assert_eq!(request_counts(&pool, 5).await, HashMap::from([(first.1, 5)]));
+}
