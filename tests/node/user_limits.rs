@@ -57,6 +57,15 @@ async fn statuses(node: &TestNode, client: u8, headers: &[&str]) -> Vec<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn overrides_apply_to_users_but_not_to_their_failed_logins() {
+    let limit = "{ key: user, limit: 1, window: 1d, overrides: { alice: exempt, bob: 2 } }";
+    let node = start_with_basic_auth(limit).await;
+    assert_eq!(statuses(&node, 1, &[ALICE; 3]).await, [200; 3]);
+    assert_eq!(statuses(&node, 1, &[BOB; 3]).await, [200, 200, 429]);
+    assert_eq!(statuses(&node, 2, &[ALICE_WRONG; 2]).await, [401, 429]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_user_has_one_quota_across_addresses() {
     let node = start_with_basic_auth(TWO_PER_USER).await;
     let response = send(&node, 1, ALICE).await;
