@@ -1,5 +1,5 @@
 //! Determines where a message body ends (RFC 9112, section 6). Framing that another recipient could
-//! interpret differently is rejected, even where the RFC allows repairing it.
+//! interpret differently is rejected. In a request, that applies even where the RFC allows a repair.
 
 use super::error::HeadError;
 use super::field_name::equals_lowercase;
@@ -27,6 +27,9 @@ pub fn response_framing(
 ) -> Result<(Framing, bool), HeadError> {
     let declared = match declared_framing(version, fields) {
         Err(HeadError::TransferEncoding) if is_only_chunked(fields) => Some(Framing::Chunked),
+        Err(error @ (HeadError::ContentLength | HeadError::ContentLengthRepeated)) => {
+            Some(length_framing(repeated_length(fields).ok_or(error)?))
+        }
         declared => declared?,
     };
     if matches!(status, 100..=199 | 204) {
@@ -65,16 +68,28 @@ pub(super) fn declared_framing(
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(HeadError::LengthAndCoding),
         (Some(_), None) if length_count > 1 => Err(HeadError::ContentLengthRepeated),
-        (Some(value), None) => match parse_content_length(value).ok_or(HeadError::ContentLength)? {
-            0 => Ok(Some(Framing::None)),
-            length => Ok(Some(Framing::Length(length))),
-        },
+        (Some(value), None) => {
+            Ok(Some(length_framing(parse_content_length(value).ok_or(HeadError::ContentLength)?)))
+        }
         (None, Some(_)) if version == Version::Http10 => Err(HeadError::CodingInHttp10),
         (None, Some(value)) if coding_count == 1 && value.eq_ignore_ascii_case(b"chunked") => {
             Ok(Some(Framing::Chunked))
         }
         (None, Some(_)) => Err(transfer_encoding_error(fields)),
     }
+}
+
+fn length_framing(length: u64) -> Framing {
+    if length == 0 { Framing::None } else { Framing::Length(length) }
+}
+
+/// The length that all `Content-Length` headers and list elements state, if they are identical
+/// (RFC 9110, section 8.6).
+fn repeated_length(fields: &[Field<'_>]) -> Option<u64> {
+    let lengths = fields.iter().filter(|field| equals_lowercase(field.name, b"content-length"));
+    let mut values = lengths.flat_map(|field| elements(field.value));
+    let first = values.next()?;
+    parse_content_length(first).filter(|_| values.all(|value| value == first))
 }
 
 /// Whether every `Transfer-Encoding` header is exactly `chunked`. Many applications copy the header

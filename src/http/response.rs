@@ -1,5 +1,6 @@
-//! Parses HTTP/1 response heads as strictly as requests. An ambiguous response could reach the
-//! wrong client or poison a cache.
+//! Parses HTTP/1 response heads. Unusual syntax is accepted if it has only one meaning, because the
+//! head is encoded again for the client. An ambiguous response could reach the wrong client or
+//! poison a cache.
 
 use httparse::{ParserConfig, Status};
 
@@ -19,7 +20,8 @@ use super::message::{Field, ResponseHead, Version};
 /// A 1xx response precedes the final response, except for 101, which switches protocols. The caller
 /// must check that an upgrade was requested. A status line with neither a reason phrase nor the
 /// space before it is accepted, because many backends send it. Whitespace before a colon is
-/// accepted and removed, as RFC 9112, section 5.1 requires of proxies.
+/// accepted and removed, as RFC 9112, section 5.1 requires of proxies. Lines may end with a bare LF
+/// (section 2.2).
 ///
 /// # Errors
 /// The response is invalid regardless of what follows.
@@ -52,9 +54,6 @@ pub fn parse_response<'b>(
         return Ok(None);
     };
     let fields: &[Field<'_>] = response.headers;
-    if !lines_end_with_crlf(&bounded[..length], fields) {
-        return Err(HeadError::LineEnd);
-    }
     limits.check(length, fields)?;
     if status < 100 {
         return Err(HeadError::Status);
@@ -72,7 +71,11 @@ pub fn parse_response<'b>(
         }
     }
     let (body, reusable) = response_framing(version, fields, status, method)?;
-    let keep_alive = reusable && connection.is_persistent(version);
+    // A bare LF may come from an unescaped header value. The backend would then disagree about the
+    // end of its response, and the rest of it must not reach the next client.
+    let keep_alive = reusable
+        && connection.is_persistent(version)
+        && lines_end_with_crlf(&bounded[..length], fields);
     let max_idle_secs = if keep_alive { max_idle_secs } else { 0 };
     Ok(Some(ResponseHead {
         status,

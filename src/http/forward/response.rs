@@ -3,6 +3,7 @@
 use super::super::connection_auth::is_proxy_login;
 use super::super::edits::{Edits, ValueWriter};
 use super::super::field_name::{Role, equals_lowercase};
+use super::super::head::elements;
 use super::super::header_list::HeaderList;
 use super::super::message::{Framing, ResponseHead, Version};
 use super::super::sink::{FieldSink, HeadSink};
@@ -90,6 +91,8 @@ pub fn write_response(
     match (framing, length) {
         // In a HEAD or 304 response, the length describes the body that a GET would return.
         (Framing::None, Some(length)) if head.status != 204 && !is_upgrade => {
+            // The value may be a list of identical lengths.
+            let length = elements(length).next().unwrap_or_default();
             if !length.is_empty() && length.iter().all(u8::is_ascii_digit) {
                 out.add("Content-Length", length);
             }

@@ -137,7 +137,7 @@ fn rejects_ambiguous_framing_in_bodyless_response() {
         let framing_for = |lines: &[_]| response_framing(Http11, &fields(lines), status, method);
         assert_eq!(framing_for(&[(CL, "5"), (TE, "chunked")]), Err(LengthAndCoding));
         assert_eq!(framing_for(&[(CL, "5"), (CL, "6")]), Err(ContentLengthRepeated));
-        assert_eq!(framing_for(&[(CL, "5, 5")]), Err(ContentLength));
+        assert_eq!(framing_for(&[(CL, "5, 6")]), Err(ContentLength));
         assert_eq!(framing_for(&[(TE, "gzip")]), Err(TransferEncoding));
     }
 }
@@ -153,4 +153,14 @@ fn accepts_repeated_chunked_header_in_response() {
         response_framing(Http10, &fields(&[(TE, "chunked"), (TE, "chunked")]), 200, "GET"),
         Err(CodingInHttp10)
     );
+}
+
+#[test]
+fn accepts_identical_content_lengths_in_response() {
+    let framing = |lines: &[_]| response_framing(Http11, &fields(lines), 200, "GET");
+    assert_eq!(framing(&[(CL, "5"), ("x", "y"), (CL, "5, 5")]), Ok((Length(5), true)));
+    assert_eq!(framing(&[(CL, "0,0")]), Ok((Framing::None, true)));
+    assert_eq!(framing(&[(CL, "5,")]), Err(ContentLength));
+    assert_eq!(framing(&[(CL, "+5"), (CL, "+5")]), Err(ContentLengthRepeated));
+    assert_eq!(framing(&[(CL, "5"), (CL, "5"), (TE, "chunked")]), Err(LengthAndCoding));
 }

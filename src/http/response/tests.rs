@@ -117,11 +117,6 @@ fn rejects_malformed_responses() {
         ("HTTP/1.1 200 OK\r\n A: b\r\n\r\n", FieldName),
         ("HTTP/1.1 200 OK\r\nA: b\r\n c\r\n\r\n", FieldName),
         ("HTTP/1.1 200 OK\r\nA: b\rc\r\n\r\n", FieldValue),
-        ("HTTP/1.1 200 OK\nA: b\r\n\r\n", LineEnd),
-        ("HTTP/1.1 200 OK\r\nA: b\n\r\n", LineEnd),
-        ("HTTP/1.1 200 OK\r\nA: b\nC: d\r\n\r\n", LineEnd),
-        ("HTTP/1.1 200 OK\r\n\n", LineEnd),
-        ("HTTP/1.1 200\n\r\n", LineEnd),
         (
             "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
             LengthAndCoding,
@@ -170,6 +165,22 @@ fn rejects_oversized_head_before_it_is_complete() {
     for bytes in [&*long(32 * 1024 + 2), &larger, &larger[..34 * 1024]] {
         with_parsed(bytes.as_bytes(), "GET", |head| {
             assert_eq!(head.map(|_| ()), Err(HeadError::HeadTooLarge));
+        });
+    }
+}
+
+#[test]
+fn accepts_bare_line_feeds_but_does_not_reuse_the_connection() {
+    for text in [
+        "HTTP/1.1 204 OK\nA: b\n\n",
+        "HTTP/1.1 204\nA: b\r\n\r\n",
+        "HTTP/1.1 204 OK\r\nA: b\n\r\n",
+        "HTTP/1.1 204 OK\r\nA: b\nC: d\r\n\r\n",
+    ] {
+        with_parsed(text.as_bytes(), "GET", |head| {
+            let head = head.unwrap().unwrap();
+            assert_eq!((head.length, head.fields[0].value), (text.len(), &b"b"[..]), "{text:?}");
+            assert_eq!((head.keep_alive, head.max_idle_secs), (false, 0), "{text:?}");
         });
     }
 }

@@ -289,7 +289,7 @@ async fn invalid_later_chunk_closes_both_connections() {
 const INVALID_RESPONSES: &[&str] = &[
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nabc",
-    "HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\n\r\nab",
+    "HTTP/1.1 200 OK\r\nContent-Length: 2, 3\r\n\r\nab",
     "HTTP/1.1 200 OK\r\nContent-Length: +2\r\n\r\nab",
     "HTTP/1.1 200 OK\r\nContent-Length: 0x2\r\n\r\nab",
     "HTTP/1.1 200 OK\r\nContent-Length:\r\n\r\n",
@@ -301,7 +301,6 @@ const INVALID_RESPONSES: &[&str] = &[
     "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n 1\r\n\r\n",
     "HTTP/1.1 200 OK\r\nX: a\0\r\nContent-Length: 0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nX: a\rb\r\nContent-Length: 0\r\n\r\n",
-    "HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nX\r\nContent-Length: 0\r\n\r\n",
     "HTTP/1.1 20 OK\r\nContent-Length: 0\r\n\r\n",
     "HTTP/1.1 099 OK\r\nContent-Length: 0\r\n\r\n",
