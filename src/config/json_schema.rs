@@ -135,7 +135,11 @@ impl Builder {
                 vec![self.section(keys, &[], scope), json!({ "type": "string" })]
             }
             Kind::Pairs(..) => vec![map(text())],
-            Kind::PairsOfMore(..) => vec![map(any_of(list_or_single(vec![text()])))],
+            Kind::PairsOfMore(_, _, keys) => {
+                let mut forms = list_or_single(vec![text()]);
+                forms.push(self.section(keys, &[], scope));
+                vec![map(any_of(forms))]
+            }
             Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
         }
     }

@@ -95,8 +95,8 @@ pub(super) enum Kind {
     TextOr(fn(&str) -> Result<(), Problem>, &'static [Key]),
     /// Names and values, checked by these functions. Names must be unique, ignoring case.
     Pairs(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>),
-    /// Like [`Kind::Pairs`], but a name may have a list of values.
-    PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>),
+    /// Like [`Kind::Pairs`], but a name may have a list of values, or a mapping with these keys.
+    PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>, &'static [Key]),
     /// A mapping from names that this function accepts to values of the given kind.
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
 }

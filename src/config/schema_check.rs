@@ -121,10 +121,10 @@ impl Checker {
                 _ => self.section(keys, node, field),
             },
             Kind::Pairs(check_name, check_value) => {
-                self.pairs(*check_name, *check_value, false, node, field)
+                self.pairs(*check_name, *check_value, None, node, field)
             }
-            Kind::PairsOfMore(check_name, check_value) => {
-                self.pairs(*check_name, *check_value, true, node, field)
+            Kind::PairsOfMore(check_name, check_value, keys) => {
+                self.pairs(*check_name, *check_value, Some(keys), node, field)
             }
             Kind::Map(check_name, kind) => self.map(*check_name, kind, node, field),
             _ => match check_scalar(kind, node) {
@@ -156,13 +156,13 @@ impl Checker {
         Some(Yaml::Mapping([(Yaml::from(key.name), checked)].into_iter().collect()))
     }
 
-    /// Checks name-value pairs. Every value is read as a string, even in `x-canary: 1`. If
-    /// `allow_lists` is set, a name may have multiple values.
+    /// Checks name-value pairs. Every value is read as a string, even in `x-canary: 1`. With
+    /// `value_keys`, a name may also have multiple values, or a mapping with those keys.
     fn pairs(
         &mut self,
         check_name: fn(&str) -> Result<(), Problem>,
         check_value: fn(&str) -> Result<(), Problem>,
-        allow_lists: bool,
+        value_keys: Option<&'static [Key]>,
         node: &SpannedNode,
         field: &str,
     ) -> Option<Yaml> {
@@ -172,8 +172,11 @@ impl Checker {
         let mut checked = Mapping::new();
         let mut seen = HashSet::new();
         for (key_node, value_node) in pairs {
-            let entry = match (&key_node.value, scalar_texts(value_node, allow_lists)) {
-                (Value::Scalar { text: key, .. }, Ok(texts)) if !texts.is_empty() => {
+            let section_keys = value_keys.filter(|_| matches!(value_node.value, Value::Map(_)));
+            let entry = match (&key_node.value, scalar_texts(value_node, value_keys.is_some())) {
+                (Value::Scalar { text: key, .. }, Ok(texts))
+                    if !texts.is_empty() || section_keys.is_some() =>
+                {
                     let is_duplicate = !seen.insert(key.to_ascii_lowercase());
                     let check_values = || texts.iter().try_for_each(|text| check_value(text));
                     check_name(key).and_then(|()| check_values()).and_then(
@@ -207,7 +210,10 @@ impl Checker {
                         }
                         _ => value_node.position,
                     };
-                    self.positions.fields.insert(child_field, position);
+                    self.positions.fields.insert(child_field.clone(), position);
+                    let section =
+                        section_keys.and_then(|keys| self.section(keys, value_node, &child_field));
+                    let value = section.unwrap_or(value);
                     checked.insert(key, value);
                 }
                 Err(problem) => {

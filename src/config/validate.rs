@@ -6,6 +6,7 @@ mod authorization;
 mod backends;
 mod check;
 mod cluster;
+mod conditions;
 mod context;
 mod filters;
 mod floating_ips;

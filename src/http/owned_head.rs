@@ -29,7 +29,7 @@ pub struct OwnedRequestHead {
     upgrade: Option<Box<[u8]>>,
     /// The client's HTTP version.
     pub version: Version,
-    /// How the body is delimited.
+    /// How the body is delimited. A body that was buffered completely gets its length here.
     pub body: Framing,
     keep_alive: bool,
     expects_continue: bool,
@@ -132,6 +132,11 @@ impl OwnedRequestHead {
             is_grpc: self.is_grpc,
             length: self.storage.names.len() + self.storage.values.len(),
         })
+    }
+
+    /// Keeps `Expect` from the backend, because this proxy sends the 100 response itself.
+    pub fn remove_expectation(&mut self) {
+        self.expects_continue = false;
     }
 
     /// Frees the header values, for a request whose response may stream for hours.

@@ -1,4 +1,4 @@
-//! Selects a route by host, path, method and headers. Routes are compiled once per snapshot.
+//! Selects a route by host, path, method, headers and query. Routes are compiled once per snapshot.
 //!
 //! The most specific route wins, regardless of the order in the file:
 //!
@@ -8,16 +8,18 @@
 //!    does the same, whereas nginx and Envoy return 404, which surprises their users.
 //! 2. By path: an exact path, then a regular expression, then the longest prefix. This follows
 //!    nginx and Envoy-based gateways, because a regex usually selects a subset of a prefix.
-//! 3. By conditions: a route with methods first, then more headers before fewer, then file order.
-//!    All regular expressions rank equally by path, regardless of their length.
+//! 3. By conditions: a route with methods first, then more header and query conditions before
+//!    fewer, then file order. All regular expressions rank equally by path, regardless of their length.
 //!
 //! A request costs a few table lookups by host and prefix, regardless of the number of routes. Only
 //! regular expressions are tried in sequence, at most [`MAX_REGEXES`] per host.
 
 mod alternatives;
+mod condition;
 mod host;
 mod label;
 mod pattern;
+mod query_readings;
 mod rank;
 mod table;
 mod unreachable;
@@ -31,6 +33,7 @@ use rank::HostRank;
 use table::{Conditions, PathTable};
 
 pub use alternatives::{Alternative, Alternatives, RoutedRequest};
+pub use condition::{ANNOUNCED, Condition, Subject, ValueRegex, ValueTest};
 pub use host::{HostPattern, HostPatternError};
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 pub use unreachable::{Unreachable, unreachable};

@@ -9,6 +9,7 @@
 //! | `{client}` | the client's address |
 //! | `{identity}` | the name in the client certificate, or nothing |
 //! | `{request_id}` | the request ID |
+//! | `{1}` to `{9}` | a group of the route's `path_regex`, percent-encoded |
 //!
 //! `{{` and `}}` are literal braces. `{query}` starts with `&` after `?x=1`, and has no separator
 //! after a bare `?`.
@@ -21,11 +22,15 @@
 //!
 //! Control characters in values are percent-encoded, such as `%0D`.
 
+mod capture;
+
 use std::io::Write;
 use std::net::IpAddr;
 
+use super::captures::Captures;
 use super::path::{decode, encode, is_pchar, is_unreserved};
 use super::route::split_port;
+use capture::Position;
 
 /// A parsed template with placeholders in braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +57,8 @@ pub struct Values<'v> {
     pub identity: &'v str,
     /// The request ID.
     pub request_id: &'v str,
+    /// The groups of the route's `path_regex`, if it has any.
+    pub captures: Option<&'v Captures>,
 }
 
 /// Why a template is invalid.
@@ -77,6 +84,20 @@ pub enum TemplateError {
     /// The client could choose the host of the redirect, as in `https://{path}`.
     #[error("`{{{0}}}` cannot be used as the host")]
     UnsafeHost(&'static str),
+    /// A capture could extend the host of a URL, as in `https://example.com{1}`.
+    #[error("`{{{0}}}` could change the host of the URL; write a `/` before it")]
+    CaptureInHost(usize),
+    /// The route has no `path_regex`, or one of its expressions has too few groups.
+    #[error(
+        "`{{{0}}}` needs a route whose every `path_regex` has at least {0} groups in parentheses"
+    )]
+    MissingGroup(usize),
+    /// A `rewrite` is not an absolute path, or has a fragment or a dot segment.
+    #[error("a rewrite needs a path like `/new/{{1}}`, without a host, `#`, `.` or `..`")]
+    NotAPath,
+    /// A `rewrite` uses a value that is not part of the request target.
+    #[error("a rewrite can use only `{{1}}` to `{{9}}`, `{{path}}` and `{{query}}`")]
+    NotInTarget,
 }
 
 /// The kind of text that the template produces.
@@ -100,6 +121,8 @@ enum Part {
     Client,
     Identity,
     RequestId,
+    /// A group of `path_regex`, or the path for 0.
+    Capture(usize, Position),
 }
 
 /// When `{host}` includes the client's port.
@@ -168,6 +191,11 @@ impl Template {
             if !literal.is_empty() {
                 parts.push(Part::Text(std::mem::take(&mut literal)));
             }
+            if let &[digit @ b'1'..=b'9'] = word.as_bytes() {
+                parts.push(capture::parse(usize::from(digit - b'0'), &parts)?);
+                rest = after;
+                continue;
+            }
             parts.push(match find_placeholder(word)? {
                 "scheme" => Part::Scheme,
                 "host" => Part::Host(port_policy(before, after)),
@@ -216,11 +244,19 @@ impl Template {
             None if text.starts_with('/') || text.starts_with("{path}") => Kind::Path,
             None => return Err(TemplateError::NotAUrl),
         };
+        let mut has_query = false;
         for part in &mut template.parts {
-            if let Part::Text(text) = part {
-                let mut uri = Vec::new();
-                write_uri(&mut uri, text, |byte| is_pchar(byte) || b"/?#[]".contains(&byte));
-                *text = uri.into_iter().map(char::from).collect();
+            has_query |= part.starts_query();
+            match part {
+                Part::Text(text) => {
+                    let mut uri = Vec::new();
+                    write_uri(&mut uri, text, |byte| is_pchar(byte) || b"/?#[]".contains(&byte));
+                    *text = uri.into_iter().map(char::from).collect();
+                }
+                Part::Capture(_, position) => {
+                    *position = if has_query { Position::Query } else { Position::Path };
+                }
+                _ => {}
             }
         }
         Ok(template)
@@ -257,9 +293,12 @@ impl Template {
                 Part::Client => _ = write!(out, "{}", values.client),
                 Part::Identity => self.write_text(out, values.identity),
                 Part::RequestId => self.write_text(out, values.request_id),
+                Part::Capture(group, position) => position.write(out, start, *group, values),
             }
         }
-        if self.kind == Kind::Path {
+        if self.kind == Kind::Path
+            || out[start..].starts_with(b"//") && self.is_path_with_captures()
+        {
             let slashes = out[start..].iter().take_while(|byte| **byte == b'/').count();
             out.drain(start..start + slashes.saturating_sub(1));
         }
@@ -361,7 +400,7 @@ fn remedy(meant: &Option<&'static str>) -> String {
         Some(meant) => format!("write `{{{meant}}}`"),
         None => {
             let words: Vec<_> = PLACEHOLDERS.iter().map(|word| format!("`{{{word}}}`")).collect();
-            format!("use one of {}", words.join(", "))
+            format!("use one of `{{1}}` to `{{9}}`, {}", words.join(", "))
         }
     }
 }

@@ -4,6 +4,7 @@ mod backends;
 mod breaker;
 mod cache;
 mod clients;
+mod gunicorn;
 mod h2_backends;
 mod overload;
 mod retries;

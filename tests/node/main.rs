@@ -36,6 +36,7 @@ mod raw_http;
 mod reload;
 mod retries;
 mod route_overrides;
+mod routing;
 mod running_config;
 mod session_cookie;
 mod shutdown;

@@ -47,6 +47,7 @@ impl Fixture {
         let (site, echo) = (Backend::start(serve_text).await, Backend::echo().await);
         let rules = format!(
             "rules:\n  - {{ name: web, listen: \"{host}:8001\", protocol: http, compression: true, \
+             http: {{ request_buffer: 8MiB }}, \
              health_check: {{ type: none }}, backends: [\"{}\"] }}\n  \
              - {{ name: tcp, listen: \"{host}:8002\", backends: [\"{}\"] }}\n",
             site.address, echo.address
@@ -234,4 +235,20 @@ async fn reload_changes_the_limit_but_not_the_digest() {
         fixture.wait_for_step("reject_requests", is_rejecting).await;
         assert_eq!(fixture.node.node.plan().digest, digest);
     }
+}
+
+#[tokio::test]
+async fn buffered_request_body_is_charged_to_its_connection() {
+    let fixture = Fixture::start().await;
+    let mut uploader = TcpStream::connect(fixture.node.address(8001)).await.unwrap();
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n";
+    uploader.write_all(head.as_bytes()).await.unwrap();
+    uploader.write_all(&vec![b'a'; 4_000_000]).await.unwrap();
+    // The socket's buffers must not be the reason for closing the connection.
+    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    fixture.usage.0.store(85, SeqCst);
+    wait_until("the uploader is closed", || async {
+        fixture.metric("closed_connections_total").await == 1
+    })
+    .await;
 }

@@ -204,6 +204,19 @@ impl Walker<'_> {
                             };
                             Node::new(Content::List(values.filter_map(header_node_at).collect()))
                         }
+                        Yaml::Mapping(test) => {
+                            let entry = |(key, value): (&Yaml, &Yaml)| {
+                                let key = key.as_str()?;
+                                let field = format!("{header_field}.{key}");
+                                let node = match (value.as_str(), self.unexpanded_text(&field)) {
+                                    (Some(text), _) => self.header_node(name, text, &field),
+                                    (None, Some(text)) => Node::new(Content::Variable(text.into())),
+                                    (None, None) => Node::new(Content::Scalar(value.clone())),
+                                };
+                                Some((key.to_owned(), node))
+                            };
+                            Node::new(Content::Section(test.iter().filter_map(entry).collect()))
+                        }
                         value => self.header_node(name, value.as_str()?, &header_field),
                     };
                     Some((name.to_owned(), node))

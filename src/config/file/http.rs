@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::config::schema::parsers::{error_status, forwarded_header, header_size, opt_in_method};
+use crate::config::schema::parsers::{
+    error_status, forwarded_header, header_size, opt_in_method, request_buffer_size,
+};
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream;
 
@@ -15,6 +17,8 @@ section! {
         backend_protocol: Option<BackendProtocol> => optional(BackendProtocol::KIND);
         /// 0 means unlimited.
         max_body: Option<Scalar<Size>> => optional(Text(any::<Size>));
+        /// 0 streams every body.
+        request_buffer: Option<Scalar<Size>> => optional(Text(request_buffer_size));
         header_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
         request_timeout: Option<Scalar<Duration>> => optional(DURATION);
         first_byte_timeout: Option<Scalar<Duration>> => optional(DURATION);
@@ -35,6 +39,7 @@ impl Http {
             "backend_reuse",
             "backend_protocol",
             "max_body",
+            "request_buffer",
             "request_timeout",
             "first_byte_timeout",
             "forwarded_headers",
@@ -51,6 +56,7 @@ impl From<HttpOptions> for Http {
             backend_reuse: Some(reuse),
             backend_protocol: Some(BackendProtocol::H1),
             max_body: Some(Scalar(Size(options.max_body.unwrap_or(0)))),
+            request_buffer: Some(Scalar(Size(0))),
             max_header: Some(Scalar(Size(options.max_header as u64))),
             header_timeout: Some(Scalar(options.header_timeout)),
             request_timeout: Some(Scalar(options.request_timeout)),

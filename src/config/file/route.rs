@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::config::schema::parsers::{
-    header_name, header_value, host_pattern, method, non_empty_header_value, route_path,
+    header_name, header_value, host_pattern, method, non_empty_header_value, parameter_name,
+    parameter_value, route_path, value_regex,
 };
 
 section! {
@@ -19,31 +20,49 @@ section! {
         #[serde(serialize_with = "single_or_list")]
         path_regex: Items<String> => guard(OneOrMore(&NON_EMPTY), ANY_PATH);
         method: Items<String> => guard(OneOrMore(&Text(method)), "the route matches any method");
-        headers: BTreeMap<String, HeaderValues>
-            => guard(Kind::PairsOfMore(header_name, header_value), "the route matches any headers");
+        headers: BTreeMap<String, MatchValues> => guard(
+            Kind::PairsOfMore(header_name, header_value, MatchTest::KEYS),
+            "the route matches any headers",
+        );
+        query: BTreeMap<String, MatchValues> => guard(
+            Kind::PairsOfMore(parameter_name, parameter_value, MatchTest::KEYS),
+            "the route matches any query",
+        ), omit_if "BTreeMap::is_empty";
     }
 }
 
 impl Match {
-    pub(super) const KIND: Kind =
-        AnyOf(&["host", "path", "path_prefix", "path_regex", "method", "headers"], Match::KEYS);
+    pub(super) const KIND: Kind = AnyOf(
+        &["host", "path", "path_prefix", "path_regex", "method", "headers", "query"],
+        Match::KEYS,
+    );
 }
 
 const ANY_PATH: &str = "the route matches any path";
 
-/// The values that a header may have.
+/// The values that a header or a query parameter may have.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged)]
-pub(in crate::config) enum HeaderValues {
+pub(in crate::config) enum MatchValues {
     One(String),
     Any(Items<String>),
+    Test(MatchTest),
 }
 
-impl HeaderValues {
-    pub(in crate::config) fn to_vec(&self) -> Vec<String> {
+section! {
+    struct MatchTest {
+        regex: Option<String> => optional(Verbatim(value_regex));
+        present: Option<bool> => optional(Bool);
+    }
+}
+
+impl MatchValues {
+    /// The exact values, or `None` for a test.
+    pub(in crate::config) fn exact(&self) -> Option<Vec<String>> {
         match self {
-            HeaderValues::One(value) => vec![value.clone()],
-            HeaderValues::Any(values) => values.iter().flatten().cloned().collect(),
+            MatchValues::One(value) => Some(vec![value.clone()]),
+            MatchValues::Any(values) => Some(values.iter().flatten().cloned().collect()),
+            MatchValues::Test(_) => None,
         }
     }
 }

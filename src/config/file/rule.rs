@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::Ratio;
-use crate::config::schema::parsers::{route_name, route_path};
+use crate::config::schema::parsers::{non_empty_header_value, route_name, route_path};
 use crate::traffic::request_limits::MAX_COST;
 use crate::upstream::PoolPlan;
 
@@ -71,6 +71,9 @@ rule_and_route! {
         => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
     shared rewrite_prefix: Option<String>
         => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
+    route rewrite: Option<String> => optional(Text(non_empty_header_value));
+    shared rewrite_responses: Option<bool>
+        => optional(Bool).http_only(), omit_if "Option::is_none";
     shared request_headers: Headers
         => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
     shared response_headers: Headers
@@ -112,6 +115,8 @@ const ROUTE_KEYS: &[Key] = &move_before::<{ Route::KEYS.len() }>(
     &[
         ("strip_prefix", "balance"),
         ("rewrite_prefix", "balance"),
+        ("rewrite", "balance"),
+        ("rewrite_responses", "balance"),
         ("request_headers", "balance"),
         ("response_headers", "balance"),
         ("backend_tls", "rate_limit"),

@@ -11,7 +11,7 @@ use crate::config::scalars::{BackendName, ConfigScalar, Size, duration_within, u
 use crate::config::url::Url;
 use crate::http::compression::MediaTypes;
 use crate::http::forward::ForwardedHeaders;
-use crate::http::route::HostPattern;
+use crate::http::route::{HostPattern, ValueRegex};
 use crate::http::status::LOCAL_ERROR_STATUSES;
 use crate::traffic::{check_name, parse_short};
 
@@ -291,6 +291,36 @@ pub(in crate::config) fn header_value(text: &str) -> Result<(), Problem> {
         return Err(Problem::new(message, "write one line without control characters"));
     }
     Ok(())
+}
+
+/// The name of a query parameter, without percent-encoding.
+pub(in crate::config) fn parameter_name(text: &str) -> Result<(), Problem> {
+    if text.is_empty() || text.len() > 256 || text.chars().any(char::is_control) {
+        let message = format!("{} is not a valid parameter name", quote(text));
+        return Err(Problem::new(message, "write 1 to 256 bytes without control characters"));
+    }
+    Ok(())
+}
+
+/// The decoded value of a query parameter, which can be any text.
+pub(in crate::config) fn parameter_value(_: &str) -> Result<(), Problem> {
+    Ok(())
+}
+
+/// A regular expression for the value of a header or a query parameter.
+pub(in crate::config) fn value_regex(text: &str) -> Result<(), Problem> {
+    non_empty(text)?;
+    ValueRegex::new(text).map(drop).map_err(|reason| {
+        let hint = "write an expression without look-around or backreferences, in single quotes";
+        Problem::new(format!("invalid regular expression: {reason}"), hint)
+    })
+}
+
+/// The size up to which request bodies are buffered. Each request in flight can hold that much.
+pub(in crate::config) fn request_buffer_size(text: &str) -> Result<(), Problem> {
+    let message = format!("{} is out of range for the request buffer", quote(text));
+    let out_of_range = Problem::new(message, "write a size up to `64MiB`, or `0` for no buffering");
+    Size::read_within(text, 0..=64 << 20, out_of_range).map(drop)
 }
 
 /// The realm that browsers show in a password prompt.

@@ -8,6 +8,7 @@ mod errors;
 mod inherited;
 mod matches;
 mod pages;
+mod rewrites;
 mod sticky;
 
 use std::sync::Arc;

@@ -4,12 +4,13 @@ mod auto_ban;
 mod cache;
 mod client_cert;
 mod cors;
+mod rewrites;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::context::RuleContext;
-use super::{Diagnostics, quotas};
+use super::{Diagnostics, conditions, quotas};
 use crate::base::RuleName;
 use crate::config::file::{self, File};
 use crate::proxy::RulePlan;
@@ -89,6 +90,10 @@ fn for_rule(
         ),
         session_cookie: session_cookie(rule.sticky.as_ref()),
         sign_in: sign_in(rule.auth.as_ref()),
+        conditions: Vec::new(),
+        rewrite: None,
+        rewrites_responses: rewrites::responses_for_rule(context, diagnostics),
+        request_buffer: request_buffer(&rule.http).unwrap_or(0),
     }
 }
 
@@ -113,6 +118,10 @@ fn for_route(
         ),
         session_cookie: session_cookie(route.sticky.as_ref().or(context.rule.sticky.as_ref())),
         sign_in: sign_in(route.auth.as_ref().or(context.rule.auth.as_ref())),
+        conditions: conditions::plan(&route.matches),
+        rewrite: rewrites::rewrite(route, plan, context, diagnostics),
+        rewrites_responses: rewrites::responses_for_route(route, plan, context, diagnostics),
+        request_buffer: request_buffer(&route.http).unwrap_or(base.request_buffer),
         ..FilterSettings::default()
     }
 }
@@ -124,4 +133,8 @@ fn session_cookie(sticky: Option<&file::Sticky>) -> Option<Arc<str>> {
 
 fn sign_in(auth: Option<&file::Auth>) -> Option<Arc<SignInUrl>> {
     Some(Arc::new(auth?.sign_in.as_ref()?.0.clone()))
+}
+
+fn request_buffer(http: &file::Http) -> Option<usize> {
+    http.request_buffer.as_ref().map(|size| size.0.0 as usize)
 }

@@ -41,7 +41,7 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         // Its parser rejects other proxies' variables.
         (_, [.., "auth", "sign_in"]) => return None,
         (Kind::Path, _) => Context::File,
-        (_, [.., "redirect", "to"]) => Context::Redirect,
+        (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
         (_, [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"]) => Context::PathMatch,
@@ -70,8 +70,8 @@ fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option
     let message = format!("{token} looks like {}, but {effect}", reported.syntax.description());
     let hint = match (context, reported.syntax) {
         (_, Syntax::Capture) => {
-            "regex captures are not supported; use `strip_prefix` and `rewrite_prefix` to change \
-             a path, or `{path}` in a redirect"
+            "write `{1}` for the first group of the route's `path_regex`, in `rewrite`, `redirect` \
+             or a header value"
                 .to_owned()
         }
         (Context::Header, _) if text.contains("$proxy_add_x_forwarded_for") => {
@@ -93,8 +93,8 @@ fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option
             "write a fixed path; an environment variable is written `${NAME}`".to_owned()
         }
         (Context::Literal, _) => {
-            "write a fixed value; placeholders work only in `redirect`, `request_headers` and \
-             `response_headers`"
+            "write a fixed value; placeholders work only in `rewrite`, `redirect`, \
+             `request_headers` and `response_headers`"
                 .to_owned()
         }
     };

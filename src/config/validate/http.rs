@@ -19,11 +19,12 @@ use self::names::name_routes;
 pub(super) use self::sticky::apply_sticky_policy;
 use super::backends::DefaultTls;
 use super::context::RuleContext;
-use super::{Diagnostics, limits};
+use super::{Diagnostics, conditions, limits};
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, BackendReuse, PathForm};
 use crate::http::forward::ForwardedHeaders;
+use crate::proxy::http::find_shadowed;
 use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan};
 use crate::proxy::{HttpRule, ShadowedRoute};
 use crate::traffic::request_limits::MAX_REQUEST_LIMITS;
@@ -71,7 +72,9 @@ pub(super) fn plan(
     };
     let names = name_routes(&rule.routes, context.path, diagnostics);
     let mut routes: Vec<RoutePlan> = Vec::with_capacity(rule.routes.len());
-    let (mut matches, mut file_indexes) = (Vec::new(), Vec::new());
+    conditions::check(context, diagnostics);
+    let (mut matches, mut other_conditions, mut file_indexes) =
+        (Vec::new(), Vec::new(), Vec::new());
     for (i, (config, name)) in rule.routes.iter().zip(names).enumerate() {
         let Some((config, name)) = config.as_ref().zip(name) else { continue };
         let path = format!("{}.routes[{i}]", context.path);
@@ -81,6 +84,7 @@ pub(super) fn plan(
         let route = route::plan(config, name, &base, context, diagnostics);
         if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
+            other_conditions.push(conditions::plan(&config.matches));
             file_indexes.push(i);
         }
         // A missing redirect target has already been reported.
@@ -98,7 +102,7 @@ pub(super) fn plan(
         }
         routes.push(route);
     }
-    for ShadowedRoute { route, behind, part } in HttpRule::shadowed_routes(&matches) {
+    for ShadowedRoute { route, behind, part } in find_shadowed(&matches, &other_conditions) {
         let path = format!("{}.routes[{}]", context.path, file_indexes[route]);
         let other = file_indexes[behind];
         match part {
@@ -120,7 +124,9 @@ pub(super) fn plan(
             }
         }
     }
-    if matches.contains(&RouteMatch::default()) && !pool.backends.is_empty() {
+    let has_catch_all = iter::zip(&matches, &other_conditions)
+        .any(|(matches, conditions)| *matches == RouteMatch::default() && conditions.is_empty());
+    if has_catch_all && !pool.backends.is_empty() {
         let message = "receive no traffic, because a route without `match` matches every request";
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);

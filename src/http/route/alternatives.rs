@@ -5,6 +5,7 @@
 //! lists the routes that those lenient interpretations select. It never changes the routing result.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::super::client::{Origin, forwarded_hosts};
 use super::super::edits::Edits;
@@ -12,9 +13,10 @@ use super::super::message::{Field, RequestHead};
 use super::super::overrides;
 use super::super::path::{Interpretation, interpretations, normalize, to_comparable};
 use super::host::{MAX_HOST_LEN, RequestHost, split_port};
+use super::query_readings::QueryNames;
 use super::rank::{HostRank, Rank};
 use super::table::Conditions;
-use super::{MatchPlan, PathPattern, Router};
+use super::{MatchPlan, PathPattern, Router, Subject, ValueTest};
 
 /// Maximum number of path bytes that are looked up for one request, over all interpretations.
 const MAX_LOOKUP_BYTES: usize = 256 * 1024;
@@ -59,6 +61,10 @@ pub struct Alternatives {
     case_insensitive: Option<Router>,
     /// The methods that an override can select. Empty if no route matches on the method.
     methods: Vec<String>,
+    /// The query parameters that routes match on.
+    query_names: QueryNames,
+    /// The headers that routes test with a regular expression.
+    regex_headers: Vec<String>,
     has_uppercase_pattern: bool,
     has_exact_path_with_slash: bool,
     has_host: bool,
@@ -85,8 +91,17 @@ impl Alternatives {
             methods.sort();
             methods.dedup();
         }
+        let names_where = |is_included: fn(Subject, &ValueTest) -> bool| {
+            let conditions = all().flat_map(|plan| &plan.conditions);
+            let included = conditions.filter(|entry| is_included(entry.subject, &entry.test));
+            Vec::from_iter(BTreeSet::from_iter(included.map(|entry| entry.name.clone())))
+        };
+        let query_names = QueryNames::new(names_where(|subject, _| subject == Subject::Query));
+        let regex_headers = names_where(|subject, test| {
+            subject == Subject::Header && matches!(test, ValueTest::Regex(_))
+        });
         if !is_protected || plans.is_empty() {
-            return Self { methods, ..Self::default() };
+            return Self { methods, query_names, regex_headers, ..Self::default() };
         }
         let case_insensitive = plans.iter().map(|(index, plan)| {
             (*index, MatchPlan { path: plan.path.to_case_insensitive(), ..plan.clone() })
@@ -95,6 +110,8 @@ impl Alternatives {
         Self {
             case_insensitive: Router::from_indexed(case_insensitive).ok(),
             methods,
+            query_names,
+            regex_headers,
             has_uppercase_pattern: all().any(|plan| has_uppercase(plan.path.modifier_and_text().1)),
             has_exact_path_with_slash: all().any(ends_in_slash),
             has_host: all().any(|plan| plan.host.is_some()),
@@ -102,8 +119,8 @@ impl Alternatives {
         }
     }
 
-    /// Looks up every combination of host, method and path that a lenient backend may read `request`
-    /// as. Returns the distinct results, which may include the request's actual route, or `None` if
+    /// Looks up every combination of host, method, path and query that a lenient backend may read
+    /// `request` as. Returns the distinct results, which may include the request's actual route, or `None` if
     /// there are too many combinations to examine.
     pub fn find(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<Alternative>> {
         let RoutedRequest { head, normalized_path, edits, .. } = *request;
@@ -116,8 +133,10 @@ impl Alternatives {
         let methods = self.other_methods(&RequestHead { fields: &fields[..], ..*head });
         let hosts = self.other_hosts(router, request)?;
         let paths = self.other_paths(request, &fields)?;
+        let queries = self.query_names.other_readings(head.query.unwrap_or_default());
         let mut found = Vec::new();
         if methods.is_empty()
+            && queries.is_empty()
             && hosts.is_empty()
             && paths.is_empty()
             && self.has_only_strict_match(request)
@@ -129,13 +148,18 @@ impl Alternatives {
             unrouted: Some(Alternative::Unrouted),
         };
         let paths = || [&original].into_iter().chain(&paths);
-        let bytes: usize = paths().map(|path| path.path.len() + LOOKUP_OVERHEAD).sum();
-        if bytes * (methods.len() + 1) * (hosts.len() + 1) > MAX_LOOKUP_BYTES {
+        let overhead = LOOKUP_OVERHEAD + self.tested_bytes(head);
+        let bytes: usize = paths().map(|path| path.path.len() + overhead).sum();
+        if bytes * (methods.len() + 1) * (hosts.len() + 1) * (queries.len() + 1) > MAX_LOOKUP_BYTES
+        {
             return None;
         }
+        let queries = || [head.query].into_iter().chain(queries.iter().map(|query| Some(&**query)));
         for host in [None].into_iter().chain(hosts.iter().map(Some)) {
-            for method in [head.method].into_iter().chain(methods.iter().copied()) {
-                let head = RequestHead { method, host: host.map_or(head.host, |h| &**h), ..*head };
+            let methods = [head.method].into_iter().chain(methods.iter().copied());
+            for (method, query) in methods.flat_map(|method| queries().map(move |q| (method, q))) {
+                let host_text = host.map_or(head.host, |h| &**h);
+                let head = RequestHead { method, query, host: host_text, ..*head };
                 for Candidate { path, unrouted } in paths() {
                     self.visit_matching_routes(router, &head, path, |route| {
                         let alternative = match route {
@@ -151,6 +175,15 @@ impl Alternatives {
             }
         }
         Some(found)
+    }
+
+    /// The bytes of the query and the headers that each lookup may scan.
+    fn tested_bytes(&self, head: &RequestHead<'_>) -> usize {
+        let query = head.query.filter(|_| !self.query_names.is_empty()).unwrap_or_default();
+        let tested = head.fields.iter().filter(|field| {
+            self.regex_headers.iter().any(|name| field.name.eq_ignore_ascii_case(name))
+        });
+        query.len() + tested.map(|field| field.value.len()).sum::<usize>()
     }
 
     /// Whether ignoring case, the trailing slash and the difference between HEAD and GET can select

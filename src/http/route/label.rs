@@ -20,6 +20,7 @@ impl MatchPlan {
         let methods: BTreeSet<_> = self.methods.iter().map(String::as_str).collect();
         let headers: BTreeSet<_> = self.headers.iter().collect();
         let names = headers.iter().map(|(name, _)| name.as_str());
+        let names = names.chain(self.conditions.iter().map(|condition| condition.name.as_str()));
         let conditions: Vec<_> = methods.iter().copied().chain(names).collect();
 
         let full = format!("{host}{modifier}{path}");
@@ -31,8 +32,10 @@ impl MatchPlan {
             let _ = write!(label, "[{}]", conditions.join(","));
         }
         // A regex can itself look like a label with conditions.
-        if is_lossy || !headers.is_empty() || modifier == "~" && !methods.is_empty() {
-            let values: Vec<_> = headers.iter().map(|(_, values)| values.join("\0")).collect();
+        if is_lossy || self.condition_count() > 0 || modifier == "~" && !methods.is_empty() {
+            let values = headers.iter().map(|(_, values)| values.join("\0"));
+            let tests = self.conditions.iter().map(|condition| format!("{condition:?}"));
+            let values: Vec<_> = values.chain(tests).collect();
             let values = values.iter().map(String::as_str);
             let digest_input: Vec<_> =
                 [full.as_str()].into_iter().chain(conditions).chain(values).collect();

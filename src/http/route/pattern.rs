@@ -1,11 +1,13 @@
 //! Route match conditions, parsed from the configuration.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 
 use regex::bytes::{Regex, RegexBuilder};
 
+use super::super::captures::CapturePatterns;
 use super::super::path::{PathError, normalize, to_comparable};
-use super::HostPattern;
+use super::{Condition, HostPattern, Subject, ValueTest};
 
 /// Maximum compiled size of a regex. It is enough for any path, and makes `(a{999}){999}` a
 /// configuration error instead of an outage.
@@ -27,6 +29,8 @@ pub struct MatchPlan {
     /// The required headers, created by [`header`]. For each entry, at least one field of that name
     /// must equal one of the values.
     pub headers: Vec<(String, Vec<String>)>,
+    /// The conditions on the query, and the other conditions on headers.
+    pub conditions: Vec<Condition>,
 }
 
 /// The path condition of a route. Use the constructors to create one.
@@ -116,13 +120,21 @@ impl PathPattern {
             return Err(MatchError::RegexNotAscii(text.to_owned()));
         }
         let built = regex_builder(text).build();
-        built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| {
-            // The earlier lines of the error only repeat the pattern.
-            let reason = error.to_string();
-            let reason = reason.lines().last().unwrap_or_default();
-            let reason = reason.strip_prefix("error: ").unwrap_or(reason).to_owned();
-            MatchError::Regex { text: text.to_owned(), reason }
+        built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| MatchError::Regex {
+            text: text.to_owned(),
+            reason: describe_regex_error(&error),
         })
+    }
+
+    /// The expressions of a route with these `patterns`, or `None` unless all are regexes.
+    pub fn capture_patterns<'p>(
+        patterns: impl IntoIterator<Item = &'p PathPattern>,
+    ) -> Option<CapturePatterns> {
+        let regexes = patterns.into_iter().map(|pattern| match pattern {
+            PathPattern::Regex(regex) => Some(regex.0.clone()),
+            _ => None,
+        });
+        regexes.collect::<Option<_>>().map(CapturePatterns::new)
     }
 
     /// The pattern that matches lowercase paths in place of this one.
@@ -182,7 +194,21 @@ pub fn header(name: &str, value: &str) -> Result<(String, String), MatchError> {
 impl MatchPlan {
     /// The sort key for routes with the same path. The lowest key has precedence.
     pub(super) fn precedence(&self, index: usize) -> (bool, Reverse<usize>, usize) {
-        (self.methods.is_empty(), Reverse(self.headers.len()), index)
+        (self.methods.is_empty(), Reverse(self.condition_count()), index)
+    }
+
+    /// All conditions on headers and query parameters in one form, for comparing routes.
+    pub(super) fn header_and_query_conditions(&self) -> impl Iterator<Item = Cow<'_, Condition>> {
+        let exact = self.headers.iter().map(|(name, values)| {
+            let test = ValueTest::OneOf(values.clone());
+            Cow::Owned(Condition { subject: Subject::Header, name: name.clone(), test })
+        });
+        exact.chain(self.conditions.iter().map(Cow::Borrowed))
+    }
+
+    /// The number of conditions on headers and query parameters.
+    pub(super) fn condition_count(&self) -> usize {
+        self.headers.len() + self.conditions.len()
     }
 }
 
@@ -200,7 +226,14 @@ fn selects_by_case(regex: &str) -> bool {
     regex.contains(":upper:") || regex.split(['[', ']']).any(is_uppercase)
 }
 
-fn regex_builder(text: &str) -> RegexBuilder {
+/// The last line of `error`. The earlier lines only repeat the pattern.
+pub(super) fn describe_regex_error(error: &regex::Error) -> String {
+    let reason = error.to_string();
+    let reason = reason.lines().last().unwrap_or_default();
+    reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
+}
+
+pub(super) fn regex_builder(text: &str) -> RegexBuilder {
     let mut builder = RegexBuilder::new(text);
     builder.unicode(false).size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_DFA_CACHE_SIZE);
     builder

@@ -12,7 +12,7 @@ pub(super) struct Rank {
     has_port: bool,
     path: PathRank,
     has_methods: bool,
-    header_count: usize,
+    condition_count: usize,
     regex_order: Reverse<usize>,
 }
 
@@ -51,7 +51,7 @@ impl Rank {
             has_port: plan.host.as_ref().is_some_and(|host| host.port.is_some()),
             path,
             has_methods: !plan.methods.is_empty(),
-            header_count: plan.headers.len(),
+            condition_count: plan.condition_count(),
             regex_order: Reverse(if path == PathRank::Regex { index } else { 0 }),
         }
     }

@@ -6,7 +6,7 @@ use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
 use super::rank::Rank;
-use super::{MAX_REGEXES, MatchPlan, PathPattern};
+use super::{Condition, MAX_REGEXES, MatchPlan, PathPattern};
 
 /// Routes must be inserted in order of precedence, which each list preserves.
 #[derive(Clone, Debug, Default)]
@@ -26,14 +26,15 @@ pub(super) struct Conditions {
     pub(super) rank: Rank,
     methods: Vec<String>,
     headers: Vec<(String, Vec<String>)>,
+    others: Vec<Condition>,
 }
 
 impl PathTable {
     /// Adds a route. Returns `false` if there are too many regular expressions.
     pub(super) fn insert(&mut self, index: usize, plan: MatchPlan) -> bool {
         let rank = Rank::new(index, &plan);
-        let MatchPlan { path, methods, headers, .. } = plan;
-        let conditions = Conditions { index, rank, methods, headers };
+        let MatchPlan { path, methods, headers, conditions: others, .. } = plan;
+        let conditions = Conditions { index, rank, methods, headers, others };
         match path {
             PathPattern::Any => self.prefixes.entry(String::new()).or_default().push(conditions),
             PathPattern::Exact(path) => self.exact.entry(path).or_default().push(conditions),
@@ -102,6 +103,7 @@ impl Conditions {
         };
         (self.methods.is_empty() || self.lists_method(head.method))
             && self.headers.iter().all(has_header)
+            && self.others.iter().all(|condition| condition.matches(head))
     }
 }
 

@@ -4,7 +4,7 @@ mod shadowed;
 
 use std::collections::HashMap;
 
-use super::{MatchPlan, PathPattern};
+use super::{Condition, MatchPlan, PathPattern};
 
 /// Regular expressions that match every path.
 const MATCH_ALL_REGEXES: [&str; 9] = ["", "/", "^/", ".*", "^.*", "^/.*", "/.*", "^.*$", "^/.*$"];
@@ -53,7 +53,7 @@ fn rank(plan: &MatchPlan, index: usize) -> impl Ord + use<> {
     (kind, plan.precedence(index))
 }
 
-/// Whether `first` accepts all methods and headers that `second` accepts.
+/// Whether `first` accepts all methods, headers and queries that `second` accepts.
 fn covers(first: &MatchPlan, second: &MatchPlan) -> bool {
     let methods = first.methods.is_empty()
         || !second.methods.is_empty() && second.methods.iter().all(|m| first.methods.contains(m));
@@ -62,5 +62,10 @@ fn covers(first: &MatchPlan, second: &MatchPlan) -> bool {
             other_name == name && other_values.iter().all(|v| values.contains(v))
         })
     };
-    methods && first.headers.iter().all(is_implied)
+    let is_condition_implied = |condition: &Condition| {
+        second.header_and_query_conditions().any(|other| condition.is_implied_by(&other))
+    };
+    methods
+        && first.headers.iter().all(is_implied)
+        && first.conditions.iter().all(is_condition_implied)
 }

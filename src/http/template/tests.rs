@@ -10,6 +10,7 @@ const VALUES: Values<'_> = Values {
     client: IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)),
     identity: "Jane Doe",
     request_id: "r-1",
+    captures: None,
 };
 
 fn render(template: Template, values: &Values<'_>) -> String {
@@ -165,6 +166,38 @@ fn rejects_unmatched_braces_and_control_characters() {
 fn percent_encodes_control_characters_in_values() {
     let values = Values { identity: "ad\0min\r\nX: é", ..VALUES };
     assert_header("{identity}", &values, "ad%00min%0D%0AX: é");
+}
+
+#[test]
+fn captures_cannot_add_headers_attributes_or_parameters() {
+    let pattern = crate::http::route::PathPattern::regex("^/a(.*)").unwrap();
+    let patterns = crate::http::route::PathPattern::capture_patterns([&pattern]).unwrap();
+    let captures = patterns.capture("/a/b.example%0D%0A;c=1,d&e@f").unwrap();
+    let values = Values { captures: Some(&captures), ..VALUES };
+    assert_header("id={1}{2}", &values, "id=/b.example%0D%0A%3Bc=1%2Cd&e@f");
+    assert_header("/{1}", &values, "/b.example%0D%0A%3Bc=1%2Cd&e@f");
+    assert_header("/{2}/{1}", &values, "/b.example%0D%0A%3Bc=1%2Cd&e@f");
+    assert_redirect("https://site/{1}", &values, "https://site/b.example%0D%0A;c=1,d&e@f");
+    assert_redirect("/?to={1}", &values, "/?to=/b.example%0D%0A%3Bc%3D1,d%26e@f");
+    let host = Template::parse("{1}.internal").unwrap().for_host();
+    assert_eq!(render(host, &values), "%2Fb.example%0D%0A%3Bc%3D1%2Cd%26e%40f.internal");
+}
+
+#[test]
+fn rejects_captures_in_the_host_of_a_url() {
+    for text in [
+        "https://{1}",
+        "https://site{1}",
+        "https://{1}.site/",
+        "//{host}:{1}/",
+        "{scheme}://site{query}{1}",
+        "</a>; rel=a, <https://site{1}>",
+    ] {
+        assert_eq!(Template::parse(text), Err(TemplateError::CaptureInHost(1)), "{text}");
+    }
+    for text in ["https://site/{1}", "https://site?{1}", "https://site{path}{1}", "/{1}"] {
+        assert!(Template::parse_redirect(text).is_ok(), "{text}");
+    }
 }
 
 proptest! {

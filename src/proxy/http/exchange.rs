@@ -6,7 +6,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::base::time;
-use crate::http::message::{Framing, ResponseHead, Version};
+use crate::http::message::Framing;
+use crate::http::path::has_dot_segments;
 use crate::net::h2::ServerStream;
 use crate::proxy::outcome::Reason;
 
@@ -16,7 +17,8 @@ use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
 use super::forward::forward;
 use super::reply::Reply;
-use super::respond::{OutgoingResponse, send_response};
+use super::request_buffer;
+use super::respond::{OutgoingResponse, send_continue, send_response};
 use super::route::Action;
 
 /// Maximum size of an unwanted request body that is read to keep the connection open. Sending more
@@ -76,6 +78,10 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
     }
     Err(match &route.action {
         Action::Forward(groups) => {
+            if route.request_buffer > 0 && request_buffer::applies(cx.request, route.request_buffer)
+            {
+                Box::pin(request_buffer::read(cx, &route)).await?;
+            }
             // Boxed, so that routes without a cache do not pay for its size.
             if route.cache.is_some()
                 && let Some(disposition) = Box::pin(cache::serve(cx, &route, groups)).await?
@@ -94,33 +100,26 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         Action::Redirect { to: target, status } => {
             let mut location = Vec::new();
             target.write(&mut location, &cx.request.template_values(cx.info.identity()));
-            Reply::Redirect { status: *status, location: location.into() }
+            match target.max_group() > 0 && leaves_its_path(&location) {
+                true => ProxyError::client(400, RequestReason::BadPath).into(),
+                false => Reply::Redirect { status: *status, location: location.into() },
+            }
         }
     })
+}
+
+/// Whether the path of `location` has a dot segment, which a capture can form from part of a name.
+fn leaves_its_path(location: &[u8]) -> bool {
+    let path = location.split(|byte| matches!(byte, b'?' | b'#')).next().unwrap_or_default();
+    has_dot_segments(&String::from_utf8_lossy(path))
 }
 
 /// Sends a 100 response if the client expects one and has no body. Many backends skip it then, and
 /// botocore misreads the next response on its connection. nginx also generates it.
 fn continue_empty_upload(cx: &mut RequestContext<'_>) -> impl Future<Output = ()> {
-    const CONTINUE: ResponseHead<'static> = ResponseHead {
-        status: 100,
-        reason: "Continue",
-        version: Version::Http11,
-        fields: &[],
-        body: Framing::None,
-        keep_alive: true,
-        max_idle_secs: 0,
-        length: 0,
-    };
     poll_fn(move |task| {
-        if cx.request.awaits_continue && cx.request.head.body == Framing::None {
-            cx.request.awaits_continue = false;
-            // A write error recurs when the final response is sent.
-            let _ = send_response(
-                task,
-                cx,
-                OutgoingResponse::without_body(ResponseSource::Backend(&CONTINUE), true),
-            );
+        if cx.request.head.body == Framing::None {
+            send_continue(task, cx);
         }
         Poll::Ready(())
     })

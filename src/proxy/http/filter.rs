@@ -25,11 +25,14 @@ mod headers;
 mod hooks;
 mod rate_limit;
 mod response;
+mod rewrite_responses;
 pub mod sign_in;
 mod sticky;
 
 use std::sync::Arc;
 
+use crate::http::rewrite::Rewrite;
+use crate::http::route::Condition;
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 use crate::traffic::auto_ban::AutoBanPlan;
 
@@ -48,6 +51,7 @@ pub(super) use hooks::RoutingContext;
 use rate_limit::RateLimitFilter;
 pub use rate_limit::{QuotaSettings, SharedLimit};
 pub(super) use response::{Response, ResponseSource};
+use rewrite_responses::RewriteResponsesFilter;
 use sign_in::SignInUrl;
 pub(super) use sticky::sticky_pool;
 
@@ -71,6 +75,14 @@ pub struct FilterSettings {
     pub session_cookie: Option<Arc<str>>,
     /// Where a client goes to sign in after a 401 from the auth service.
     pub sign_in: Option<Arc<SignInUrl>>,
+    /// The conditions of the route's `match` that its plan cannot hold. A rule has none.
+    pub conditions: Vec<Condition>,
+    /// The route's `rewrite`. Its plan then has no prefixes.
+    pub rewrite: Option<Rewrite>,
+    /// `rewrite_responses`.
+    pub rewrites_responses: bool,
+    /// `http.request_buffer` in bytes. 0 streams every body.
+    pub request_buffer: usize,
 }
 
 /// The filter settings of a rule and of its routes.
@@ -93,6 +105,16 @@ impl RuleFilterSettings {
     pub fn route(&self, index: usize) -> &FilterSettings {
         self.routes.get(index).unwrap_or(&self.rule)
     }
+
+    /// The names of the headers that the routes of `plan` match on.
+    pub(super) fn matched_headers<'a>(
+        &'a self,
+        plan: &'a HttpPlan,
+    ) -> impl Iterator<Item = &'a str> {
+        let exact = plan.routes.iter().flat_map(|route| &route.matches.headers);
+        let conditions = self.routes.iter().flat_map(|route| &route.conditions);
+        exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
+    }
 }
 
 /// The filters of a rule that belong to no route.
@@ -113,7 +135,7 @@ impl RuleFilters {
         settings: &RuleFilterSettings,
         cache: Option<RuleCache>,
     ) -> Self {
-        let matches_origin = cors::matches_origin(plan);
+        let matches_origin = cors::matches_origin(plan, settings);
         let cors = CorsFilter::new(&settings.rule, matches_origin).map(Filter::Cors);
         let auto_ban = AutoBanFilter::new(&settings.rule.auto_bans).map(Filter::AutoBan);
         RuleFilters {
@@ -134,6 +156,7 @@ pub(super) enum Filter {
     Sticky,
     Headers,
     ClientCert,
+    RewriteResponses(RewriteResponsesFilter),
     Cache(CacheFilter),
     Compression(CompressionFilter),
     Cors(CorsFilter),
@@ -160,6 +183,7 @@ impl Filter {
             Some(Filter::Headers),
             (settings.forwards_client_cert && client_cert::is_wanted(plan))
                 .then_some(Filter::ClientCert),
+            RewriteResponsesFilter::new(plan, settings).map(Filter::RewriteResponses),
             rule_filters.cache.as_ref().map(CacheFilter::new).map(Filter::Cache),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
             CorsFilter::new(settings, rule_filters.matches_origin).map(Filter::Cors),

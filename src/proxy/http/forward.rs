@@ -258,7 +258,9 @@ impl Caller for ProxiedRequest<'_, '_> {
         };
         // The remainder may take hours, and the request will not be sent again.
         self.cx.request.head.release_fields();
-        if let Some(body) = &mut self.cx.request.body {
+        if let Some(body) = &mut self.cx.request.body
+            && (is_request_sent || !body.is_read_ahead())
+        {
             body.release_buffer();
         }
         Ok(Some(remainder))

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::plan_error::HttpPlanError;
+use crate::http::captures::CapturePatterns;
 use crate::http::route::{
-    HostPattern, MatchError, MatchPlan, PathPattern, Unreachable, header, method, unreachable,
+    Condition, HostPattern, MatchError, MatchPlan, PathPattern, Unreachable, header, method,
+    unreachable,
 };
+use crate::http::template::TemplateError;
 use crate::proxy::http_plan::{PathMatch, RouteMatch};
 
 /// A route, or part of a route, that another route shadows.
@@ -19,8 +22,11 @@ pub struct ShadowedRoute {
     pub part: Option<String>,
 }
 
-/// Expands a `match` into one plan per combination of host and path.
-pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpPlanError> {
+/// Expands a `match` and its further `conditions` into one plan per combination of host and path.
+pub(crate) fn match_plans(
+    plan: &RouteMatch,
+    conditions: &[Condition],
+) -> Result<Vec<MatchPlan>, HttpPlanError> {
     let hosts = plan.hosts.iter().map(|host| HostPattern::parse(host).map(Some));
     let hosts = or_wildcard(hosts.collect::<Result<Vec<_>, _>>()?);
     let paths = or_wildcard(plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>()?);
@@ -36,18 +42,42 @@ pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpPlanE
             path: path.clone(),
             methods: methods.clone(),
             headers: headers.clone(),
+            conditions: conditions.to_vec(),
         };
         paths.iter().map(plan_for_path).collect::<Vec<_>>()
     };
     Ok(hosts.iter().flat_map(plans_for_host).collect())
 }
 
-/// Finds the routes that other routes shadow.
-pub(super) fn find_shadowed(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
+/// The expressions from which a route takes its captures, or `None` if its templates use none.
+/// `max_group` is the highest group that they use.
+pub(crate) fn capture_patterns(
+    plan: &RouteMatch,
+    max_group: usize,
+) -> Result<Option<CapturePatterns>, TemplateError> {
+    if max_group == 0 {
+        return Ok(None);
+    }
+    // An invalid pattern is reported with the match.
+    let Ok(paths) = plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>() else {
+        return Ok(None);
+    };
+    let patterns = PathPattern::capture_patterns(&paths);
+    let patterns = patterns.filter(|patterns| patterns.group_count() >= max_group);
+    patterns.map(Some).ok_or(TemplateError::MissingGroup(max_group))
+}
+
+/// Finds the routes that other routes shadow. `conditions` has the further conditions of each
+/// route, and may be shorter than `matches`.
+pub(crate) fn find_shadowed(
+    matches: &[RouteMatch],
+    conditions: &[Vec<Condition>],
+) -> Vec<ShadowedRoute> {
     let (mut route_indices, mut plans, mut plan_counts) = (Vec::new(), Vec::new(), Vec::new());
     for (route, matches) in matches.iter().enumerate() {
         // An invalid match is reported elsewhere.
-        let Ok(route_plans) = match_plans(matches) else { return Vec::new() };
+        let conditions = conditions.get(route).map_or(&[][..], Vec::as_slice);
+        let Ok(route_plans) = match_plans(matches, conditions) else { return Vec::new() };
         plan_counts.push(route_plans.len());
         route_indices.resize(route_indices.len() + route_plans.len(), route);
         plans.extend(route_plans);
@@ -96,6 +126,7 @@ mod tests {
     use std::slice;
 
     use super::*;
+    use crate::proxy::HttpRule;
 
     fn route_match(hosts: &[&str], prefixes: &[&str]) -> RouteMatch {
         RouteMatch {
@@ -108,8 +139,9 @@ mod tests {
     #[test]
     fn detects_fully_and_partly_shadowed_routes() {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
-        let shadowed_after =
-            |others: &[RouteMatch]| find_shadowed(&[others, slice::from_ref(&target)].concat());
+        let shadowed_after = |others: &[RouteMatch]| {
+            HttpRule::shadowed_routes(&[others, slice::from_ref(&target)].concat())
+        };
         let shadowed = |behind, route, part: Option<&str>| {
             vec![ShadowedRoute { route, behind, part: part.map(str::to_owned) }]
         };
@@ -126,14 +158,17 @@ mod tests {
         ];
         assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
         let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
-        assert_eq!(super::find_shadowed(slice::from_ref(&duplicate_host)), []);
-        assert_eq!(super::find_shadowed(&[target.clone(), duplicate_host]), shadowed(0, 1, None));
+        assert_eq!(HttpRule::shadowed_routes(slice::from_ref(&duplicate_host)), []);
+        assert_eq!(
+            HttpRule::shadowed_routes(&[target.clone(), duplicate_host]),
+            shadowed(0, 1, None)
+        );
     }
 
     #[test]
     fn header_without_values_matches_no_request() {
         let headers = vec![("x-canary".to_owned(), Vec::new())];
-        let plans = match_plans(&RouteMatch { headers, ..RouteMatch::default() }).unwrap();
+        let plans = match_plans(&RouteMatch { headers, ..RouteMatch::default() }, &[]).unwrap();
         assert_eq!(plans[0].headers, [("x-canary".to_owned(), Vec::new())]);
     }
 }

@@ -34,6 +34,7 @@ mod record;
 mod reload;
 mod reply;
 mod request;
+mod request_buffer;
 mod request_strings;
 mod respond;
 mod response_end;
@@ -50,7 +51,7 @@ pub(super) use client::{ClientProtocol, HttpClient};
 pub(super) use client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
 pub use matches::ShadowedRoute;
 #[cfg(feature = "node")]
-pub(crate) use matches::match_plans;
+pub(crate) use matches::{capture_patterns, find_shadowed, match_plans};
 pub use plan_error::HttpPlanError;
 pub(super) use request_strings::RequestStrings;
 pub use route::{CacheSettings, Route, RouteCache, RouteParts, RuleCache};

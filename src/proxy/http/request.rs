@@ -11,6 +11,7 @@ use std::time::Instant;
 use crate::auth::Credentials;
 use crate::base::{ClientAddr, time};
 use crate::http::cache::status::CacheStatus;
+use crate::http::captures::Captures;
 use crate::http::client::{Connection, Origin};
 use crate::http::compression::ContentEncoding;
 use crate::http::header_list::HeaderList;
@@ -67,6 +68,8 @@ pub(super) struct Request {
     pub(super) websocket_accept: Option<Box<str>>,
     pub(super) grpc: Option<GrpcCall>,
     pub(super) route: Option<Arc<Route>>,
+    /// The groups of the route's `path_regex`, if its templates use them.
+    pub(super) captures: Option<Box<Captures>>,
     /// Set if the request was rejected while it was read.
     pub(super) rejection: Option<ProxyError>,
     /// The key authorization, if the request fetches an http-01 token. It then has no route.
@@ -88,6 +91,8 @@ pub(super) struct Request {
 pub(super) struct BackendEdits {
     /// The path, if it differs from the client's.
     pub(super) path: Option<String>,
+    /// The query, if a rewrite has determined it. `Some(None)` sends no query.
+    pub(super) query: Option<Option<String>>,
     /// Headers to append.
     pub(super) added_headers: HeaderList,
 }
@@ -130,6 +135,7 @@ impl Request {
             websocket_accept: None,
             grpc: head.is_grpc.then(|| GrpcCall::new(head.fields)),
             route: None,
+            captures: None,
             rejection: None,
             acme_response: None,
             limit_keys: None,
@@ -211,6 +217,7 @@ impl Request {
             client: self.client.ip(),
             identity: self.user().or(cert_identity).unwrap_or_default(),
             request_id: self.head.request_id(),
+            captures: self.captures.as_deref(),
         }
     }
 }

@@ -169,6 +169,26 @@ pub(super) fn send_response(
     Ok(SentHead { framing, download, is_written: written.is_ok() })
 }
 
+/// Sends a 100 response if the client is waiting for one.
+#[inline]
+pub(super) fn send_continue(task: &mut Context<'_>, cx: &mut RequestContext<'_>) {
+    const CONTINUE: ResponseHead<'static> = ResponseHead {
+        status: 100,
+        reason: "Continue",
+        version: Version::Http11,
+        fields: &[],
+        body: Framing::None,
+        keep_alive: true,
+        max_idle_secs: 0,
+        length: 0,
+    };
+    if std::mem::take(&mut cx.request.awaits_continue) {
+        let outgoing = OutgoingResponse::without_body(ResponseSource::Backend(&CONTINUE), true);
+        // A write error recurs when the final response is sent.
+        let _ = send_response(task, cx, outgoing);
+    }
+}
+
 /// The encoded head of a response from the cache.
 pub(super) struct EncodedHead {
     pub(super) head: OutgoingHead,

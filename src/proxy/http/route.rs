@@ -9,7 +9,9 @@ mod protection;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::http::captures::CapturePatterns;
 use crate::http::edits::Edits;
+use crate::http::rewrite::Rewrite;
 use crate::http::template::Template;
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
@@ -18,7 +20,7 @@ use crate::upstream::Pool;
 
 use super::filter::{Filter, FilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
-use super::matches::matches_delimiter;
+use super::matches::{capture_patterns, matches_delimiter};
 use super::plan_error::HttpPlanError;
 use super::reply::FixedResponse;
 use super::sticky::StickySessions;
@@ -39,6 +41,11 @@ pub struct Route {
     pub(super) filters: Box<[Filter]>,
     pub(super) cache: Option<RouteCache>,
     pub(super) prefix: Option<PrefixRewrite>,
+    pub(super) rewrite: Option<Rewrite>,
+    /// Set if a template of the route uses captures.
+    pub(super) capture_patterns: Option<CapturePatterns>,
+    /// `http.request_buffer` in bytes. 0 streams every body.
+    pub(super) request_buffer: usize,
     pub(super) request_edits: RouteEdits,
     /// The edits for a request from a trusted proxy, which may report the client address in a header
     /// that another route sets to `{client}`.
@@ -100,8 +107,17 @@ impl Route {
         let sticky = options.sticky.as_ref().zip(pools.first());
         let cache = settings.cache.zip(rule_filters.cache.as_ref());
         let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
+        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        let target_group = match &action {
+            Action::Redirect { to, .. } => to.max_group(),
+            _ => settings.rewrite.as_ref().map_or(0, Rewrite::max_group),
+        };
+        let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
         Ok(Route {
-            cache: cache.map(|(settings, rule)| RouteCache::new(plan, settings, rule)),
+            cache: cache.map(|(cache, rule)| RouteCache::new(plan, settings, cache, rule)),
+            rewrite: settings.rewrite.clone(),
+            capture_patterns: capture_patterns(&plan.matches, max_group)?,
+            request_buffer: settings.request_buffer,
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
@@ -113,7 +129,7 @@ impl Route {
             sets_authorization: request_edits.edits.writes("Authorization"),
             request_edits,
             trusted_edits,
-            response_edits: RouteEdits::new(&plan.response_headers)?,
+            response_edits,
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(plan, pool)| {
                 StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)

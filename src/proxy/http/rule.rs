@@ -19,7 +19,7 @@ use crate::traffic::request_limits::RequestLimit;
 
 use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
-use super::matches::{ShadowedRoute, find_shadowed, match_plans};
+use super::matches::{ShadowedRoute, capture_patterns, find_shadowed, match_plans};
 use super::plan_error::HttpPlanError;
 use super::route::{Route, RouteEdits, RouteParts, RuleCache};
 
@@ -86,16 +86,17 @@ impl HttpRule {
     ) -> Result<HttpRule, HttpPlanError> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
-            matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
+            let plans = match_plans(&route.matches, &settings.route(index).conditions)?;
+            matches.extend(plans.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
         let mut identity_headers = IdentityHeaders::from_plan(plan);
         if settings.rule.forwards_client_cert {
             identity_headers.reserve_client_cert();
         }
-        let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
-        let matches_trusted_header =
-            matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
+        let matches_trusted_header = settings
+            .matched_headers(plan)
+            .any(|name| identity_headers.requires_trusted_proxy(name));
         let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
         let key_parameters: HashSet<Box<str>> =
             limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
@@ -109,6 +110,8 @@ impl HttpRule {
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
         let fallback =
             default_parts.map(|parts| build(&fallback_plan(plan), parts, &settings.rule));
+        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
         Ok(HttpRule {
             options: plan.options.clone(),
             trusted_proxies: plan.trusted_proxies.clone(),
@@ -121,7 +124,7 @@ impl HttpRule {
             matches_trusted_header,
             routes,
             fallback: fallback.transpose()?,
-            response_edits: RouteEdits::new(&plan.response_headers)?,
+            response_edits,
             filters,
             key_parameters: key_parameters.into_iter().collect(),
             filter_settings: settings.clone(),
@@ -164,7 +167,7 @@ impl HttpRule {
     /// # Errors
     /// The route has an invalid pattern, template or header edit.
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
-        match_plans(&route.matches)?;
+        match_plans(&route.matches, &[])?;
         let (parts, settings) = (RouteParts::default(), FilterSettings::default());
         Route::new(route, parts, &settings, &RuleFilters::default(), &IdentityHeaders::default())
             .map(drop)
@@ -180,7 +183,7 @@ impl HttpRule {
 
     /// The routes, or parts of routes, that are unreachable because another route shadows them.
     pub fn shadowed_routes(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
-        find_shadowed(matches)
+        find_shadowed(matches, &[])
     }
 
     /// The rate limits of all routes, each once, although the rule's limits apply to every route.

@@ -3,9 +3,13 @@
 
 use std::sync::LazyLock;
 
+use tidegate::http::captures::CapturePatterns;
 use tidegate::http::message::{Field, Framing, RequestHead, Version};
 use tidegate::http::overrides;
 use tidegate::http::path::{interpretations, normalize, replace_prefix};
+use tidegate::http::query::{decode_component, parameters};
+use tidegate::http::reverse_prefix::{ReversePrefix, UrlOwner};
+use tidegate::http::rewrite::Rewrite;
 use tidegate::http::route::{MatchPlan, PathPattern, Router};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
@@ -25,6 +29,7 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
 pub fn fuzz(bytes: &[u8]) {
     let Ok(raw_path) = std::str::from_utf8(bytes) else { return };
     check_overrides(raw_path);
+    check_query_and_location(raw_path);
     let normalized = normalize(raw_path);
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     assert_eq!(
@@ -43,6 +48,7 @@ pub fn fuzz(bytes: &[u8]) {
     assert!(is_unambiguous(&normalized), "{normalized:?}");
 
     check_interpretations(raw_path, &normalized);
+    check_rewrite(&normalized);
 
     let route = |path: &str| ROUTER.find(&get_request(raw_path), path);
     // None of these separates segments.
@@ -106,6 +112,32 @@ fn check_replace_prefix(raw_path: &str, normalized: &str, prefix: &str, replacem
     }
     let actual = result.map(|result| normalize(&result).map(|normalized| normalized.into_owned()));
     assert_eq!(actual, expected.map(Ok), "{raw_path:?} with {replacement:?} for {prefix:?}");
+}
+
+/// A rewrite stays below its literal prefix, wherever its captures start and end.
+fn check_rewrite(normalized: &str) {
+    static PATTERNS: LazyLock<Option<CapturePatterns>> = LazyLock::new(|| {
+        PathPattern::capture_patterns([&PathPattern::regex("^/.?(.{0,2}).?(.*)").unwrap()])
+    });
+    let captures = PATTERNS.as_ref().unwrap().capture(normalized).expect("any path matches");
+    let rewrite = Rewrite::parse("/base/{1}{2}?a={2}").unwrap();
+    let Some(target) = rewrite.apply(normalized, None, Some(&captures)) else { return };
+    assert!(target.path.starts_with("/base/") && is_unambiguous(&target.path), "{target:?}");
+    assert_eq!(parameters(&target.query.unwrap(), &['&', ';']).count(), 1);
+}
+
+/// Decoding a query never lengthens it, and mapping a response never makes a path name a host.
+fn check_query_and_location(text: &str) {
+    for parameter in parameters(text, &['&']) {
+        assert!(decode_component(parameter.value).len() <= parameter.value.len());
+    }
+    let reverse = ReversePrefix::new("/", "/api");
+    if let Some(url) = reverse.map_url(text.as_bytes(), |_, _| UrlOwner::Backend) {
+        assert!(url[0] == b'/' && !matches!(url.get(1), Some(b'/' | b'\\' | b'\t')), "{text:?}");
+    }
+    if let Some(cookie) = reverse.map_cookie(text.as_bytes()) {
+        assert_eq!(cookie.split(|byte| *byte == b';').count(), text.split(';').count());
+    }
 }
 
 /// Whether `path` is absolute, printable ASCII without `//`, dot segments, `?`, `#` or `\`.

@@ -4,6 +4,7 @@ use super::super::Diagnostics;
 use crate::config::file;
 use crate::config::validate::context::RuleContext;
 use crate::http::field_name::names_equal;
+use crate::http::template::Template;
 use crate::proxy::HttpRule;
 use crate::proxy::http_plan::HeaderEdits;
 
@@ -22,6 +23,19 @@ pub(super) fn plan(
     if let Err(error) = HttpRule::validate_edits(&edits) {
         let hint = "see docs/routing.md for the syntax";
         diagnostics.error(&context.field(key), error.to_string(), hint);
+        return HeaderEdits::default();
+    }
+    // A rule's edits also apply to routes without a `path_regex`.
+    let has_capture = |(_, value): &(String, String)| {
+        Template::parse(value).is_ok_and(|template| template.max_group() > 0)
+    };
+    if context.path == context.rule_path && edits.set.iter().chain(&edits.add).any(has_capture) {
+        let message = "a rule's headers cannot use regex captures";
+        diagnostics.error(
+            &context.field(key),
+            message,
+            "move the header to a route with `path_regex`",
+        );
         return HeaderEdits::default();
     }
     edits

@@ -51,8 +51,8 @@ fn derive_name(matches: &Match) -> String {
     let paths = [&matches.path, &matches.path_prefix, &matches.path_regex];
     let path = paths.into_iter().filter_map(|paths| paths.iter().flatten().next());
     let host = matches.host.iter().flatten().next().map(|host| &host.0);
-    // Use only header names, because the values may be secrets.
-    let headers = matches.headers.keys();
+    // Use only header and parameter names, because the values may be secrets.
+    let headers = matches.headers.keys().chain(matches.query.keys());
     let parts = matches.method.iter().flatten().chain(host).chain(path).chain(headers);
     let mut name = String::new();
     for part in parts {
@@ -71,7 +71,7 @@ fn derive_name(matches: &Match) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::file::HeaderValues;
+    use crate::config::file::MatchValues;
 
     #[test]
     fn derives_name_from_match() {
@@ -90,7 +90,7 @@ mod tests {
             host: vec![Some(String::from("*.Example.com").into())],
             path_prefix: text("/apiA"),
             method: text("GET"),
-            headers: [("x-canary".to_owned(), HeaderValues::One("1".to_owned()))].into(),
+            headers: [("x-canary".to_owned(), MatchValues::One("1".to_owned()))].into(),
             ..Match::default()
         };
         assert_eq!(name_of(full.clone()), "GET-*.example.com-apiA-x-canary");

@@ -42,7 +42,7 @@ pub(super) fn plan(
             "write a prefix of the paths in `match`",
         );
     }
-    if strip_prefix.is_none() && rewrite_prefix.is_none() {
+    if strip_prefix.is_none() && rewrite_prefix.is_none() && route.rewrite.is_none() {
         strip_prefix.clone_from(&base.rule.strip_prefix);
         rewrite_prefix.clone_from(&base.rule.rewrite_prefix);
     }
@@ -149,7 +149,8 @@ fn route_match(
         paths.truncate(1);
     }
     let headers = config.headers.iter();
-    let headers = headers.map(|(name, values)| (name.to_ascii_lowercase(), values.to_vec()));
+    let headers =
+        headers.filter_map(|(name, values)| Some((name.to_ascii_lowercase(), values.exact()?)));
     RouteMatch { hosts, paths, methods, headers: headers.collect() }
 }
 
@@ -205,7 +206,14 @@ const REDIRECT_STATUS_HINT: &str = "write 301, 302, 303, 307 or 308";
 
 /// Warns about backend settings on a route that does not forward requests.
 fn warn_unused_backend_keys(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    let forwarding_keys = ["strip_prefix", "rewrite_prefix", "request_headers", "bandwidth_limit"];
+    let forwarding_keys = [
+        "strip_prefix",
+        "rewrite_prefix",
+        "rewrite",
+        "rewrite_responses",
+        "request_headers",
+        "bandwidth_limit",
+    ];
     for key in forwarding_keys.iter().chain(file::INHERITED) {
         let field = context.field(key);
         if diagnostics.positions.has(&field) {

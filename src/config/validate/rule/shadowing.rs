@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use super::{Diagnostics, RuleContext};
 use crate::config::error::quote;
+use crate::config::validate::conditions;
 use crate::http::route::{MatchPlan, PathPattern};
 use crate::proxy::http::match_plans;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
@@ -14,8 +15,10 @@ use crate::traffic::AccessPlan;
 /// same indexes as in the file.
 pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
-    for (index, route) in http.routes.iter().enumerate() {
-        plans.extend(match_plans(&route.matches).unwrap_or_default());
+    let configs = context.rule.routes.iter().flatten();
+    for (index, (route, config)) in http.routes.iter().zip(configs).enumerate() {
+        let conditions = conditions::plan(&config.matches);
+        plans.extend(match_plans(&route.matches, &conditions).unwrap_or_default());
         route_indexes.resize(plans.len(), index);
     }
     let mut warned = HashSet::new();

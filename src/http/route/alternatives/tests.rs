@@ -17,7 +17,7 @@ fn plan(text: &str) -> MatchPlan {
         host: (!host.is_empty()).then(|| HostPattern::parse(host).unwrap()),
         path: path.unwrap(),
         methods: methods.split_terminator(',').map(str::to_owned).collect(),
-        headers: Vec::new(),
+        ..MatchPlan::default()
     }
 }
 

@@ -3,17 +3,24 @@
 //! The host is compared before the path, and a regular expression before a prefix. So a route for a
 //! whole host takes `/admin` away from a route that protects `/admin` on every host.
 
+#![expect(clippy::mutable_key_type, reason = "a regex is hashed by its text, not by its cache")]
+
 use std::collections::{HashMap, HashSet};
 
-use crate::http::route::{HostPattern, MatchPlan, PathPattern};
+use crate::http::route::{Condition, HostPattern, MatchPlan, PathPattern};
 
 /// Maximum number of candidates that are compared with one route. It bounds the time for very large
 /// configurations.
 const MAX_CANDIDATES: usize = 10_000;
 
-/// The host, path, methods and headers of a match.
-type MatchKey<'p> =
-    (&'p Option<HostPattern>, (&'p str, &'p str), &'p [String], &'p [(String, Vec<String>)]);
+/// The host, path, methods, headers and other conditions of a match.
+type MatchKey<'p> = (
+    &'p Option<HostPattern>,
+    (&'p str, &'p str),
+    &'p [String],
+    &'p [(String, Vec<String>)],
+    &'p [Condition],
+);
 
 impl MatchPlan {
     /// Finds routes that lose requests to a route with a more specific host but a broader path or
@@ -114,7 +121,13 @@ fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
 
 /// The key that `plan` would have if it were declared for `host`.
 fn match_key<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> MatchKey<'p> {
-    (host, plan.path.modifier_and_text(), &plan.methods[..], &plan.headers[..])
+    (
+        host,
+        plan.path.modifier_and_text(),
+        &plan.methods[..],
+        &plan.headers[..],
+        &plan.conditions[..],
+    )
 }
 
 /// Whether `competitor`, whose path may cover the path of `plan`, takes requests from `plan`
@@ -145,7 +158,7 @@ fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
     match &plan.path {
         PathPattern::Regex(regex) => unbounded_scope(regex.0.as_str()),
         PathPattern::Exact(_) => None,
-        _ if plan.methods.is_empty() && plan.headers.is_empty() => None,
+        _ if plan.methods.is_empty() && plan.condition_count() == 0 => None,
         path => index_key(path),
     }
 }
@@ -175,16 +188,17 @@ fn shadows_subtree<'p>(
         competitor.path.modifier_and_text(),
         &plan.methods[..],
         &plan.headers[..],
+        &plan.conditions[..],
     );
     below.starts_with('/') && has_fewer_conditions(competitor, plan) && !declared.contains(&copy)
 }
 
 fn has_fewer_conditions(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
     let fewer_methods = competitor.methods.is_empty() && !plan.methods.is_empty();
-    fewer_methods || competitor.headers.len() < plan.headers.len()
+    fewer_methods || competitor.condition_count() < plan.condition_count()
 }
 
-/// Whether a request can satisfy the methods and headers of both.
+/// Whether a request can satisfy the methods, headers and queries of both.
 fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
     let share = |a: &[String], b: &[String]| a.iter().any(|value| b.contains(value));
     let conflicts = |(name, values): &(String, Vec<String>)| {
@@ -193,8 +207,15 @@ fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
             .iter()
             .any(|(other_name, others)| other_name == name && !share(values, others))
     };
+    let has_conflict = |plan: &MatchPlan, other: &MatchPlan| {
+        plan.conditions.iter().any(|condition| {
+            other.header_and_query_conditions().any(|other| condition.conflicts_with(&other))
+        })
+    };
     (one.methods.is_empty() || other.methods.is_empty() || share(&one.methods, &other.methods))
         && !one.headers.iter().any(conflicts)
+        && !has_conflict(one, other)
+        && !has_conflict(other, one)
 }
 
 /// The literal text after the `^` of an anchored expression, and the rest of the expression.

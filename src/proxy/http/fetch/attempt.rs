@@ -133,8 +133,10 @@ impl<C: Caller> Fetch<'_, C> {
             !timeout.is_zero() && (first_byte_timeout.is_zero() || *timeout < first_byte_timeout)
         });
         let may_resend = self.retry_plan().is_some() || connection.backend.is_multiplexed();
-        connection.upload.is_replayable = may_resend && !self.is_body_lost;
         let CallerIo { timer, body, .. } = self.caller.io();
+        let is_buffered =
+            body.as_ref().is_some_and(|body| body.is_read_ahead() && body.reader.has_ended());
+        connection.upload.is_replayable = (may_resend || is_buffered) && !self.is_body_lost;
         if !connection.upload.has_sent_head {
             let reader = body.map(|body| &mut body.reader);
             connection.upload.writer = BodyWriter::new(&connection.backend, framing, reader, None);

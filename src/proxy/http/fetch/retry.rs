@@ -175,6 +175,8 @@ impl<C: Caller> Fetch<'_, C> {
             (RetryPolicy::Never, AttemptError::Closed | AttemptError::RejectedStream) => {
                 connection.is_repeatable
             }
+            // Over HTTP/1, only a body that was buffered completely gets here.
+            (RetryPolicy::Never, AttemptError::StaleConnection) => !is_http2,
             (RetryPolicy::Configured(_), _) if self.is_body_lost || !self.may_reuse => false,
             (RetryPolicy::Configured(_), AttemptError::StaleConnection) => true,
             (

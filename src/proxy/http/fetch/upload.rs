@@ -2,6 +2,7 @@
 
 use std::task::{Context, Poll};
 
+use crate::http::body::Frame;
 use crate::http::chunked::ChunkedError;
 use crate::net::MessageStream;
 use crate::net::h2::ClientStream;
@@ -65,22 +66,32 @@ pub(in crate::proxy::http) struct Upload<'a> {
     pub(super) state: &'a mut UploadState,
     /// `None` once the body has ended or failed. Most requests never need one.
     pump: Option<Box<Pump<'a>>>,
+    /// Sends a body that was read ahead and is too large for one write. It runs before `pump`.
+    backlog: Option<Box<Pump<'a>>>,
     /// The body is still replayable, and waits for the window or the confirmation of an HTTP/2 backend.
     awaits_backend: bool,
 }
 
 impl<'a> Upload<'a> {
-    /// Starts or resumes an upload. `body` is `None` if nothing is left to send.
+    /// Starts or resumes an upload. `body` is `None` if nothing is left to send. `pacers` are
+    /// those of the rule, the route and the backend.
     pub(super) fn new(
         state: &'a mut UploadState,
         body: Option<&RequestBody>,
         pacers: [Option<&'a Pacer>; 3],
     ) -> Self {
         let is_pending = body.is_some_and(|body| !body.reader.has_ended());
-        (state.is_complete, state.has_streamed) = (!is_pending, false);
+        // The client's pacers have already counted a body that was read ahead.
+        let [_, _, backend_pacer] = pacers;
+        let max_first_write = if backend_pacer.is_some() { 0 } else { MAX_REPLAY_BYTES };
+        let has_backlog = body.is_some_and(|body| {
+            body.is_read_ahead() && body.buffered_len() > state.offset + max_first_write
+        });
+        (state.is_complete, state.has_streamed) = (!is_pending && !has_backlog, false);
         Upload {
             state,
             pump: is_pending.then(|| Box::new(Pump::new(pacers))),
+            backlog: has_backlog.then(|| Box::new(Pump::new([None, None, backend_pacer]))),
             awaits_backend: false,
         }
     }
@@ -92,12 +103,14 @@ impl<'a> Upload<'a> {
 
     /// Whether part of the body is still to be forwarded.
     pub(in crate::proxy::http) fn is_pending(&self) -> bool {
-        self.pump.is_some()
+        self.pump.is_some() || self.backlog.is_some()
     }
 
     /// Whether the upload is waiting for the client rather than the backend.
     pub(super) fn awaits_client(&self) -> bool {
-        !self.awaits_backend && self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
+        !self.awaits_backend
+            && self.backlog.is_none()
+            && self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
     }
 
     /// Sends `head`, unless the attempt is resumed, and the buffered part of `body`.
@@ -112,7 +125,10 @@ impl<'a> Upload<'a> {
         body: Option<&RequestBody>,
     ) {
         let UploadState { writer, offset, has_sent_head, .. } = self.state;
-        let frame = body.map(|body| body.replay(offset));
+        let frame = match self.backlog {
+            Some(_) => Some(Frame::default()),
+            None => body.map(|body| body.replay(offset)),
+        };
         *has_sent_head = true;
         let _ = match head {
             Some(head) => writer.start(cx, backend, head, frame),
@@ -127,6 +143,32 @@ impl<'a> Upload<'a> {
     /// # Errors
     /// The client disconnected, or the body is invalid.
     pub(in crate::proxy::http) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut MessageStream,
+        backend: &mut MessageStream,
+        body: &mut RequestBody,
+    ) -> Result<bool, UploadError> {
+        let Some(backlog) = &mut self.backlog else {
+            return self.poll_client(cx, client, backend, body);
+        };
+        let UploadState { writer, offset, has_streamed, is_complete, .. } = &mut *self.state;
+        *has_streamed = true;
+        let Poll::Ready(result) = backlog.poll_replay(cx, (body, offset), (backend, writer)) else {
+            return Ok(backlog.take_active());
+        };
+        self.backlog = None;
+        match result {
+            // The buffer is intact, so another attempt can still send the body.
+            Err(_) => self.pump = None,
+            Ok(()) if self.pump.is_none() => *is_complete = true,
+            Ok(()) => _ = self.poll_client(cx, client, backend, body)?,
+        }
+        Ok(true)
+    }
+
+    /// The part of [`Upload::poll`] that follows the backlog.
+    fn poll_client(
         &mut self,
         cx: &mut Context<'_>,
         client: &mut MessageStream,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::time;
 use crate::cache::{Store, UrlPattern, resource_url};
 use crate::http::cache::request::is_safe_method;
-use crate::http::message::ResponseHead;
+use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::RuleCache;
@@ -35,19 +35,23 @@ impl CacheFilter {
             && let Some(head) = response.backend_head()
             && (200..400).contains(&head.status)
         {
-            self.invalidate(request, head);
+            // `rewrite_responses` has added the public form of a URL that it mapped.
+            self.invalidate(
+                request,
+                head.fields.iter().copied().chain(response.added_headers.iter()),
+            );
         }
     }
 
     /// Invalidates the request's URL, and the URLs on the same host that the response names
     /// (RFC 9111, section 4.4).
-    fn invalidate(&self, request: &Request, head: &ResponseHead<'_>) {
+    fn invalidate<'f>(&self, request: &Request, fields: impl Iterator<Item = Field<'f>>) {
         let (host, now) = (request.public_host(), time::now());
         self.0.invalidate(&resource_url(host, request.head.path(), request.head.query()), now);
         let is_location = |name: &str| {
             ["location", "content-location"].iter().any(|l| name.eq_ignore_ascii_case(l))
         };
-        for field in head.fields.iter().filter(|field| is_location(field.name)) {
+        for field in fields.filter(|field| is_location(field.name)) {
             let location = std::str::from_utf8(field.value).ok();
             let location =
                 location.and_then(|reference| resolve_reference(reference, request.head.path()));

@@ -18,8 +18,8 @@ use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 use crate::proxy::http_plan::HttpPlan;
 
-use super::FilterSettings;
 use super::response::{Response, ResponseSource};
+use super::{FilterSettings, RuleFilterSettings};
 pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use policy::has_cors_prefix;
 pub use policy::{AllowedNames, CorsPolicy, is_managed_header};
@@ -59,9 +59,8 @@ impl CorsFilter {
 
 /// Whether any route of the rule matches on `Origin`. That header then selects the policy, so even
 /// the responses of a policy that allows every origin depend on it.
-pub(super) fn matches_origin(plan: &HttpPlan) -> bool {
-    let mut conditions = plan.routes.iter().flat_map(|route| &route.matches.headers);
-    conditions.any(|(name, _)| name.eq_ignore_ascii_case("Origin"))
+pub(super) fn matches_origin(plan: &HttpPlan, settings: &RuleFilterSettings) -> bool {
+    settings.matched_headers(plan).any(|name| name.eq_ignore_ascii_case("Origin"))
 }
 
 /// Combines `names` with the `Vary` values of the response's source and of other filters in one

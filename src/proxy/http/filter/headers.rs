@@ -13,8 +13,8 @@ use crate::proxy::http::request::Request;
 use super::context::HeadersContext;
 use super::response::{Response, ResponseSource};
 
-/// Stops a request that has `Max-Forwards: 0` or is in a `Via` loop, and applies the route's prefix
-/// rewrite to the path for the backend.
+/// Stops a request that has `Max-Forwards: 0` or is in a `Via` loop, and applies the route's rewrite
+/// to the path for the backend.
 pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Result<(), ProxyError> {
     if !cx.route.is_forwarding() {
         return Ok(());
@@ -25,6 +25,12 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Resu
             LastHop::Loop => RequestReason::Loop,
         };
         return Err(ProxyError::client(status, reason));
+    }
+    if let Some(rewrite) = &cx.route.rewrite {
+        let target = rewrite.apply(cx.normal_path, cx.head.query, request.captures.as_deref());
+        let target = target.ok_or_else(|| ProxyError::client(400, RequestReason::BadPath))?;
+        (request.edits.path, request.edits.query) = (Some(target.path), Some(target.query));
+        return Ok(());
     }
     let path = match &cx.route.prefix {
         Some(prefix) => prefix.replace(cx.forwarded_path),

@@ -90,6 +90,7 @@ impl Filter {
             Filter::Sticky => sticky::on_response(request, response),
             Filter::Headers => headers::on_response(response),
             Filter::ClientCert => client_cert::on_response(response),
+            Filter::RewriteResponses(filter) => filter.on_response(request, response),
             Filter::Cache(filter) => filter.on_response(request, response),
             Filter::Compression(filter) => filter.on_response(request, response),
             Filter::Cors(filter) => filter.on_response(request, response),

@@ -39,7 +39,7 @@ impl Request {
             let hop = RequestHop {
                 origin,
                 path: self.edits.path.as_deref().unwrap_or(head.path),
-                query: head.query,
+                query: self.edits.query.as_ref().map_or(head.query, Option::as_deref),
                 default_host: self.default_host.as_deref().unwrap_or_default(),
                 request_id: self.head.request_id(),
                 keep_alive,

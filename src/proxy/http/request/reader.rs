@@ -175,6 +175,9 @@ impl RequestReader<'_> {
         let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
         request.route = Some(Arc::clone(route));
+        if let Some(patterns) = &route.capture_patterns {
+            request.captures = patterns.capture(&normal_path).map(Box::new);
+        }
         // An auth service evaluates the path with its dot segments resolved, so the backend must
         // not get a chance to read them as names.
         let is_normalized = route.options.normalize_path
@@ -204,8 +207,9 @@ impl RequestReader<'_> {
             max_header: self.http.options.max_header,
             has_metadata: false,
             edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
-            // Most backends use HTTP/1, and which one gets the request is not known yet.
-            keeps_chunks: true,
+            // Most backends use HTTP/1, and which one gets the request is not known yet. A
+            // buffered body is sent without its chunk framing.
+            keeps_chunks: route.is_none_or(|route| route.request_buffer == 0),
         };
         let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
         let mut body = RequestBody::new(reader);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::stable_hash;
 use crate::cache::{Caches, RouteCounters, Store};
 use crate::http::cache::storable::Defaults;
+use crate::proxy::http::filter::FilterSettings;
 use crate::proxy::http::identity_headers::has_placeholder;
 use crate::proxy::http_plan::RoutePlan;
 
@@ -54,7 +55,12 @@ pub struct RouteCache {
 }
 
 impl RouteCache {
-    pub(super) fn new(plan: &RoutePlan, settings: CacheSettings, rule: &RuleCache) -> Self {
+    pub(super) fn new(
+        plan: &RoutePlan,
+        filters: &FilterSettings,
+        settings: CacheSettings,
+        rule: &RuleCache,
+    ) -> Self {
         let (options, edits) = (&plan.options, &plan.request_headers);
         let names_client = |(_, value): &(String, String)| {
             has_placeholder(value, "{client}") || has_placeholder(value, "{identity}")
@@ -67,11 +73,16 @@ impl RouteCache {
             (options.normalize_path, options.disclosure, &options.reserved_headers),
             (identifies_clients, settings.defaults),
         );
+        let mut relevant = format!("{relevant:?}");
+        // Other routes keep the digest that nodes without these settings compute.
+        if !filters.conditions.is_empty() || filters.rewrite.is_some() {
+            relevant += &format!("{:?}", (&filters.conditions, &filters.rewrite));
+        }
         RouteCache {
             settings,
             store: Arc::clone(&rule.store),
             counters: rule.store.route_counters(&plan.name),
-            digest: stable_hash(0, format!("{relevant:?}").as_bytes()),
+            digest: stable_hash(0, relevant.as_bytes()),
             identifies_clients,
             node: Arc::clone(&rule.node),
         }

@@ -9,7 +9,7 @@ use crate::http::edits::Edits;
 use crate::http::field_name::names_equal;
 use crate::http::overrides::PATH_HEADERS;
 use crate::http::path;
-use crate::http::template::{Template, Values};
+use crate::http::template::{Template, TemplateError, Values};
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http::plan_error::HttpPlanError;
 use crate::proxy::http_plan::{HeaderEdits, HttpOptions};
@@ -35,7 +35,7 @@ impl RouteEdits {
         }
         let remove: Vec<_> = plan.remove.iter().map(String::as_str).collect();
         let edits = Edits::new(&names(&plan.set), &names(&plan.add), &remove)?;
-        let values = plan.set.iter().chain(&plan.add).map(|(_, value)| Template::parse(value));
+        let values = plan.set.iter().chain(&plan.add).map(|(name, value)| parse_value(name, value));
         let values = values.collect::<Result<Vec<_>, _>>()?;
         let host = plan.set.iter().zip(&values).find(|((name, _), _)| names_equal(name, "host"));
         match host {
@@ -65,6 +65,11 @@ impl RouteEdits {
         Ok(compiled)
     }
 
+    /// The highest capture group that a value uses, or 0.
+    pub(in crate::proxy::http) fn max_group(&self) -> usize {
+        self.values.iter().map(Template::max_group).max().unwrap_or(0)
+    }
+
     /// Writes the value of the edit at `index`.
     pub(in crate::proxy::http) fn write(
         &self,
@@ -89,6 +94,16 @@ impl PrefixRewrite {
     }
 }
 
+/// Parses the value for the header `name`. Captures get the encoding that this header needs.
+fn parse_value(name: &str, value: &str) -> Result<Template, TemplateError> {
+    let template = Template::parse(value)?;
+    match template.max_group() {
+        1.. if names_equal(name, "host") => Ok(template.for_host()),
+        1.. if names_equal(name, "location") => Template::parse_redirect(value),
+        _ => Ok(template),
+    }
+}
+
 /// Whether `value` can expand to a valid host. An empty value leaves the client's `Host` in place.
 fn can_be_host(value: &Template) -> bool {
     let placeholder = "a";
@@ -100,6 +115,7 @@ fn can_be_host(value: &Template) -> bool {
         client: Ipv4Addr::LOCALHOST.into(),
         identity: placeholder,
         request_id: placeholder,
+        captures: None,
     };
     let mut host = Vec::new();
     value.write(&mut host, &sample);

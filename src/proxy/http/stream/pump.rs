@@ -15,6 +15,9 @@ pub(in crate::proxy::http) const YIELD_BUDGET_BYTES: usize = 512 * 1024;
 /// How many times more it costs to filter a byte than to forward it.
 pub(in crate::proxy::http) const FILTER_COST: usize = 8;
 
+/// Maximum size of a write from a request buffer. The stream copies what its socket does not accept.
+const MAX_REPLAY_WRITE: usize = 64 * 1024;
+
 /// The transfer of one body between two streams.
 pub(in crate::proxy::http) struct Pump<'a> {
     transfer: BodyTransfer<'a>,
@@ -93,13 +96,40 @@ impl<'a> Pump<'a> {
             if body.is_full(limit) {
                 return Poll::Pending;
             }
-            let RequestBody { reader, buffer } = body;
+            let RequestBody { reader, buffer, .. } = body;
             let max = limit.saturating_sub(buffer.len()).max(1);
             ready!(reader.poll_frame(cx, &mut self.transfer, source, max, |_, frame| {
                 buffer.extend_from_slice(frame.data);
             }))?;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Sends the buffer of `body` from `offset`, as fast as `destination` accepts it. Ready when
+    /// `destination` has all of it.
+    ///
+    /// # Errors
+    /// The destination failed.
+    pub(in crate::proxy::http) fn poll_replay(
+        &mut self,
+        cx: &mut Context<'_>,
+        (body, offset): (&RequestBody, &mut usize),
+        (destination, writer): (&mut MessageStream, &mut BodyWriter),
+    ) -> Poll<Result<(), BodyError>> {
+        let yield_at = *offset + YIELD_BUDGET_BYTES;
+        loop {
+            ready!(self.poll_flush(cx, destination))?;
+            if *offset >= body.buffered_len() {
+                return Poll::Ready(Ok(()));
+            }
+            if *offset >= yield_at {
+                return yield_to_reactor(cx);
+            }
+            let max = ready!(self.transfer.poll_quota(cx)).min(destination.preferred_write_len());
+            let frame = body.replay_part(offset, max.clamp(1, MAX_REPLAY_WRITE));
+            self.transfer.charge(frame.data.len());
+            writer.send(cx, destination, frame)?;
+        }
     }
 
     /// Copies an unfiltered, unchunked HTTP/1 body directly from `source` to `destination`, and

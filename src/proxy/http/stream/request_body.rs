@@ -2,6 +2,7 @@
 
 use std::task::Context;
 
+use crate::base::memory::{MemoryAccount, MemoryCharge};
 use crate::http::body::Frame;
 
 use super::reader::{BodyError, BodyReader, BodyStart};
@@ -12,11 +13,13 @@ pub(in crate::proxy::http) struct RequestBody {
     pub(in crate::proxy::http) reader: BodyReader,
     /// The data of the frames that were read before streaming started.
     pub(super) buffer: Vec<u8>,
+    /// Set while the buffer holds data that `http.request_buffer` has read ahead.
+    charge: Option<MemoryCharge>,
 }
 
 impl RequestBody {
     pub(in crate::proxy::http) fn new(reader: BodyReader) -> Self {
-        RequestBody { reader, buffer: Vec::new() }
+        RequestBody { reader, buffer: Vec::new(), charge: None }
     }
 
     /// Buffers the part that arrived with the head.
@@ -53,8 +56,27 @@ impl RequestBody {
         self.reader.frame(self.buffer.get(start..).unwrap_or_default())
     }
 
+    /// Like [`RequestBody::replay`], but returns at most `max` bytes.
+    pub(super) fn replay_part(&self, offset: &mut usize, max: usize) -> Frame<'_> {
+        let Some(data) = self.buffer.get(*offset..).filter(|rest| rest.len() > max) else {
+            return self.replay(offset);
+        };
+        *offset += max;
+        Frame { data: &data[..max], ..Frame::default() }
+    }
+
+    /// Marks the body as read ahead, and charges the current size of its buffer to `account`.
+    pub(in crate::proxy::http) fn charge_to(&mut self, account: &MemoryAccount) {
+        self.charge.get_or_insert_with(|| account.charge(0)).set(self.buffer.capacity());
+    }
+
+    /// Whether the buffer was filled before the first attempt. It can then be of any size.
+    pub(in crate::proxy::http) fn is_read_ahead(&self) -> bool {
+        self.charge.is_some()
+    }
+
     /// Frees the buffer. The body cannot be resent afterwards.
     pub(in crate::proxy::http) fn release_buffer(&mut self) {
-        self.buffer = Vec::new();
+        (self.buffer, self.charge) = (Vec::new(), None);
     }
 }

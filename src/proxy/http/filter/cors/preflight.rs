@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use crate::http::message::{Field, RequestHead};
-use crate::http::route::Router;
+use crate::http::route::{ANNOUNCED, Router};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::filter::{RoutingContext, RuleFilterSettings};
 use crate::proxy::http::matches::match_plans;
@@ -17,9 +17,6 @@ use crate::proxy::outcome::Reason;
 use crate::traffic::Access;
 
 use super::policy::{is_preflight, requested_headers, requested_method};
-
-/// Stands for the unknown value of an announced header. No request can contain it.
-const ANNOUNCED: &str = "\0";
 
 /// The headers that a browser may send without announcing them (Fetch, "CORS-safelisted
 /// request-header").
@@ -64,7 +61,7 @@ impl Preflights {
         Some(Preflights {
             routes: routes.collect(),
             rule_has_policy,
-            by_header_name: HeaderNameRouter::new(plan),
+            by_header_name: HeaderNameRouter::new(plan, settings),
         })
     }
 
@@ -138,13 +135,14 @@ struct HeaderNameRouter {
 }
 
 impl HeaderNameRouter {
-    fn new(plan: &HttpPlan) -> Option<Self> {
-        let (mut matches, mut names) = (Vec::new(), HashSet::new());
+    fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Option<Self> {
+        let names: HashSet<_> =
+            settings.matched_headers(plan).map(str::to_ascii_lowercase).collect();
+        let mut matches = Vec::new();
         for (index, route) in plan.routes.iter().enumerate() {
             // The rule's own router has already reported any error in the matches.
-            for mut plan in match_plans(&route.matches).ok()? {
-                for (name, values) in &mut plan.headers {
-                    names.insert(name.clone());
+            for mut plan in match_plans(&route.matches, &settings.route(index).conditions).ok()? {
+                for (_, values) in &mut plan.headers {
                     values.push(ANNOUNCED.to_owned());
                 }
                 matches.push((index, plan));

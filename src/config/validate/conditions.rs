@@ -1,0 +1,64 @@
+//! The conditions of a `match` that the released `RouteMatch` cannot hold: query parameters, and
+//! regular expressions and presence tests for headers.
+
+use super::Diagnostics;
+use super::context::RuleContext;
+use crate::config::file::{self, MatchValues};
+use crate::http::route::{Condition, Subject, ValueRegex, ValueTest};
+
+/// Maximum number of regular expressions on headers and query parameters in one rule. A request may
+/// be tested against each of them.
+const MAX_REGEXES: usize = 1000;
+
+/// The conditions of `config`, without those that [`check`] or the schema rejects.
+pub(super) fn plan(config: &file::Match) -> Vec<Condition> {
+    let condition = |(subject, name, values): (Subject, &String, &MatchValues)| {
+        let test = match values {
+            MatchValues::Test(test) => match (&test.regex, test.present) {
+                (Some(regex), _) => ValueTest::Regex(ValueRegex::new(regex).ok()?),
+                (None, Some(true)) => ValueTest::Present,
+                (None, Some(false)) => ValueTest::Absent,
+                (None, None) => return None,
+            },
+            _ if subject == Subject::Header => return None,
+            _ => ValueTest::OneOf(values.exact()?),
+        };
+        let name = match subject {
+            Subject::Header => name.to_ascii_lowercase(),
+            Subject::Query => name.clone(),
+        };
+        Some(Condition { subject, name, test })
+    };
+    entries(config).filter_map(condition).collect()
+}
+
+/// Reports the rule's tests that have both `regex` and `present` or neither, and too many regular
+/// expressions.
+pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
+    let mut regex_count = 0;
+    for (index, route) in context.rule.routes.iter().enumerate() {
+        for (subject, name, values) in route.iter().flat_map(|route| entries(&route.matches)) {
+            let MatchValues::Test(test) = values else { continue };
+            let key = if subject == Subject::Header { "headers" } else { "query" };
+            let field = context.field(&format!("routes[{index}].match.{key}.{name}"));
+            if test.regex.is_some() == test.present.is_some()
+                && !diagnostics.positions.is_rejected(&field)
+            {
+                let hint = "write `{ regex: EXPRESSION }`, `{ present: true }` or \
+                            `{ present: false }`";
+                diagnostics.error(&field, "needs exactly one of `regex` and `present`", hint);
+            }
+            regex_count += usize::from(test.regex.is_some());
+        }
+    }
+    if regex_count > MAX_REGEXES {
+        let message = format!("{regex_count} regular expressions test headers or query parameters");
+        let hint = format!("keep at most {MAX_REGEXES}, or use exact values");
+        diagnostics.error(&context.field("routes"), message, hint);
+    }
+}
+
+fn entries(config: &file::Match) -> impl Iterator<Item = (Subject, &String, &MatchValues)> {
+    let headers = config.headers.iter().map(|(name, values)| (Subject::Header, name, values));
+    headers.chain(config.query.iter().map(|(name, values)| (Subject::Query, name, values)))
+}

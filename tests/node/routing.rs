@@ -1,0 +1,7 @@
+//! Matchers, rewrites and request buffering on the wire, with HTTP/1.1 and HTTP/2 clients.
+
+mod legacy_responses;
+mod matchers;
+mod request_buffer;
+mod rewrites;
+mod site;
