@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::acme::{Acme, AcmeDeps};
 use super::admin_view::AdminView;
-use super::auto_bans::{AutoBans, count_offenses};
+use super::auto_bans::AutoBans;
 use super::backend_overrides;
 use super::build::{self, RuleDeps};
 use super::cache::{self, PeerListener};
@@ -21,6 +21,7 @@ use super::floating_ips::{FloatingIpService, monitor_health};
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError, Listeners, PendingListeners};
 use super::memory::{MemoryMonitor, MemorySource, SystemMemory};
+use super::offenses::count_offenses;
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;

@@ -36,6 +36,7 @@ mod listeners;
 pub(crate) mod logging;
 mod memory;
 mod metrics;
+mod offenses;
 mod overrides;
 mod overview;
 mod peer_calls;

@@ -54,6 +54,13 @@ const FORMATS: &[Format] = &[
         pattern: r"^[0-9A-Fa-f:.]+(/[0-9]+)?$",
         number_range: None,
     },
+    // Sign-in page. It can also be a path, so it precedes that format.
+    Format {
+        valid_sample: "https://{host}/?a={url}",
+        invalid_sample: "https://{host}/{url}",
+        pattern: "/",
+        number_range: None,
+    },
     // Request path.
     Format { valid_sample: "/a", invalid_sample: "a", pattern: "^/", number_range: None },
     // TLS version.

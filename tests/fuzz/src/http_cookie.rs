@@ -1,7 +1,7 @@
 //! Removing a cookie from a request preserves the other cookies, and a sticky session cookie has
 //! exactly one encoding.
 
-use tidegate::http::cookie::{cookies, write_filtered};
+use tidegate::http::cookie::{cookies, sets_cookie, write_filtered};
 use tidegate::http::message::Field;
 use tidegate::http::sticky_cookie::CookieKeys;
 
@@ -10,6 +10,9 @@ use tidegate::http::sticky_cookie::CookieKeys;
 pub fn fuzz(bytes: &[u8]) {
     let original = [Field { name: "Cookie", value: bytes.trim_ascii() }];
     let keys = CookieKeys::default();
+    if sets_cookie(&[Field { name: "Set-Cookie", value: bytes.trim_ascii() }], "a") {
+        assert!(cookies(&original).next().is_some_and(|(name, _)| name == b"a"));
+    }
     for (name, value) in cookies(&original).take(8) {
         let mut out = Vec::new();
         write_filtered(&mut out, &original[0], |other| other == name);

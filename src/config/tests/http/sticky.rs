@@ -77,7 +77,10 @@ fn implicit_and_explicit_defaults_have_same_digest() {
 #[test]
 fn rejects_invalid_cookies_and_warns_about_unused_keys() {
     for (text, expected) in [
-        ("by: source", "sticky.by: `source` is not a valid value; write cookie or client or"),
+        (
+            "by: source",
+            "sticky.by: `source` is not a valid value; write cookie or \"cookie:NAME\" or",
+        ),
         ("name: \"a b\"", "sticky.name: `a b` is not a valid cookie name; write"),
         ("path: app", "sticky.path: `app` is not a request path"),
         ("path: \"/a;b\"", "sticky.path: `/a;b` is not a valid cookie path"),

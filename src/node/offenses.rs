@@ -1,0 +1,160 @@
+//! Counts the offenses that workers report, and bans the clients that reach a threshold.
+//!
+//! Each offense is counted twice: exactly in this node's sliding log, and in a cluster-wide token
+//! bucket, which catches a client that spreads its requests over the nodes. Both count by client and
+//! ban generation, so a client starts from zero on every node after a ban has ended.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use humantime::format_duration;
+use ipnet::IpNet;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::instance::Node;
+use crate::base::events::EventKind;
+use crate::base::time;
+use crate::cluster::overrides::{AutomaticBan, OverrideKey, format_client};
+use crate::config::Plan;
+use crate::proxy::offenses::Offense;
+use crate::traffic::auto_ban::{AutoBanPlan, Exemptions};
+use crate::traffic::{ClockOrigin, Decision, LimitSubject, Limiter, OwnerReply};
+
+/// Maximum number of concurrent queries to other nodes. Beyond it, the local bucket decides.
+const MAX_QUERIES: usize = 256;
+
+impl Node {
+    /// Switches to the `auto_ban` entries of `plan`, and returns their limiters for the registry.
+    /// An entry keeps its counts while it keeps its ID.
+    pub(super) fn configure_auto_bans(&self, plan: &Plan) -> Vec<Arc<Limiter>> {
+        let settings =
+            plan.filters.values().flat_map(|rule| rule.routes.iter().chain([&rule.rule]));
+        let entries = settings.flat_map(|settings| &settings.auto_bans);
+        let entries: HashMap<_, _> = entries.map(|entry| (entry.id, entry)).collect();
+        if let Some(entry) = entries.values().next() {
+            self.end_exempt_bans(&entry.exemptions);
+        }
+        let mut counters = self.auto_bans.counters.lock();
+        counters.retain(|id, _| entries.contains_key(id));
+        for (id, entry) in entries {
+            let counter = counters.entry(id).or_default();
+            counter.limiter = self.cluster_limiter(entry, counter.limiter.take());
+        }
+        counters.values().filter_map(|counter| counter.limiter.clone()).collect()
+    }
+
+    /// The cluster-wide limiter of `entry`, which continues the counts of `previous`.
+    fn cluster_limiter(
+        &self,
+        entry: &AutoBanPlan,
+        previous: Option<Arc<Limiter>>,
+    ) -> Option<Arc<Limiter>> {
+        let limit = entry.cluster_limit().filter(|_| self.cluster.is_some())?;
+        let origin = ClockOrigin { at: time::now(), unix_ms: time::unix_ms() };
+        Some(match previous {
+            Some(previous) if *previous.plan() == limit => previous,
+            Some(previous) => Arc::new(previous.succeed(limit, origin)),
+            None => {
+                Arc::new(Limiter::new(limit, self.rule_deps.salt, self.rule_deps.secret, origin))
+            }
+        })
+    }
+
+    /// Ends the automatic bans of clients that have since become exempt.
+    fn end_exempt_bans(&self, exemptions: &Exemptions) {
+        let now = time::now();
+        let clients: Vec<IpNet> = self.overrides.with_store(|store| {
+            let bans = store
+                .clients()
+                .filter(|(_, ban)| ban.value.is_automatic() && ban.value.is_active(now));
+            let exempt = bans.filter_map(|(key, _)| match key {
+                OverrideKey::Client(client) => exemptions.overlaps(*client).then_some(*client),
+                _ => None,
+            });
+            exempt.collect()
+        });
+        for client in clients {
+            let ended = AutomaticBan { client, duration: Duration::ZERO, window: Duration::ZERO };
+            // Replacing an entry needs no room.
+            let _ = self.overrides.issue_automatic(now, time::unix_ms(), ended);
+        }
+    }
+
+    /// Counts `offense`, and bans its client at the threshold. If another node has to decide, that
+    /// continues in a task that holds one of the `queries` permits.
+    fn count_offense(self: &Arc<Self>, offense: Offense, queries: &Arc<Semaphore>) {
+        let (plan, client, now) = (&offense.plan, offense.client, time::now());
+        let generation = self.overrides.with_store(|store| store.ban_generation(client, now));
+        let Some(generation) = generation else { return };
+        let (count, limiter) = {
+            let mut counters = self.auto_bans.counters.lock();
+            // A reload may have removed the entry.
+            let Some(counter) = counters.get_mut(&plan.id) else { return };
+            (counter.log.record((client, generation), plan.window, now), counter.limiter.clone())
+        };
+        if count >= plan.count {
+            return self.ban_offender(&offense, generation);
+        }
+        let Some(limiter) = limiter else { return };
+        let key = format!("{client} {generation}");
+        let subject = LimitSubject { address: client.addr(), identity: Some(&key) };
+        let mut decision = limiter.admit(subject, now);
+        if let Decision::Ask(request) = decision {
+            if let Ok(permit) = Arc::clone(queries).try_acquire_owned() {
+                let node = Arc::downgrade(self);
+                tokio::spawn(async move {
+                    let reply = limiter.asker().ask(request).await;
+                    drop(permit);
+                    if let Decision::Refuse { .. } = limiter.answered(request, reply, time::now())
+                        && let Some(node) = node.upgrade()
+                    {
+                        node.ban_offender(&offense, generation);
+                    }
+                });
+                return;
+            }
+            decision = limiter.answered(request, OwnerReply::Nobody, now);
+        }
+        if let Decision::Refuse { .. } = decision {
+            self.ban_offender(&offense, generation);
+        }
+    }
+
+    /// Bans the client of `offense`, unless it was banned or unbanned since `generation`.
+    fn ban_offender(&self, offense: &Offense, generation: u64) {
+        let (plan, client, now) = (&offense.plan, offense.client, time::now());
+        if self.overrides.with_store(|store| store.ban_generation(client, now)) != Some(generation)
+        {
+            return;
+        }
+        let ban = AutomaticBan { client, duration: plan.duration, window: plan.window };
+        match self.overrides.issue_automatic(now, time::unix_ms(), ban) {
+            Ok(true) => self.report_ban(offense, now),
+            Ok(false) => {}
+            Err(_) => _ = self.auto_bans.rejected.fetch_add(1, Relaxed),
+        }
+    }
+
+    fn report_ban(&self, Offense { plan, client }: &Offense, now: Instant) {
+        self.auto_bans.issued.fetch_add(1, Relaxed);
+        let (client, duration) = (format_client(*client), format_duration(plan.duration));
+        tracing::info!(%client, rule = %plan.name, %duration, "client banned automatically");
+        if self.auto_bans.may_emit_event(now) {
+            // At a higher rate, the background task publishes the bans in batches.
+            self.apply_bans_now();
+            let text = format!("{client} is banned for {duration} by `auto_ban` of {}", plan.name);
+            self.rule_deps.events.tell(EventKind::ClientBanned, client, text);
+        }
+    }
+}
+
+/// Counts the reported `offenses` until the node is gone.
+pub(super) async fn count_offenses(node: Weak<Node>, mut offenses: mpsc::Receiver<Offense>) {
+    let queries = Arc::new(Semaphore::new(MAX_QUERIES));
+    while let Some(offense) = offenses.recv().await {
+        let Some(node) = node.upgrade() else { return };
+        node.count_offense(offense, &queries);
+    }
+}
