@@ -146,6 +146,10 @@ impl Ca {
         [NEW_ACCOUNT, NEW_ORDER, FINALIZE].map(|endpoint| self.front().accepted(endpoint).len())
     }
 
+    pub(crate) fn log(&self) -> String {
+        self.pebble.output()
+    }
+
     /// Whether Pebble itself provides renewal information.
     pub(crate) fn has_renewal_info(&self) -> bool {
         let api = Connection::open(self.pebble.address, &GATEWAY.to_string(), &self.api_client);

@@ -109,10 +109,15 @@ fn external_account_binding() {
         assert_eq!(accounts[0].payload["contact"], json!(["mailto:ops@a.test"]));
         assert!(!site.nodes[0].log().contains(EAB_KEY));
 
-        site.reload(&config(&eab(EAB_KEY).replace("ops@", "new@")));
-        let update =
-            wait_for("the contact is updated", || ca.front().accepted("/my-account/").pop());
+        // A changed address reaches the CA with the next order.
+        let serial = site.wait_for_certificate(&ca, "a.test");
+        let changed = site.config(0, &config(&eab(EAB_KEY).replace("ops@", "new@")));
+        site.nodes[0].replace_config(&changed);
+        site.restart(0, true);
+        site.run(0, "certificates renew a.test");
+        site.wait_for_renewal(&ca, "a.test", &serial);
+        let update = ca.front().accepted("/my-account/").pop().unwrap();
         assert_eq!(update.payload["contact"], json!(["mailto:new@a.test"]));
-        assert_eq!(ca.counts(), [1, 1, 1]);
+        assert_eq!(ca.counts(), [1, 2, 2]);
     });
 }

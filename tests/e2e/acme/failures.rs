@@ -1,6 +1,6 @@
 //! A CA that is down, limits the rate, or has forgotten an order or the account.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::ca::{Ca, CaOptions};
@@ -10,11 +10,11 @@ use super::site::{REDIRECT, Site, TIMEOUT, rules, served, wait_for};
 use crate::harness::Requirement;
 use crate::harness::certs::Certs;
 
-/// Responds to the first `count` requests to `endpoint` with `action`.
-fn fail_first(ca: &Ca, count: usize, endpoint: &'static str, action: fn() -> Action) {
+/// Responds to the request to `endpoint` with this zero-based index, and forwards all others.
+fn intercept(ca: &Ca, index: usize, endpoint: &'static str, action: fn() -> Action) {
     let seen = AtomicUsize::new(0);
     ca.front().set_rule(move |call| {
-        match call.is(endpoint) && seen.fetch_add(1, Ordering::Relaxed) < count {
+        match call.is(endpoint) && seen.fetch_add(1, Ordering::Relaxed) == index {
             true => action(),
             false => Action::Forward,
         }
@@ -132,10 +132,44 @@ fn expired_order_is_replaced_after_a_restart() {
 
 #[test]
 #[ignore = "needs root and Pebble"]
+fn invalid_order_is_replaced_and_polling_follows_retry_after() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let acme = ca.section(&["a.test"], ", challenges: [http-01]");
+        // The node reads the authorization once before the challenge, and then polls it.
+        let is_started = AtomicBool::new(false);
+        ca.front().set_rule(move |call| {
+            match is_started.fetch_or(call.is(CHALLENGE), Ordering::Relaxed) {
+                true => Action::Hold,
+                false => Action::Forward,
+            }
+        });
+        site.start(&rules(&acme, &REDIRECT.replace(":80", ":8080")));
+        wait_for("the validation fails", || ca.log().find("set INVALID"));
+        site.nodes[0].kill();
+
+        // The first request is for the failed order, and the second polls the new one.
+        intercept(&ca, 1, ORDER, || {
+            let body = r#"{"status": "pending", "authorizations": [], "finalize": ""}"#.to_owned();
+            Action::Respond { status: 200, retry_after: Some(2), body }
+        });
+        let config = site.config(0, &rules(&acme, REDIRECT));
+        site.nodes[0].rewrite_config(&config);
+        site.nodes[0].relaunch();
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!(ca.counts(), [1, 2, 1]);
+        let polls = ca.front().calls(ORDER);
+        assert!(polls[2].at - polls[1].at >= Duration::from_secs(2), "{polls:?}");
+        assert!(!site.nodes[0].log().contains("certificate order failed"));
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
 fn unknown_account_is_replaced_together_with_its_order() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
-        fail_first(&ca, 1, FINALIZE, || Action::problem(400, "accountDoesNotExist", "Gone", None));
+        intercept(&ca, 0, FINALIZE, || Action::problem(400, "accountDoesNotExist", "Gone", None));
         site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
         site.wait_for_certificate(&ca, "a.test");
         assert_eq!(ca.counts(), [2, 2, 1]);
@@ -154,7 +188,7 @@ fn untrusted_directory_and_oversized_response_are_reported() {
         assert!(ca.front().calls("/").is_empty());
 
         let huge = || Action::Respond { status: 201, retry_after: None, body: " ".repeat(1 << 20) };
-        fail_first(&ca, usize::MAX, NEW_ACCOUNT, huge);
+        intercept(&ca, 0, NEW_ACCOUNT, huge);
         site.reload(&rules(&acme, REDIRECT));
         site.wait_for_error(0, "a.test", "exceeds 256 KiB");
     });

@@ -10,7 +10,7 @@ use super::ca::{Ca, CaOptions};
 use super::client::Connection;
 use super::front::CHALLENGE;
 use super::scenario;
-use super::site::{REDIRECT, Site, https, rules, served, wait_for};
+use super::site::{REDIRECT, Site, https, rules, served, wait_for, wait_ready};
 use crate::harness::binary;
 
 /// Kills a process group on drop, because a node's successor is not a child of the test.
@@ -87,7 +87,7 @@ fn upgrade_keeps_certificates_and_finishes_the_order_in_flight() {
         let mut command = Command::new(binary());
         command.process_group(0);
         let _group = ProcessGroup(site.nodes[0].relaunch_with(command));
-        site.nodes[0].wait_ready();
+        wait_ready(&site.nodes[0]);
 
         ca.front().hold(CHALLENGE);
         site.reload(&rules(&ca.section(&["a.test", "b.test"], ""), REDIRECT));
@@ -119,7 +119,7 @@ fn apply_orders_once_and_a_dry_run_or_rollback_orders_nothing() {
         }
         site.nodes.iter_mut().for_each(|node| node.relaunch());
         for index in 0..3 {
-            site.nodes[index].wait_ready();
+            wait_ready(&site.nodes[index]);
             wait_for("the cluster forms", || {
                 let status = site.run(index, "status --json");
                 let status: serde_json::Value = serde_json::from_str(&status).unwrap();
@@ -137,7 +137,7 @@ fn apply_orders_once_and_a_dry_run_or_rollback_orders_nothing() {
         let before = serials(&site);
         site.run(1, "apply one.yaml");
         assert_eq!(served(2, &ca, "b.test"), None);
-        site.run(2, "rollback");
+        site.run(2, "config rollback");
         assert_eq!(serials(&site), before);
         site.restart(1, true);
         assert_eq!(serials(&site), before);

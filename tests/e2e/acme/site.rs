@@ -45,6 +45,11 @@ pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>
     wait_until(description, TIMEOUT, slow_poll).0
 }
 
+#[track_caller]
+pub(crate) fn wait_ready(node: &Node) {
+    wait_for("the node is ready", || node.get("/readyz").filter(|(status, _)| *status == 200));
+}
+
 pub(crate) struct Site {
     pub(crate) nodes: Vec<Node>,
     namespaces: Vec<Namespace>,
@@ -121,7 +126,7 @@ impl Site {
     pub(crate) fn wait_for_cluster(&self) {
         let names: Vec<_> = self.nodes.iter().map(|node| node.name.as_str()).collect();
         for node in &self.nodes {
-            node.wait_ready();
+            wait_ready(node);
             wait_for("the cluster forms", || {
                 (names.len() == 1 || node.sees_alive(&names)).then_some(())
             });
@@ -146,7 +151,7 @@ impl Site {
             fs::remove_dir_all(node.config_path().with_file_name("state")).unwrap();
         }
         node.relaunch();
-        node.wait_ready();
+        wait_ready(node);
     }
 
     /// Connects a node to the other nodes, or drops the packets between them. The CA can still
