@@ -126,7 +126,7 @@ fn assert_show_round_trips(loaded: &Loaded, dir: &Path, source: &str) {
         let reparsed = parse(&yaml, "shown.yaml", dir);
         let reparsed =
             reparsed.unwrap_or_else(|errors| panic!("{source}:\n{errors}\nof\n{yaml}")).plan;
-        if !yaml.contains("(hidden") {
+        if !yaml.contains("(hidden") && !yaml.contains("key: hidden-") {
             assert_eq!(reparsed, loaded.plan, "{source}:\n{yaml}");
         }
     }

@@ -123,6 +123,13 @@ impl Plan {
                 rules.entry(file).or_default().insert(rule.name.to_string());
             });
         }
+        for (rule, names) in &self.acme.rules {
+            // All names of a rule have the same issuer.
+            let issuer = names.first().and_then(|name| self.acme.names.get(name));
+            if let Some(ca) = issuer.and_then(|issuer| issuer.ca.as_ref()) {
+                rules.entry(ca.file.clone()).or_default().insert(rule.to_string());
+            }
+        }
         rules
     }
 

@@ -274,6 +274,15 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "openssl x509 -noout -issuer -subject -enddate -in a.crt",
         ),
         (
+            |f| {
+                use crate::admin::certificates::tests::{describe, placeholder};
+                let certificates = describe(vec![placeholder("a.test")], 0);
+                node_mut(f).status.acme = crate::admin::certificates::acme_status(&certificates);
+            },
+            "acme",
+            "tidegate certificates",
+        ),
+        (
             |f| node_mut(f).status.certificates_fault = Some("a.key is gone".to_owned()),
             "certificates",
             "tidegate status",

@@ -53,6 +53,9 @@ fn shows_the_error_of_the_ca_as_text_and_groups_the_names() {
     }
     take_screenshot(&browser, "dashboard-acme.webp", [1400, 0], "light");
     browser.click("#certificates .more");
-    browser.wait_until("the files are listed too", &shows("certificates", "localhost"));
+    browser.wait_until(
+        "the files are listed too",
+        "document.querySelectorAll('#certificates tbody tr').length === 32",
+    );
     assert_eq!(browser.log("browser"), [""; 0]);
 }
