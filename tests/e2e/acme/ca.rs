@@ -153,6 +153,8 @@ impl Ca {
     /// Whether Pebble itself provides renewal information.
     pub(crate) fn has_renewal_info(&self) -> bool {
         let api = Connection::open(self.pebble.address, &GATEWAY.to_string(), &self.api_client);
-        api.unwrap().get("/dir").unwrap().1.contains("renewalInfo")
+        let (status, directory) = api.unwrap().get("/dir").unwrap();
+        assert_eq!(status, 200, "{directory}");
+        directory.contains("renewalInfo")
     }
 }

@@ -58,7 +58,9 @@ impl Connection {
 
     /// Returns the status and body. The response must have a `Content-Length`.
     pub(crate) fn get(&mut self, path: &str) -> io::Result<(u16, String)> {
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.name);
+        // Pebble rejects requests without `User-Agent`.
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: test\r\n\r\n", self.name);
         self.stream.write_all(request.as_bytes())?;
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {

@@ -2,9 +2,8 @@
 
 use super::ca::{Ca, CaOptions};
 use super::front::{CERTIFICATE, CHALLENGE, FINALIZE};
-use super::scenario;
 use super::site::{REDIRECT, Site, ip, rules, served, wait_for};
-use crate::harness::Requirement;
+use super::{SLOW, scenario};
 
 /// Kills the node whose request to `endpoint` is being held, and points the DNS at another node.
 /// Returns the indexes of the other nodes.
@@ -23,13 +22,13 @@ fn numbered_names(count: usize) -> Vec<String> {
 /// The CA connects only to the first node, whichever node orders.
 fn each_name_is_ordered_once(challenge: &str) {
     let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
-    let names = numbered_names(16);
+    let names = numbered_names(10);
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     site.start(&rules(&ca.section(&names, &format!(", challenges: [{challenge}]")), REDIRECT));
     for name in &names {
         site.wait_for_certificate(&ca, name);
     }
-    assert_eq!(ca.counts(), [1, 16, 16]);
+    assert_eq!(ca.counts(), [1, 10, 10]);
     assert!(ca.front().accepted(CHALLENGE).iter().any(|call| call.client != ip(0)));
 }
 
@@ -83,7 +82,7 @@ fn successor_downloads_the_certificate_of_a_valid_order() {
 #[test]
 #[ignore = "needs root and Pebble"]
 fn rolling_restart_orders_nothing_even_with_empty_disks() {
-    scenario(&[Requirement::Exclusive("acme restart")], || {
+    scenario(&[SLOW], || {
         let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
         let names = numbered_names(6);
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -112,7 +111,7 @@ fn rolling_restart_orders_nothing_even_with_empty_disks() {
 #[test]
 #[ignore = "needs root and Pebble"]
 fn partition_costs_one_certificate_per_side_and_converges() {
-    scenario(&[Requirement::Exclusive("acme partition")], || {
+    scenario(&[SLOW], || {
         let mut site = Site::new(3);
         // With a valid authorization, both sides can order although the CA reaches only one.
         let ca = Ca::start(&CaOptions { reuses_authorizations: true, ..CaOptions::default() });

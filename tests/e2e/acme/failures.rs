@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::ca::{Ca, CaOptions};
 use super::front::{Action, CHALLENGE, FINALIZE, NEW_ACCOUNT, NEW_ORDER, ORDER};
-use super::scenario;
 use super::site::{REDIRECT, Site, TIMEOUT, rules, served, wait_for};
-use crate::harness::Requirement;
+use super::{SLOW, scenario};
 use crate::harness::certs::Certs;
 
 /// Responds to the request to `endpoint` with this zero-based index, and forwards all others.
@@ -50,7 +49,7 @@ fn unreachable_ca_is_retried_and_a_failed_renewal_keeps_the_certificate() {
 #[test]
 #[ignore = "needs root and Pebble"]
 fn retry_after_applies_per_name_across_nodes_and_restarts() {
-    scenario(&[Requirement::Exclusive("acme rate limit")], || {
+    scenario(&[SLOW], || {
         let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
         let limited =
             |seconds| Action::problem(429, "rateLimited", "Too many certificates", seconds);

@@ -26,6 +26,9 @@ const REQUIREMENTS: [Requirement; 4] = [
     Requirement::Tool("pebble-challtestsrv", "pebble"),
 ];
 
+/// Tests that mostly wait run one at a time, alongside the others.
+const SLOW: Requirement = Requirement::Exclusive("slow ACME tests");
+
 /// Runs `test` in new namespaces, unless a requirement is missing.
 fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
     let Some(_permit) = acquire_permit(&[&REQUIREMENTS, extra].concat()) else { return };

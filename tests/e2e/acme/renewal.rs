@@ -70,7 +70,7 @@ fn sixty_second_certificates_are_renewed_under_load_and_a_removed_name_is_not() 
 #[test]
 #[ignore = "needs root and Pebble"]
 fn renewal_follows_the_window_of_the_ca_and_recovers_from_already_replaced() {
-    scenario(&[Requirement::Exclusive("acme window")], || {
+    scenario(&[], || {
         let mut site = Site::new(1);
         let options =
             CaOptions { lifetime: 600, extensions: Extensions::Mocked, ..CaOptions::default() };
