@@ -35,6 +35,9 @@ pub enum SignInError {
     /// A `&` in the client's URL would end the parameter.
     #[error("`{{path}}`, `{{query}}` and nginx variables are not supported here")]
     Unescaped,
+    /// Routes with different `path_regex` groups can share one `auth` section.
+    #[error("regex captures such as `{{1}}` are not supported here")]
+    Capture,
 }
 
 impl SignInUrl {
@@ -53,7 +56,11 @@ impl SignInUrl {
             }
             Some(_) => return Err(SignInError::MisplacedUrl),
         };
-        Ok(SignInUrl { text: text.to_owned(), start: Template::parse_redirect(start)?, end })
+        let start = Template::parse_redirect(start)?;
+        if end.iter().chain([&start]).any(|template| template.max_group() > 0) {
+            return Err(SignInError::Capture);
+        }
+        Ok(SignInUrl { text: text.to_owned(), start, end })
     }
 
     /// The URL as it was configured.
@@ -131,6 +138,7 @@ mod tests {
             "/?rd={path}{query}",
             "/?rd=$request_uri",
             "/?rd={url}{typo}",
+            "/?rd={url}{1}",
             "login.example.com",
         ] {
             assert!(SignInUrl::parse(invalid).is_err(), "{invalid}");
