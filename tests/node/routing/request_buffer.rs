@@ -174,7 +174,9 @@ async fn retry_sends_the_whole_buffered_body() {
     let failing = Backend::start(|stream| async move {
         let mut stream = BufReader::new(stream);
         read_head(&mut stream).await;
-        let _ = stream.write_all(b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n").await;
+        let _ = stream
+            .write_all(b"HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+            .await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
     });
     let closing = Backend::start(|stream| async move {

@@ -16,7 +16,8 @@ fn item_keys(keys: &'static [Key], name: &str) -> &'static [Key] {
 
 #[test]
 fn rule_accepts_every_route_policy_key() {
-    const ROUTE_ONLY_KEYS: [&str; 4] = ["match", "groups", "redirect", "respond"];
+    const ROUTE_ONLY_KEYS: [&str; 7] =
+        ["match", "groups", "redirect", "respond", "rewrite", "use_limits", "cost"];
     let rule = item_keys(File::KEYS, "rules");
     let missing = item_keys(rule, "routes").iter().map(|key| key.name);
     let missing: Vec<_> =
