@@ -78,7 +78,7 @@ impl Checker {
             }
         }
         match kind {
-            Kind::List(item) if item.is_keyed_by_secret() => match keyed_list::items(node) {
+            Kind::List(item) if item.is_keyed_by_secret() => match keyed_list::items(item, node) {
                 Ok(items) => Some(self.items(item, &items, field)),
                 Err(problem) => self.reject(node, field, problem),
             },

@@ -4,10 +4,8 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::instance::Node;
-use super::peer_calls::PeerQuery;
+use super::peer_calls::{BucketId, PeerQuery};
 use crate::admin::api_types::{MissingNode, NodeResponses};
 use crate::admin::commands::CommandError;
 use crate::admin::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsage};
@@ -19,14 +17,6 @@ use crate::traffic::{LimitScope, Limiter};
 
 /// Maximum number of buckets in one query, so that it fits `MAX_QUERY_SIZE`.
 const BUCKETS_PER_QUERY: usize = 48;
-
-/// A key in a limit. The field names are a wire format.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct BucketId {
-    /// The ID of the limit itself, even if the key has an override.
-    limit: LimitId,
-    key: KeyHash,
-}
 
 /// A bucket that a request names.
 struct NamedBucket {

@@ -14,12 +14,11 @@ use tokio::sync::mpsc::Receiver;
 
 use super::admin_view::AdminView;
 use super::instance::Node;
-use super::key_usage::BucketId;
 use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::explain_query::ExplainQuery;
 use crate::admin::{NodeApi, View};
-use crate::base::time;
+use crate::base::{KeyHash, LimitId, time};
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
 use crate::cluster::purges::PurgeRange;
 use crate::cluster::{CallError, PeerRequest, PeerResponse};
@@ -61,6 +60,14 @@ pub(super) enum PeerQuery {
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
     SharedConfig,
+}
+
+/// A key in a rate limit. The field names are a wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct BucketId {
+    /// The ID of the limit itself, even if the key has an override.
+    pub(super) limit: LimitId,
+    pub(super) key: KeyHash,
 }
 
 /// The response envelope. The variant names are a wire format.

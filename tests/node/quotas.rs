@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::support::TEST_TIMEOUT;
-use crate::world::{TestNode, unique_host, wait_until, web_rule};
+use crate::support::backend::Backend;
+use crate::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 
 const ROUTES: &str = "routes: [{ name: export, match: { path: /export }, cost: 4, respond: 200 }, \
                       { name: all, respond: 200 }]";
@@ -177,7 +178,6 @@ async fn shared_limit_counts_only_the_routes_that_use_it() {
     assert_eq!(admitted(&nodes, "/b", "k", 4).await, 2);
     assert_eq!(admitted(&nodes, "/a", "k", 4).await, 1);
     assert_eq!(admitted(&nodes, "/", "k", 9).await, 9);
-    assert_eq!(status(&nodes[0], "/a;x", "X-Api-Key: k").await, 400, "the limit cannot be evaded");
     nodes[0].reload(&web_rule(nodes[0].host, &rule(7))).await;
     let usage = key_usage(&nodes[0], KeyAction::Show, "k", Some("web#search")).await;
     assert_eq!((usage.limits[0].used, usage.limits[0].remaining), (5, 2));
@@ -187,12 +187,23 @@ async fn shared_limit_counts_only_the_routes_that_use_it() {
 async fn rejected_expensive_request_takes_nothing() {
     let nodes = [start(&api_rule("limit: 10, overrides: { small: 3 }")).await];
     assert_eq!(admitted(&nodes, "/export", "k", 5).await, 2);
-    assert_eq!(
-        status(&nodes[0], "/export;x", "X-Api-Key: k").await,
-        400,
-        "the cost cannot be evaded"
-    );
     assert_eq!(admitted(&nodes, "/", "k", 5).await, 2);
     assert_eq!(admitted(&nodes, "/export", "small", 2).await, 0);
     assert_eq!(admitted(&nodes, "/", "small", 5).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ambiguous_path_evades_neither_a_cost_nor_a_shared_limit() {
+    let backend = Backend::echo().await;
+    let backends = backends_yaml(&[&backend]);
+    let rule = format!(
+        "protocol: http, {backends}, rate_limit: {{ limit: 9, window: 1h }}, \
+         shared_limits: {{ search: {{ limit: 5, window: 1h }} }}, \
+         routes: [{{ name: a, match: {{ path: /a }}, use_limits: search, {backends} }}, \
+         {{ name: b, match: {{ path: /b }}, cost: 2, {backends} }}]"
+    );
+    let node = start(&rule).await;
+    for target in ["/a;x", "/b;x"] {
+        assert_eq!(status(&node, target, "A: b").await, 400, "{target}");
+    }
 }

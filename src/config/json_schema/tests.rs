@@ -39,6 +39,9 @@ fn description<'a>(root: &'a Value, path: &[&str]) -> &'a str {
             return child(root, root.pointer(&reference[1..])?, key);
         }
         let mut forms = schema["anyOf"].as_array().into_iter().flatten();
+        if let Some(items) = schema.get("items") {
+            return child(root, items, key);
+        }
         schema["properties"].get(key).or_else(|| forms.find_map(|form| child(root, form, key)))
     }
     let property = path.iter().try_fold(root, |schema, key| child(root, schema, key));

@@ -4,25 +4,27 @@
 //! appear in errors, logs and lists of changes. As values they are redacted like any other secret.
 //! For the same reason, no error in this file quotes its input.
 
+use super::has_section_key;
 use crate::config::error::Problem;
 use crate::config::guard::has_text;
+use crate::config::schema::Kind;
 use crate::config::yaml::{SpannedNode, Value};
 
 const HINT: &str = "write `KEY: { limit: 1000 }` or `KEY: { exempt: true }`";
 
-/// The items of `node`, which is a mapping by key or a list.
-pub(super) fn items(node: &SpannedNode) -> Result<Vec<SpannedNode>, Problem> {
+/// The items of `node`, which is a mapping by key or a list of sections of `kind`.
+pub(super) fn items(kind: &Kind, node: &SpannedNode) -> Result<Vec<SpannedNode>, Problem> {
     match &node.value {
         Value::Map(pairs) => Ok(pairs.iter().map(|(key, value)| from_pair(key, value)).collect()),
-        Value::List(items) => Ok(items.iter().map(from_item).collect()),
+        Value::List(items) => Ok(items.iter().map(|item| from_item(kind, item)).collect()),
         _ => Err(Problem::new("is not a mapping", HINT)),
     }
 }
 
-fn from_item(item: &SpannedNode) -> SpannedNode {
+fn from_item(kind: &Kind, item: &SpannedNode) -> SpannedNode {
     let Value::Map(pairs) = &item.value else { return invalid(item) };
     match &pairs[..] {
-        _ if pairs.iter().any(|(name, _)| has_text(name, "key")) => item.clone(),
+        _ if has_section_key(kind, pairs) => item.clone(),
         [(key, value)] if matches!(value.value, Value::Map(_)) => from_pair(key, value),
         _ => invalid(item),
     }

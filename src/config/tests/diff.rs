@@ -39,6 +39,7 @@ fn two_values(site: &KeySite) -> Option<[String; 2]> {
         Kind::Rate | Kind::Ratio => ["7", "8"],
         Kind::Words([Word::Name(first), Word::Name(second), ..]) => [*first, *second],
         Kind::Pairs(..) | Kind::PairsOfMore(..) => ["{ a: b }", "{ a: c }"],
+        Kind::Map(_, Kind::Section(_)) => ["{ a: { limit: 7 } }", "{ a: { limit: 8 } }"],
         Kind::Map(..) => ["{ 503: a.html }", "{ 503: b.html }"],
         _ if site.key.name == "allow_methods" => ["[]", "TRACE"],
         _ => {

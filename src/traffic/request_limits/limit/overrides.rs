@@ -4,17 +4,24 @@
 //! this quota. To the cluster, a tier is an ordinary limit. It therefore has the same guarantees,
 //! and an owner needs no knowledge of the overrides. If a reload moves a key to another tier, its
 //! usage is copied there.
+//!
+//! A tier that loses its last key is **retired**, and is kept until its buckets have refilled. If
+//! its quota returns, it continues its cumulative totals. A new limiter would start with much higher
+//! totals, and owners that compare them would count the earlier usage twice.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::RequestLimit;
 use crate::base::LimitId;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::{Algorithm, ClockOrigin, LimitPlan, Limiter, Quota};
+
+/// Maximum number of retired tiers of one limit.
+const MAX_RETIRED_TIERS: usize = 1000;
 
 /// The validated overrides of one limit.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +67,8 @@ pub struct OverrideQuota {
 
 /// The overrides of a running limit.
 pub(super) struct Overrides {
-    plan: Arc<OverridePlan>,
+    /// `None` if only retired tiers are left.
+    plan: Option<Arc<OverridePlan>>,
     /// The limiter for all other keys.
     base: Arc<Limiter>,
     /// The index in `tiers` for each key hash, or `None` if the key is exempt.
@@ -69,9 +77,11 @@ pub(super) struct Overrides {
 }
 
 /// The limiter for the keys that have one quota.
+#[derive(Clone)]
 struct Tier {
     limiter: Arc<Limiter>,
     quota: Arc<OverrideQuota>,
+    retired_at: Option<Instant>,
 }
 
 impl fmt::Debug for KeyOverride {
@@ -103,16 +113,17 @@ impl RequestLimit {
         plan: Option<&Arc<OverridePlan>>,
         origin: ClockOrigin,
     ) -> Arc<Self> {
-        let is_unchanged = match (&self.overrides, plan) {
-            (Some(old), Some(plan)) => Arc::ptr_eq(&old.base, self.limiter()) && old.plan == *plan,
-            (old, plan) => old.is_none() && plan.is_none(),
+        let is_unchanged = match &self.overrides {
+            Some(old) => Arc::ptr_eq(&old.base, self.limiter()) && old.plan.as_ref() == plan,
+            None => plan.is_none(),
         };
         if is_unchanged {
             return self;
         }
-        let overrides = plan.map(|plan| Arc::new(Overrides::new(&self, plan, origin)));
+        let overrides = Overrides::new(&self, plan, origin);
+        let is_needed = plan.is_some() || !overrides.tiers.is_empty();
         let mut next = RequestLimit::clone(&self);
-        next.overrides = overrides;
+        next.overrides = is_needed.then(|| Arc::new(overrides));
         next.expect_moved_keys(&self, origin);
         Arc::new(next)
     }
@@ -172,12 +183,13 @@ impl RequestLimit {
 impl Overrides {
     /// Builds the tiers for `plan`. A tier continues the state of the one with the same ID in
     /// `limit`.
-    fn new(limit: &RequestLimit, plan: &Arc<OverridePlan>, origin: ClockOrigin) -> Self {
+    fn new(limit: &RequestLimit, plan: Option<&Arc<OverridePlan>>, origin: ClockOrigin) -> Self {
         let base = limit.limiter();
-        let mut keys = HashMap::with_capacity(plan.inline.len() + plan.from_file.len());
+        let mut keys = HashMap::new();
         let mut quotas: Vec<&Arc<OverrideQuota>> = Vec::new();
         let mut indexes: HashMap<String, u32> = HashMap::new();
-        for KeyOverride { key, quota } in plan.from_file.iter().chain(&plan.inline) {
+        let entries = plan.into_iter().flat_map(|plan| plan.from_file.iter().chain(&plan.inline));
+        for KeyOverride { key, quota } in entries {
             let Some(key) = limit.key_of_text(key) else { continue };
             let index = quota.as_ref().map(|quota| {
                 *indexes.entry(quota.tier_name()).or_insert_with(|| {
@@ -199,9 +211,27 @@ impl Overrides {
                 Some(old) => Arc::new(old.succeed(plan, origin)),
                 None => Arc::new(base.for_override(plan, origin)),
             };
-            Tier { limiter, quota: Arc::clone(quota) }
+            Tier { limiter, quota: Arc::clone(quota), retired_at: None }
         };
-        let tiers = quotas.into_iter().map(tier).collect();
-        Overrides { plan: Arc::clone(plan), base: Arc::clone(base), keys, tiers }
+        let mut tiers: Vec<Tier> = quotas.into_iter().map(tier).collect();
+        let active: HashSet<LimitId> = tiers.iter().map(|tier| tier.limiter.plan().id).collect();
+        // Active tiers come first, so the most recently retired ones are kept.
+        let retired = limit.overrides.iter().flat_map(|old| &old.tiers);
+        let retired = retired.filter(|tier| !active.contains(&tier.limiter.plan().id));
+        tiers.extend(retired.filter_map(|tier| tier.retire(origin.at)).take(MAX_RETIRED_TIERS));
+        Overrides { plan: plan.cloned(), base: Arc::clone(base), keys, tiers }
+    }
+}
+
+impl Tier {
+    /// Returns this tier as a retired one, or `None` once all its buckets have refilled.
+    fn retire(&self, now: Instant) -> Option<Tier> {
+        let period = match self.quota.algorithm {
+            Algorithm::TokenBucket(Quota { rate, burst }) => burst / rate,
+            Algorithm::FixedWindow { window, .. } => window.as_secs_f64(),
+        };
+        let retired_at = self.retired_at.unwrap_or(now);
+        let is_in_use = now.saturating_duration_since(retired_at).as_secs_f64() < period;
+        is_in_use.then(|| Tier { retired_at: Some(retired_at), ..self.clone() })
     }
 }
