@@ -21,6 +21,7 @@ mod label;
 mod pattern;
 mod query_readings;
 mod rank;
+mod regex_limits;
 mod table;
 mod unreachable;
 

@@ -6,7 +6,7 @@ use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
 use super::super::query::{decode_component, parameters};
-use super::pattern::{describe_regex_error, regex_builder};
+use super::regex_limits::{describe_regex_error, regex_builder};
 
 /// Stands for the unknown value of a header that a CORS preflight announces. No request can contain
 /// it, and it satisfies every regular expression.

@@ -3,18 +3,12 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 
 use super::super::captures::CapturePatterns;
 use super::super::path::{PathError, normalize, to_comparable};
+use super::regex_limits::{describe_regex_error, regex_builder};
 use super::{Condition, HostPattern, Subject, ValueTest};
-
-/// Maximum compiled size of a regex. It is enough for any path, and makes `(a{999}){999}` a
-/// configuration error instead of an outage.
-const MAX_REGEX_SIZE: usize = 256 << 10;
-
-/// Maximum size of a regex's per-thread DFA cache, which unusual paths could fill.
-const MAX_DFA_CACHE_SIZE: usize = 64 << 10;
 
 /// The `match` of a route. Omitted conditions match every request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -224,19 +218,6 @@ impl Eq for PathRegex {}
 fn selects_by_case(regex: &str) -> bool {
     let is_uppercase = |class: &str| class.contains("A-Z") && !class.contains("a-z");
     regex.contains(":upper:") || regex.split(['[', ']']).any(is_uppercase)
-}
-
-/// The last line of `error`. The earlier lines only repeat the pattern.
-pub(super) fn describe_regex_error(error: &regex::Error) -> String {
-    let reason = error.to_string();
-    let reason = reason.lines().last().unwrap_or_default();
-    reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
-}
-
-pub(super) fn regex_builder(text: &str) -> RegexBuilder {
-    let mut builder = RegexBuilder::new(text);
-    builder.unicode(false).size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_DFA_CACHE_SIZE);
-    builder
 }
 
 /// Validates a configured path and converts it to the form in which routes compare paths.

@@ -113,8 +113,9 @@ impl Route {
             _ => settings.rewrite.as_ref().map_or(0, Rewrite::max_group),
         };
         let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
+        let url_settings = (&settings.conditions[..], settings.rewrite.as_ref());
         Ok(Route {
-            cache: cache.map(|(cache, rule)| RouteCache::new(plan, settings, cache, rule)),
+            cache: cache.map(|(cache, rule)| RouteCache::new(plan, url_settings, cache, rule)),
             rewrite: settings.rewrite.clone(),
             capture_patterns: capture_patterns(&plan.matches, max_group)?,
             request_buffer: settings.request_buffer,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::base::stable_hash;
 use crate::cache::{Caches, RouteCounters, Store};
 use crate::http::cache::storable::Defaults;
-use crate::proxy::http::filter::FilterSettings;
+use crate::http::rewrite::Rewrite;
+use crate::http::route::Condition;
 use crate::proxy::http::identity_headers::has_placeholder;
 use crate::proxy::http_plan::RoutePlan;
 
@@ -57,7 +58,7 @@ pub struct RouteCache {
 impl RouteCache {
     pub(super) fn new(
         plan: &RoutePlan,
-        filters: &FilterSettings,
+        (conditions, rewrite): (&[Condition], Option<&Rewrite>),
         settings: CacheSettings,
         rule: &RuleCache,
     ) -> Self {
@@ -75,8 +76,8 @@ impl RouteCache {
         );
         let mut relevant = format!("{relevant:?}");
         // Other routes keep the digest that nodes without these settings compute.
-        if !filters.conditions.is_empty() || filters.rewrite.is_some() {
-            relevant += &format!("{:?}", (&filters.conditions, &filters.rewrite));
+        if !conditions.is_empty() || rewrite.is_some() {
+            relevant += &format!("{:?}", (conditions, rewrite));
         }
         RouteCache {
             settings,
