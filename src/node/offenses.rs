@@ -35,6 +35,9 @@ impl Node {
         let entries: HashMap<_, _> = entries.map(|entry| (entry.id, entry)).collect();
         if let Some(entry) = entries.values().next() {
             self.end_exempt_bans(&entry.exemptions);
+        } else if !plan.trusted_proxies.is_empty() {
+            // A ban persists after its entry is removed.
+            self.end_exempt_bans(&Exemptions::from_iter(plan.trusted_proxies.iter().copied()));
         }
         let mut counters = self.auto_bans.counters.lock();
         counters.retain(|id, _| entries.contains_key(id));

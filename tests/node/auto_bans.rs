@@ -9,11 +9,13 @@ use tidegate::node::ReloadOutcome;
 
 use crate::cluster::start_three_nodes;
 use crate::overrides::run_command;
-use crate::raw_http::{send, status};
+use crate::raw_http::{http_backend, send, status};
 use crate::world::{TestNode, unique_host, wait_until, web_rule};
 
 const ROUTES: &str = "protocol: http, routes: [{ match: { path: /ok }, respond: 200 }, \
                       { match: { path: /login }, respond: 401 }]";
+
+const UNAUTHORIZED: &str = "HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n";
 
 /// The keys of a rule that bans after three 401 or 404 responses.
 fn rule(keys: &str) -> String {
@@ -151,6 +153,86 @@ async fn route_entries_count_rejections_and_wrong_passwords_but_not_challenges()
     }
     wait_for_ban(&node, 4).await;
     assert_eq!(banned(&node).await, ["127.0.0.3", "127.0.0.4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_entry_cannot_be_evaded_by_respelling_the_path() {
+    let backend = http_backend(|_| UNAUTHORIZED.to_owned()).await;
+    let app = format!("backends: [\"{}\"]", backend.address);
+    let ban = "auto_ban: { status: 401, count: 100, window: 1h, duration: 1h },";
+    // A rule's entry counts every spelling.
+    for (on_rule, on_route, expected) in [(ban, "", 401), ("", ban, 400)] {
+        let keys = format!(
+            "protocol: http, {app}, {on_rule} \
+             routes: [{{ match: {{ path: /login }}, {on_route} {app} }}]"
+        );
+        let node = start("", &keys).await;
+        for path in ["/login/", "/LOGIN", "/login;x"] {
+            assert_eq!(get(&node, 2, path).await, expected, "{path} {keys}");
+        }
+        for path in ["/login", "/OTHER;x"] {
+            assert_eq!(get(&node, 2, path).await, 401, "{path} {keys}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sign_in_redirect_counts_as_401_if_the_request_has_credentials() {
+    let service = http_backend(|_| UNAUTHORIZED.to_owned()).await;
+    let keys = format!(
+        "protocol: http, auto_ban: {{ status: 401, count: 2, window: 1h, duration: 1h }}, \
+         routes: [{{ match: {{ path: /ok }}, respond: 200 }}, {{ match: {{ path: /app }}, \
+         auth: {{ forward: \"http://{}/\", sign_in: /start }}, respond: 200 }}]",
+        service.address
+    );
+    let node = start("", &keys).await;
+    for (client, headers) in [(2, &[][..]), (3, &["Authorization: Bearer wrong"])] {
+        for _ in 0..2 {
+            assert_eq!(status(&send(&node, client, "GET /app", headers).await), 302);
+        }
+    }
+    wait_for_ban(&node, 3).await;
+    assert_eq!(banned(&node).await, ["127.0.0.3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejections_by_a_rule_wide_limit_do_not_count() {
+    let keys = "protocol: http, \
+                auto_ban: { status: [401, 429], count: 3, window: 1h, duration: 1h }, routes: [\
+                { match: { path: /ok }, respond: 200 }, { match: { path: /login }, respond: 401 }, \
+                { match: { path: /api }, respond: 200, \
+                  rate_limit: { key: rule, limit: 1, window: 1d } }]";
+    let node = start("", keys).await;
+    assert_eq!(get(&node, 2, "/api").await, 200);
+    for _ in 0..3 {
+        assert_eq!(get(&node, 3, "/api").await, 429);
+    }
+    ban_sentinel(&node).await;
+    assert_eq!(banned(&node).await, ["127.0.0.99"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trusting_a_proxy_ends_its_ban_when_the_last_entry_is_removed() {
+    let node = start("", &rule("duration: 1h")).await;
+    fail_logins(&node, 2, 3).await;
+    ban_sentinel(&node).await;
+    wait_for_ban(&node, 2).await;
+    let config = format!("trusted_proxies: [127.0.0.2/32]\n{}", web_rule(node.host, ROUTES));
+    assert_eq!(node.reload(&config).await, ReloadOutcome::Applied);
+    wait_for_admission(&node, 2).await;
+    assert_eq!(banned(&node).await, ["127.0.0.99"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ban_is_a_grpc_status_only_for_post() {
+    let node = start("trusted_proxies: [127.0.0.2/32]", &rule("duration: 1h")).await;
+    ban_sentinel(&node).await;
+    let headers = ["X-Forwarded-For: 127.0.0.99", "Content-Type: application/grpc"];
+    for (request, expected) in [("GET /ok", 403), ("HEAD /ok", 403), ("POST /ok", 200)] {
+        let response = send(&node, 2, request, &headers).await;
+        assert_eq!(status(&response), expected, "{response}");
+        assert_eq!(response.contains("grpc-status: 7"), expected == 200, "{response}");
+    }
 }
 
 #[test]

@@ -50,6 +50,7 @@ async fn other_statuses_and_clients_are_not_redirected() {
         ("GET /", &["Sec-Fetch-Mode: cors"], 401),
         ("GET /", &["Accept: application/json, */*"], 401),
         ("GET /", &["Connection: upgrade", "Upgrade: websocket"], 401),
+        ("GET /", &["Content-Type: application/grpc"], 401),
         ("GET /api", &[], 401),
         ("GET /start?rd=x", &[], 401),
     ] {

@@ -14,6 +14,8 @@ pub(super) struct ProxyError {
     pub(super) reason: RequestReason,
     /// The value of `Retry-After`, in seconds.
     pub(super) retry_after: Option<u32>,
+    /// A rate limit that counts all clients together rejected the request.
+    pub(super) is_rule_wide: bool,
 }
 
 impl ProxyError {
@@ -31,7 +33,7 @@ impl ProxyError {
     pub(super) const UNPROCESSED: Self = Self::new(502, Side::Upstream, RequestReason::Unprocessed);
 
     const fn new(status: u16, side: Side, reason: RequestReason) -> Self {
-        ProxyError { status, side, reason, retry_after: None }
+        ProxyError { status, side, reason, retry_after: None, is_rule_wide: false }
     }
 
     /// An error that the client caused.

@@ -127,6 +127,8 @@ pub(super) struct RuleFilters {
     /// Whether any route of the rule matches on `Origin`.
     matches_origin: bool,
     pub(super) cache: Option<RuleCache>,
+    /// The number of `auto_ban` entries that every route inherits.
+    pub(super) auto_ban_count: usize,
 }
 
 impl RuleFilters {
@@ -143,6 +145,7 @@ impl RuleFilters {
             preflights: Preflights::new(plan, settings),
             matches_origin,
             cache,
+            auto_ban_count: settings.rule.auto_bans.len(),
         }
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct BufferedResponse {
     pub(super) fields: HeaderList,
     /// `None` if the headers indicate that no body follows.
     pub(super) body: Option<Vec<u8>>,
+    /// The response is a sign-in redirect that replaced the 401 for a request with `Authorization`.
+    pub(super) hides_failed_login: bool,
 }
 
 impl Reply {

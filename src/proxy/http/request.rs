@@ -202,6 +202,13 @@ impl Request {
         self.is_idempotent && self.body.as_ref().is_none_or(RequestBody::is_received)
     }
 
+    /// The gRPC call, if local errors are sent as gRPC statuses. gRPC calls use POST. Another proxy's
+    /// auth subrequest is a GET that may have its client's `Content-Type`, and the 200 of a gRPC
+    /// error would admit that client.
+    pub(super) fn grpc_post(&self) -> Option<&GrpcCall> {
+        self.grpc.as_ref().filter(|_| self.head.method() == "POST")
+    }
+
     /// The user that the basic auth credentials name.
     pub(super) fn user(&self) -> Option<&str> {
         Some(self.auth.as_ref()?.credentials.as_ref()?.user())

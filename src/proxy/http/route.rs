@@ -136,7 +136,7 @@ impl Route {
                 StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)
                     .with_session_cookie(settings.session_cookie.clone())
             }),
-            protections: Protection::for_route(plan, &parts.limits, &settings.quotas),
+            protections: Protection::for_route(plan, &parts.limits, settings, rule_filters),
             matches_delimiter: matches_delimiter(&plan.matches),
             // A connection that starts with a PROXY header is for a single client.
             keeps_connections: options.reuse_backends

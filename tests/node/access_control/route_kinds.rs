@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::client::{Client, SOURCE, VERSIONS, Version, connect};
+use super::client::{Client, SOURCE, VERSIONS, connect};
 use super::{SECRET_HASH, http_rule};
 use crate::certificates::self_signed;
 use crate::support::backend::Backend;
@@ -46,10 +46,8 @@ async fn http_settings_cover_every_route_action_and_request_kind() {
                     let headers = [kind, &[("x-forwarded-for", "192.0.2.7")]].concat();
                     let mut client = Client::plain(version, node.address(8001)).await;
                     let actual = client.get("/", &headers).await;
-                    // gRPC reports the rejection in `grpc-status`; the backend count covers it.
-                    if (version, kind) != (Version::Http2, GRPC) {
-                        assert_eq!(actual, Some(status), "{kind:?} {config}");
-                    }
+                    // Only a POST would get the rejection as a gRPC status.
+                    assert_eq!(actual, Some(status), "{kind:?} {config}");
                 }
             }
         }

@@ -3,6 +3,7 @@
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::site::{Site, VERSIONS};
+use crate::raw_http::http_backend;
 use crate::support::backend::Backend;
 
 const RESPONSES: [&str; 4] = [
@@ -41,5 +42,24 @@ async fn responses_are_normalized_and_requests_stay_strict() {
         ] {
             assert!(site.exchange(request).await.starts_with("HTTP/1.1 400"), "{request:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn bare_line_feed_in_an_interim_response_prevents_connection_reuse() {
+    for (line_end, connections) in [("\r\n", 1), ("\n", 2)] {
+        let backend = http_backend(move |_| {
+            format!(
+                "HTTP/1.1 103 Early Hints\r\nLink: </a>{line_end}Link: </b>\r\n\r\n\
+                 HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+            )
+        });
+        let site = Site::with_backend(backend.await, "APP").await;
+        // One client connection keeps both requests on the same worker, and so in the same pool.
+        let requests = "GET / HTTP/1.1\r\nHost: a\r\n\r\n\
+                        GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+        let text = site.exchange(requests).await;
+        assert_eq!(text.matches("HTTP/1.1 200").count(), 2, "{text}");
+        assert_eq!(site.backend.connections(), connections, "{line_end:?}");
     }
 }

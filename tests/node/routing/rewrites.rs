@@ -102,3 +102,26 @@ async fn cached_responses_are_mapped_once_and_invalidated_by_their_public_url() 
     site.request(Version::Http1, "POST /app/new", "put-location: /a").await;
     assert!(!is_hit().await);
 }
+
+#[tokio::test]
+async fn rewrites_and_captures_cannot_bypass_a_protected_route() {
+    for (keys, expected) in [
+        ("rewrite: '/{1}'", "/b%2Fc"),
+        ("rewrite: '/v2{path}'", "/v2/app/b%2Fc"),
+        ("request_headers: { set: { x-path: '/{1}' } }", "/app/b%2Fc"),
+    ] {
+        let site = Site::start(&format!(
+            "routes: [{{ name: admin, match: {{ path_regex: '^/app/admin/' }}, respond: 403 }}, \
+             {{ name: app, match: {{ path_regex: '^/app/(.*)$' }}, {keys}, APP }}], APP"
+        ))
+        .await;
+        for version in VERSIONS {
+            for target in ["/app/a%2Fb/../admin%2Fusers", "/app/z/../admin;x/;/../users"] {
+                let reply = site.request(version, &format!("GET {target}"), "").await;
+                assert_eq!(reply.status, 400, "{version:?} {keys} {target}");
+            }
+            let reply = site.request(version, "GET /app/a/../b%2Fc", "").await;
+            assert_eq!(reply.header("got-target"), expected, "{version:?} {keys}");
+        }
+    }
+}

@@ -144,8 +144,8 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
         assert_eq!(response.head.headers().get_all("set-cookie").iter().count(), 2, "{status}");
     }
     for path in ["/503", "/denied"] {
-        let response =
-            http1.request(&get_request(path, "Content-Type: application/grpc\r\n")).await;
+        let call = get_request(path, "Content-Type: application/grpc\r\nContent-Length: 0\r\n");
+        let response = http1.request(&call.replacen("GET", "POST", 1)).await;
         assert!(response.contains("grpc-status: ") && response.contains(COOKIES), "{response}");
     }
 }

@@ -153,6 +153,7 @@ impl Subrequest<'_> {
                 reason_phrase: head.reason.to_owned(),
                 fields: head.fields.iter().copied().collect(),
                 body: (head.body != Framing::None).then(Vec::new),
+                hides_failed_login: false,
             }));
         }
         let plan = self.auth.plan;

@@ -40,6 +40,8 @@ struct HeadWait {
     /// The timer is set to `per_try_timeout` rather than `first_byte_timeout`.
     has_attempt_timeout: bool,
     has_interim: bool,
+    /// See [`BackendConnection::must_close`].
+    must_close: bool,
     watches_client: bool,
 }
 
@@ -86,7 +88,10 @@ impl<C: Caller> Fetch<'_, C> {
             }
             self.poll_response_head(cx, &mut attempt, &mut wait)
         });
-        let AcceptedHead { status, received_at, reuse, finishes_upload, body } = accepted.await?;
+        let accepted = accepted.await;
+        // This also applies after an error, because a retry may set the connection aside.
+        connection.must_close |= wait.must_close;
+        let AcceptedHead { status, received_at, reuse, finishes_upload, body } = accepted?;
 
         let timing = ResponseTiming {
             status,
@@ -150,6 +155,7 @@ impl<C: Caller> Fetch<'_, C> {
             may_retry: plan.is_some(),
             has_attempt_timeout: attempt_timeout.is_some(),
             has_interim: false,
+            must_close: false,
             watches_client: true,
         }
     }
@@ -214,6 +220,7 @@ impl<C: Caller> Fetch<'_, C> {
                 may_retry: wait.may_retry,
             };
             let polled = poll_response(cx, attempt.backend, is_head, &limits, |cx, head, body| {
+                wait.must_close |= head.status < 200 && !head.keep_alive;
                 self.handle_head(cx, head, body, progress)
             });
             let error = match polled {

@@ -43,6 +43,7 @@ impl<C: Caller> Fetch<'_, C> {
             is_reused: reused,
             is_repeatable: self.caller.request().is_repeatable,
             has_response: false,
+            must_close: false,
             measures_latency: false,
             started_at: connected_at.checked_sub(connect).unwrap_or(connected_at),
             connected_at,

@@ -88,11 +88,11 @@ impl<C: Caller> Fetch<'_, C> {
     /// the worker's idle pool, unless an NTLM or Negotiate login reserves it for this client.
     fn release_connection(&self, connection: BackendConnection, reuse: ReuseInfo, now: Instant) {
         let request = self.caller.request();
-        let BackendConnection { mut backend, lease, upload, .. } = connection;
+        let BackendConnection { mut backend, lease, upload, must_close, .. } = connection;
         let connections = request.connections;
         let may_keep =
             upload.is_complete && (connections.private_scope.is_some() || connections.may_reuse);
-        if !may_keep || reuse.idle_seconds == 0 || !backend.is_reusable(false) {
+        if !may_keep || must_close || reuse.idle_seconds == 0 || !backend.is_reusable(false) {
             return;
         }
         let Some((stream, _)) = backend.into_connection() else { return };

@@ -89,6 +89,8 @@ pub(super) struct BackendConnection {
     pub(super) is_repeatable: bool,
     /// The response has arrived and is unread.
     pub(super) has_response: bool,
+    /// An interim response ruled out reuse, for example with a bare line feed.
+    pub(super) must_close: bool,
     /// The request was sent in one piece, so the time to the response is the backend's latency.
     pub(super) measures_latency: bool,
     /// When the backend was selected.

@@ -171,7 +171,7 @@ async fn query_auth_service(
 
 /// The reply for a denial. A gRPC client gets a status instead, with the cookies and challenges.
 fn denial_reply(mut denial: Box<BufferedResponse>, request: &mut Request) -> Reply {
-    if request.grpc.is_none() {
+    if request.grpc_post().is_none() {
         return Reply::Relayed(denial);
     }
     denial

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::proxy::http::error::RequestReason;
+use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 use crate::proxy::offenses::Offense;
 use crate::proxy::outcome::Reason;
@@ -20,12 +21,17 @@ impl AutoBanFilter {
 
     pub(super) fn on_response(&self, request: &Request, response: &Response<'_>) {
         // A ban must not prolong itself. A basic auth challenge precedes every successful login.
+        // Other clients may have exhausted a limit with `key: rule`.
         let is_harmless = response.error().is_some_and(|error| {
-            error.has_reason(Reason::Banned) || error.reason == RequestReason::AuthRequired
+            error.has_reason(Reason::Banned)
+                || error.is_rule_wide
+                || error.reason == RequestReason::AuthRequired
         });
         let Some(queue) = response.worker.offenses.get().filter(|_| !is_harmless) else { return };
         let status = match response.source {
             ResponseSource::Backend(head) => head.status,
+            // The client's headers choose between the 401 and the redirect, so both must count.
+            ResponseSource::Local(Reply::Relayed(denial)) if denial.hides_failed_login => 401,
             ResponseSource::Local(reply) => reply.outcome().0,
         };
         for plan in &self.0 {

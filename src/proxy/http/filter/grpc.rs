@@ -8,12 +8,7 @@ use super::response::Response;
 
 /// If the proxy itself fails a gRPC call, replaces the HTTP error with the matching gRPC status.
 pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
-    let (Some(call), Some(error)) = (&request.grpc, response.error()) else { return };
-    // gRPC calls use POST. Another proxy's rate limit subrequest is a GET that may have its client's
-    // `Content-Type`, and the 200 of a gRPC error would admit that client.
-    if error.has_reason(Reason::RateLimited) && request.head.method() != "POST" {
-        return;
-    }
+    let (Some(call), Some(error)) = (request.grpc_post(), response.error()) else { return };
     let status = match error.status {
         // `rate_limit.status` must not hide the cause, or make the client retry immediately.
         _ if error.has_reason(Reason::RateLimited) => 429,

@@ -19,7 +19,7 @@ use crate::proxy::outcome::Reason;
 use crate::traffic::request_limits::{
     LimitExceeded, OverridePlan, RemainingQuota, RequestLimitPlan, RequestLimits, ShadowRejections,
 };
-use crate::traffic::{Action, LimitSubject};
+use crate::traffic::{Action, LimitKey, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
@@ -136,7 +136,9 @@ impl RateLimitFilter {
             return ProxyError::DROPPED.into();
         }
         let seconds = u32::try_from(exceeded.retry_after_seconds()).unwrap_or(u32::MAX);
-        ProxyError::client(plan.status, Reason::RateLimited).with_retry_after(seconds).into()
+        let error = ProxyError::client(plan.status, Reason::RateLimited).with_retry_after(seconds);
+        let is_rule_wide = plan.limit.key == LimitKey::Rule && plan.value_name().is_none();
+        ProxyError { is_rule_wide, ..error }.into()
     }
 
     /// Names the shadow limits that would have rejected the request in its access log entry.

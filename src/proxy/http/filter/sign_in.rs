@@ -87,6 +87,8 @@ impl SignInUrl {
         denial.fields.retain(|name| names_equal(name, "set-cookie"));
         denial.fields.add("Location", &location);
         denial.body = Some(Vec::new());
+        denial.hides_failed_login =
+            request.head.fields().any(|field| field.name.eq_ignore_ascii_case("authorization"));
     }
 
     /// The redirect target for a request with these `values`. Returns `None` if the request is for

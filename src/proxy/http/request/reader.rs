@@ -179,8 +179,11 @@ impl RequestReader<'_> {
             request.captures = patterns.capture(&normal_path).map(Box::new);
         }
         // An auth service evaluates the path with its dot segments resolved, so the backend must
-        // not get a chance to read them as names.
+        // not get a chance to read them as names. Rewrites and captures pass on parts of the
+        // normalized path, so the ambiguity check must examine that path.
         let is_normalized = route.options.normalize_path
+            || route.rewrite.is_some()
+            || route.capture_patterns.is_some()
             || route.has_forward_auth() && path::has_dot_segments(head.path);
         let cx = HeadersContext {
             head,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use crate::proxy::http::filter::QuotaSettings;
+use crate::proxy::http::filter::{FilterSettings, RuleFilters};
 use crate::proxy::http_plan::{RouteAction, RoutePlan};
 use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{Access, AccessPlan, AuthorizationPlan};
@@ -20,6 +20,8 @@ pub(super) enum Protection {
     RateLimits(Vec<Arc<RequestLimit>>),
     /// A request takes this many tokens, which is more than one.
     Cost(u32),
+    /// The route has its own `auto_ban` entries, which count no other route's responses.
+    AutoBan,
 }
 
 impl Protection {
@@ -27,8 +29,11 @@ impl Protection {
     pub(super) fn for_route(
         plan: &RoutePlan,
         limits: &[Arc<RequestLimit>],
-        quotas: &QuotaSettings,
+        settings: &FilterSettings,
+        rule_filters: &RuleFilters,
     ) -> Vec<Protection> {
+        let quotas = &settings.quotas;
+        let has_auto_ban = settings.auto_bans.len() > rule_filters.auto_ban_count;
         let has_limits = !plan.rate_limits.is_empty() || !quotas.shared_limits.is_empty();
         let is_limited = limits.iter().any(|limit| !limit.plan().limit.shadow);
         let is_blocked = matches!(plan.action, RouteAction::Respond { status: 400.., .. });
@@ -41,6 +46,7 @@ impl Protection {
             // The rule's limits alone apply to every route, so they cannot be evaded.
             has_limits.then(|| Protection::RateLimits(limits.to_vec())),
             (is_limited && quotas.cost > 1).then_some(Protection::Cost(quotas.cost)),
+            has_auto_ban.then_some(Protection::AutoBan),
         ];
         protections.into_iter().flatten().collect()
     }
@@ -54,7 +60,7 @@ impl Protection {
         client: IpAddr,
     ) -> bool {
         match self {
-            Protection::Blocked => true,
+            Protection::Blocked | Protection::AutoBan => true,
             Protection::Access(access) => !access.allows(client),
             Protection::Auth(auth) => !other_protections
                 .iter()

@@ -25,8 +25,13 @@ async fn grpc_target_is_accepted_if_its_route_is_unambiguous() {
         ("10.0.0.1:80,10.0.0.2:80", "text/plain", "400"),
         ("%61dmin.example", "text/plain", "400"),
     ] {
-        let fields =
-            [GET[0], GET[1], (":authority", authority), GET[3], ("content-type", content_type)];
+        let fields = [
+            (":method", "POST"),
+            GET[1],
+            (":authority", authority),
+            GET[3],
+            ("content-type", content_type),
+        ];
         let mut client = RawH2Client::connect(&proxy).await;
         client.send(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &header_block(&fields))).await;
         let body = String::from_utf8(client.read_response().await.1).unwrap();
