@@ -33,7 +33,7 @@ pub enum Request {
 pub enum Response {
     /// The records that the peer manages.
     Summary {
-        /// Whether the peer runs tasks. A node that is starting or stopping does not.
+        /// Whether the peer runs tasks. A node that is shutting down does not.
         is_candidate: bool,
         /// Their versions, or `None` if the digests are equal.
         index: Option<Vec<(RecordId, Version)>>,

@@ -27,14 +27,16 @@ pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
     RenewalWindow,
 };
-pub use peers::{Candidacy, PeerTable};
+pub use peers::{Candidacy, Contact, PeerTable};
 pub use plan::{
     AcmePlan, DnsPlan, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES,
     TsigAlgorithm,
 };
 pub use record::{Backoff, Obtained, Record, RecordId, RecordKey, Registration, Renewal, Version};
 pub use replica::{Agenda, Replica};
-pub use schedule::{Settings, Validity, back_off, update_renewal};
+pub use schedule::{
+    Settings, Validity, back_off, count_early_renewals, directory_pause, update_renewal,
+};
 pub use secret::Secret;
 pub use status::{CertificateStatus, FailureStatus, OrderCounts, RenewalSource, ServedCertificate};
 pub use store::Store;

@@ -23,6 +23,9 @@ pub struct PendingOrder {
     pub url: String,
     /// The URL of the account that created the order.
     pub account_url: String,
+    /// When the order was created, in Unix milliseconds.
+    #[serde(default)]
+    pub created_ms: u64,
     /// The private key of the future certificate, as PKCS#8.
     pub key: Secret,
     /// The challenge that is being validated. `None` if the name is already authorized.

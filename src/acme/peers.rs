@@ -32,8 +32,20 @@ pub enum Candidacy {
     None,
 }
 
+/// The outcome of a request to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// The peer sent a response.
+    Responded,
+    /// The process has exited, or its version has no ACME support.
+    Absent,
+    /// The peer may respond later.
+    Unresponsive,
+}
+
 #[derive(Debug, Default)]
 struct Peer {
+    has_support: bool,
     candidacy: Candidacy,
     compared_at: Option<Instant>,
     unresponsive_since: Option<Instant>,
@@ -56,10 +68,17 @@ impl PeerTable {
         live.iter().copied().filter(is_due).collect()
     }
 
-    /// Records whether `peer` has responded to a request.
-    pub fn record_contact(&mut self, peer: Actor, has_responded: bool, now: Instant) {
-        let since = &mut self.peers.entry(peer).or_default().unresponsive_since;
-        *since = if has_responded { None } else { since.or(Some(now)) };
+    /// Records the outcome of a request to `peer`.
+    pub fn record_contact(&mut self, peer: Actor, contact: Contact, now: Instant) {
+        let peer = self.peers.entry(peer).or_default();
+        peer.has_support |= contact == Contact::Responded;
+        let since = peer.unresponsive_since.or(Some(now));
+        peer.unresponsive_since = since.filter(|_| contact == Contact::Unresponsive);
+    }
+
+    /// Whether `peer` has ever responded, so that its version supports ACME.
+    pub fn has_support(&self, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.has_support)
     }
 
     /// Records the end of a comparison, and its result if it had one.
@@ -132,11 +151,13 @@ mod tests {
     fn unresponsive_peer_is_skipped_after_the_grace_period_until_it_responds() {
         let (mut table, start) = (PeerTable::default(), time::now());
         let (almost, end) = (start + GRACE_PERIOD - Duration::from_secs(1), start + GRACE_PERIOD);
-        table.record_contact(peer(), false, start);
-        table.record_contact(peer(), false, almost);
+        table.record_contact(peer(), Contact::Unresponsive, start);
+        table.record_contact(peer(), Contact::Unresponsive, almost);
         assert!(table.is_candidate(peer(), RecordId(1), almost));
         assert!(!table.is_candidate(peer(), RecordId(1), end));
-        table.record_contact(peer(), true, end);
+        assert!(!table.has_support(peer()));
+        table.record_contact(peer(), Contact::Responded, end);
+        assert!(table.has_support(peer()));
         assert!(table.is_candidate(peer(), RecordId(1), end));
     }
 }

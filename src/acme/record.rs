@@ -39,6 +39,9 @@ pub struct Record {
     pub certificate: Option<Obtained>,
     /// The CA's renewal information for that certificate, once it has been requested.
     pub renewal: Option<Renewal>,
+    /// The number of consecutive certificates that were due soon after they were issued.
+    #[serde(default)]
+    pub early_renewals: u32,
     /// Whether an operator has requested a renewal.
     #[serde(default)]
     pub is_renewal_requested: bool,
@@ -88,6 +91,9 @@ pub struct Backoff {
     pub count: u32,
     /// The number of consecutive failures of this `kind`.
     pub streak: u32,
+    /// The number of failures that count against the CA's limits.
+    #[serde(default)]
+    pub slow_count: u32,
     /// The time of the latest failure.
     pub at_ms: u64,
     /// The time of the next attempt.
@@ -134,6 +140,7 @@ impl Record {
             registration: None,
             certificate: None,
             renewal: None,
+            early_renewals: 0,
             is_renewal_requested: false,
             order: None,
             backoff: None,
@@ -144,6 +151,11 @@ impl Record {
     pub fn version(&self) -> Version {
         let seniority = self.registration.as_ref().map_or(0, |r| u64::MAX - r.created_ms);
         Version([self.generation, seniority, self.updated_ms, self.writer])
+    }
+
+    /// Whether the record contains an account or a certificate.
+    pub fn has_result(&self) -> bool {
+        self.registration.is_some() || self.certificate.is_some()
     }
 
     /// Returns a copy with the changes of `edit` and a higher version.

@@ -61,8 +61,28 @@ pub(super) fn renewal_time(record: &Record, validity: Validity) -> (u64, Renewal
         None => (validity.not_after_ms - lifetime / 3, RenewalSource::Lifetime),
     };
     // Prevents a loop of orders if every new certificate is already due.
-    let earliest = record.generation.saturating_add((lifetime / 100).clamp(5 * SECOND, HOUR));
-    (time.max(earliest), source)
+    let min_age = (lifetime / 100).clamp(5 * SECOND, HOUR) << record.early_renewals.min(20);
+    (time.max(record.generation.saturating_add(min_age.min(lifetime / 2))), source)
+}
+
+/// Returns `early_renewals` for the certificate that replaces that of `record` at `now_ms`.
+pub fn count_early_renewals(record: &Record, validity: Option<Validity>, now_ms: u64) -> u32 {
+    let age = now_ms.saturating_sub(record.generation);
+    let is_early = validity.is_some_and(|validity| age < validity.lifetime() / 4);
+    if is_early && !record.is_renewal_requested {
+        record.early_renewals.saturating_add(1)
+    } else {
+        0
+    }
+}
+
+/// Returns how long all names of a CA wait after `failure`, given the number of names that are
+/// waiting for a `Retry-After`. Responses do not say whether a limit applies to one name or to the
+/// account, so the pause starts short and grows with the evidence.
+pub fn directory_pause(failure: &Failure, limited_names: usize) -> Option<u64> {
+    let max = ((10 * SECOND) << (limited_names / 8).min(10)).min(15 * MINUTE);
+    let applies = matches!(failure.kind, FailureKind::Unavailable | FailureKind::RateLimited);
+    applies.then(|| failure.retry_after.map_or(0, millis).clamp(SECOND, max))
 }
 
 /// Returns when to retry. Settings that have changed since the failure are tried immediately,
@@ -86,6 +106,7 @@ pub fn back_off(
 ) -> Backoff {
     let streak = previous.filter(|b| b.kind == failure.kind).map_or(0, |b| b.streak);
     let doubling = |first: u64, max: u64| (first << streak.min(20)).min(max);
+    let mut slow_count = previous.map_or(0, |backoff| backoff.slow_count);
     let delay = match failure.kind {
         FailureKind::Unavailable => doubling(2 * SECOND, MAX_OUTAGE_DELAY),
         FailureKind::RateLimited if failure.retry_after.is_some() => doubling(SECOND, HOUR),
@@ -93,7 +114,8 @@ pub fn back_off(
             doubling(5 * SECOND, HOUR)
         }
         FailureKind::Validation | FailureKind::Rejected | FailureKind::RateLimited => {
-            SLOW_DELAYS[(streak as usize).min(SLOW_DELAYS.len() - 1)]
+            slow_count = slow_count.saturating_add(1);
+            SLOW_DELAYS[(slow_count as usize).min(SLOW_DELAYS.len()) - 1]
         }
     };
     // A short-lived certificate needs several attempts in the last third of its lifetime.
@@ -106,6 +128,7 @@ pub fn back_off(
         message: printable(&failure.message, MAX_MESSAGE_CHARS),
         count: previous.map_or(0, |backoff| backoff.count).saturating_add(1),
         streak: streak.saturating_add(1),
+        slow_count,
         at_ms: now_ms,
         retry_at_ms: now_ms + delay.max(retry_after) + jitter,
         not_before_ms: now_ms + retry_after,

@@ -249,7 +249,7 @@ fn invalid_entries_are_reported() {
         (http(&format!("[{}]", [valid; 5].join(", "))), "at most 4"),
     ] {
         let text = web_rule(unique_host(), &format!("backends: [\"b:1\"], {keys}"));
-        let errors = tidegate::config::parse(&text, "lb.yaml", Path::new("")).err().expect(&keys);
+        let errors = tidegate::config::parse(&text, "lb.yaml", Path::new("")).expect_err(&keys);
         assert!(errors.to_string().contains(expected), "{errors}");
     }
 }

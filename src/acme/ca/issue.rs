@@ -16,10 +16,13 @@ use crate::acme::order::{
 };
 use crate::acme::plan::IssuerPlan;
 use crate::base::text::printable;
+use crate::base::time;
 use crate::net::Resolver;
 
 const CREATE: &str = "create the order";
 const FETCH: &str = "fetch the order";
+/// An older order is replaced instead of resumed, because a CA may never complete it.
+const MAX_ORDER_AGE_MS: u64 = 3_600_000;
 
 /// The state of one call to `Ca::issue`.
 pub(super) struct Issuance<'a, J> {
@@ -72,7 +75,11 @@ impl<'a, J: Journal> Issuance<'a, J> {
         result.map_err(|failure| {
             self.errors.push(failure.message);
             self.errors.retain(|error| !error.is_empty());
-            Failure { message: self.errors.join("; "), ..failure }
+            // A quick retry would repeat the failed validation, which the CA counts.
+            let is_quick = matches!(failure.kind, FailureKind::Unavailable | FailureKind::Local);
+            let is_counted = is_quick && self.has_failed_validation;
+            let kind = if is_counted { FailureKind::Validation } else { failure.kind };
+            Failure { kind, message: self.errors.join("; "), ..failure }
         })
     }
 
@@ -105,9 +112,11 @@ impl<'a, J: Journal> Issuance<'a, J> {
         }
     }
 
-    /// Returns `None` if the order belongs to another account or profile, or no longer exists.
+    /// Returns `None` if the order is too old, belongs to another account or profile, or no longer
+    /// exists.
     async fn resume(&mut self, record: PendingOrder) -> Result<Option<Attempt>, Failure> {
-        if record.account_url == self.account.id() {
+        let is_recent = time::unix_ms().saturating_sub(record.created_ms) < MAX_ORDER_AGE_MS;
+        if is_recent && record.account_url == self.account.id() {
             match self.account.order(record.url.clone()).await.map_err(|e| failed(FETCH, e)) {
                 Ok(mut order) => {
                     let (wanted, actual) = (&self.issuer.profile, &order.state().profile);
@@ -149,6 +158,7 @@ impl<'a, J: Journal> Issuance<'a, J> {
         let record = PendingOrder {
             url: order.url().to_owned(),
             account_url: self.account.id().to_owned(),
+            created_ms: time::unix_ms(),
             key: generate_key()?,
             challenge: None,
         };
@@ -191,7 +201,9 @@ impl<'a, J: Journal> Issuance<'a, J> {
             return Err(Failure::new(FailureKind::Rejected, message));
         }
         let chain = order.certificate().await;
-        let chain = chain.map_err(|e| failed("download the certificate", e))?.unwrap_or_default();
+        let chain = chain
+            .map_err(|e| keep_order(failed("download the certificate", e)))?
+            .unwrap_or_default();
         check_chain(&chain, &record.key)?;
         let challenge = record.challenge.as_ref().map(|challenge| challenge.kind);
         let challenge = challenge.or(self.previous.and_then(|previous| previous.challenge));
@@ -297,13 +309,25 @@ fn ignore_if_caused_by_replaces(error: Error) -> Result<(), Failure> {
 async fn finalize(order: &mut Order, csr: &[u8]) -> Result<(), Failure> {
     let Err(error) = order.finalize_csr(csr).await else { return Ok(()) };
     let failure = failed("finalize the order", error);
-    if failure.kind != FailureKind::Rejected {
+    if !matches!(failure.kind, FailureKind::Rejected | FailureKind::Unavailable)
+        || failure.retry_after.is_some()
+    {
         return Err(failure);
     }
-    // The CA rejects a second finalization, such as ours after the previous owner's.
     match order.refresh().await.map_err(|error| failed(FETCH, error))?.status {
+        // The CA rejects a second finalization, such as ours after the previous owner's.
         OrderStatus::Processing | OrderStatus::Valid => Ok(()),
+        // The retry needs a new order, which counts against the CA's limits.
+        OrderStatus::Invalid => Err(Failure { kind: FailureKind::Rejected, ..failure }),
         _ => Err(failure),
+    }
+}
+
+/// Makes a rejection temporary, so that an issued certificate is not discarded with its order.
+fn keep_order(failure: Failure) -> Failure {
+    match failure.kind {
+        FailureKind::Rejected => Failure { kind: FailureKind::Unavailable, ..failure },
+        _ => failure,
     }
 }
 

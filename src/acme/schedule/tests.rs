@@ -116,3 +116,37 @@ fn renewal_time_is_kept_until_the_window_moves() {
     }
     assert_eq!(update(Some(first), Ok(None)), Renewal { renew_at_ms: None, check_at_ms: DAY });
 }
+
+#[test]
+fn outage_does_not_shorten_later_validation_delays() {
+    let (failure, mut rng) =
+        (Failure::new(FailureKind::Validation, "no"), StdRng::seed_from_u64(1));
+    let outage = Failure::new(FailureKind::Unavailable, "down");
+    let outage =
+        back_off(failures(&failure, None, 9).last(), &outage, (None, SETTINGS), 0, &mut rng);
+    assert!(delay(&back_off(Some(&outage), &failure, (None, SETTINGS), 0, &mut rng)) >= 6 * HOUR);
+}
+
+#[test]
+fn certificates_that_are_always_due_are_renewed_less_and_less_often() {
+    let (mut record, mut renewals) = (record(Some(0)), 0);
+    while record.generation < 7 * DAY {
+        let (now_ms, _) = renewal_time(&record, NINETY_DAYS);
+        record.early_renewals = count_early_renewals(&record, Some(NINETY_DAYS), now_ms);
+        (record.generation, renewals) = (now_ms, renewals + 1);
+    }
+    assert_eq!(renewals, 8);
+    assert_eq!(count_early_renewals(&record, Some(NINETY_DAYS), record.generation + 60 * DAY), 0);
+}
+
+#[test]
+fn pause_of_a_directory_grows_with_the_number_of_limited_names() {
+    let limited = |seconds| Failure {
+        retry_after: Some(Duration::from_secs(seconds)),
+        ..Failure::new(FailureKind::RateLimited, "slow down")
+    };
+    let pauses = [1, 16, 1000].map(|names| directory_pause(&limited(10_800), names).unwrap());
+    assert_eq!(pauses, [10 * SECOND, 40 * SECOND, 15 * MINUTE]);
+    assert_eq!(directory_pause(&limited(3), 1000), Some(3 * SECOND));
+    assert_eq!(directory_pause(&Failure::new(FailureKind::Validation, "no"), 1000), None);
+}

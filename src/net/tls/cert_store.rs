@@ -33,7 +33,7 @@ impl CertificateStore {
     }
 
     /// Selects by exact name, then by wildcard, then the default. At each step, a certificate file
-    /// takes precedence over a managed certificate.
+    /// takes precedence over a managed certificate. Placeholders come just before the default.
     fn select(&self, hello: &ClientHello<'_>, local: Option<IpAddr>) -> Option<Arc<CertifiedKey>> {
         let index = self.0.load();
         let (files, managed) = &**index;
@@ -45,18 +45,20 @@ impl CertificateStore {
             Some(Arc::clone(selected.certified_key_at(time::unix_ms())))
         };
         let by_name = match hello.server_name().map(str::to_ascii_lowercase) {
-            None => managed.for_address(local).and_then(|slot| slot.load_full()),
+            None => managed.for_address(local).and_then(|slot| slot.current()),
             Some(name) => {
                 let suffix = name.find('.').map(|dot| &name[dot..]);
                 (files.exact.get(&name).and_then(from_files))
-                    .or_else(|| managed.exact.get(&name)?.load_full())
+                    .or_else(|| managed.exact.get(&name)?.issued())
                     .or_else(|| from_files(files.wildcard.get(suffix?)?))
-                    .or_else(|| managed.wildcard.get(suffix?)?.load_full())
+                    .or_else(|| managed.wildcard.get(suffix?)?.issued())
+                    .or_else(|| managed.exact.get(&name)?.current())
+                    .or_else(|| managed.wildcard.get(suffix?)?.current())
             }
         };
         by_name
             .or_else(|| from_files(&files.default))
-            .or_else(|| managed.default.as_ref()?.load_full())
+            .or_else(|| managed.default.as_ref()?.current())
     }
 
     /// Whether a certificate is configured for the lowercase `name`, apart from the default. Clients
@@ -218,6 +220,23 @@ mod tests {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         terminator.replace_all_certificates(files, &names);
         terminator
+    }
+
+    #[tokio::test]
+    async fn placeholder_does_not_hide_a_matching_wildcard() {
+        let managed = Arc::new(ManagedCertificates::default());
+        let names = ["a.file.test", "a.acme.test", "other.test", "*.acme.test"];
+        let (placeholder, placeholder_der) = issue_certificate(&names);
+        for name in names {
+            let key = Arc::clone(placeholder.certificate.certified_key_at(0));
+            managed.install_placeholder(name, key);
+        }
+        let ((file, file_der), wildcard) =
+            (issue_certificate(&["*.file.test"]), install(&managed, "*.acme.test"));
+        let terminator = managed_terminator(&managed, &[file], &names);
+        for (name, expected) in names.into_iter().zip([file_der, wildcard, placeholder_der]) {
+            assert_eq!(presented_certificate(&terminator, name).await, expected, "{name}");
+        }
     }
 
     #[tokio::test]

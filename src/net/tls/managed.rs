@@ -17,7 +17,26 @@ const HTTP_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 pub(super) const ACME_TLS_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// The current certificate of one name. It is empty until a certificate is installed.
-pub(super) type Slot = Arc<ArcSwapOption<CertifiedKey>>;
+pub(super) type Slot = Arc<SlotContent>;
+
+/// The certificates of one name.
+#[derive(Debug, Default)]
+pub(super) struct SlotContent {
+    issued: ArcSwapOption<CertifiedKey>,
+    placeholder: ArcSwapOption<CertifiedKey>,
+}
+
+impl SlotContent {
+    /// The certificate from the CA.
+    pub(super) fn issued(&self) -> Option<Arc<CertifiedKey>> {
+        self.issued.load_full()
+    }
+
+    /// The certificate from the CA, or else the placeholder.
+    pub(super) fn current(&self) -> Option<Arc<CertifiedKey>> {
+        self.issued().or_else(|| self.placeholder.load_full())
+    }
+}
 
 /// The managed certificates and challenge responses of all rules.
 #[derive(Default)]
@@ -40,7 +59,15 @@ impl ManagedCertificates {
     /// later.
     pub fn install(&self, name: &str, certificate: Arc<CertifiedKey>) {
         let mut slots = self.slots.lock();
-        slots.entry(name.to_owned()).or_default().store(Some(certificate));
+        slots.entry(name.to_owned()).or_default().issued.store(Some(certificate));
+    }
+
+    /// Like [`ManagedCertificates::install`], for a self-signed certificate. Any certificate that
+    /// matches the name takes precedence over it, including a wildcard.
+    pub fn install_placeholder(&self, name: &str, certificate: Arc<CertifiedKey>) {
+        let slot = self.slot(name);
+        slot.placeholder.store(Some(certificate));
+        slot.issued.store(None);
     }
 
     /// Releases the certificates of the names for which `keep` returns false. A name stays while a

@@ -5,7 +5,7 @@ use rand::RngExt as _;
 use super::context::Context;
 use super::job::Job;
 use crate::acme::message::{Request, Response};
-use crate::acme::{Entry, RecordId, Task};
+use crate::acme::{Entry, Failure, FailureKind, RecordId, Task};
 use crate::base::time;
 
 /// The range of the pause between two tasks of one record. The randomness separates nodes whose
@@ -26,8 +26,14 @@ impl Reservation {
 
     /// Runs the record's due task, unless a peer is responsible for it or has already done it.
     pub(super) async fn run(self) {
+        self.context.acme.retry_read(self.id).await;
         let Some((task, entry)) = self.claim().await else { return };
         let Some(job) = Job::new(&self.context, &entry) else { return };
+        let read_error = self.context.acme.state.lock().unreadable.get(&self.id).cloned();
+        if let Some(error) = read_error.filter(|_| !entry.record.has_result()) {
+            // The file may contain a valid certificate or account.
+            return Box::pin(job.fail(&Failure::new(FailureKind::Local, error))).await;
+        }
         let result = match task {
             Task::Register => Box::pin(job.register()).await,
             Task::Order => Box::pin(job.order()).await,
@@ -60,6 +66,7 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         let mut state = self.context.acme.state.lock();
         state.running.remove(&self.id);
-        state.paused.insert(self.id, time::unix_ms() + rand::rng().random_range(PAUSE_MS));
+        let until_ms = state.paused.entry(self.id).or_default();
+        *until_ms = (*until_ms).max(time::unix_ms() + rand::rng().random_range(PAUSE_MS));
     }
 }

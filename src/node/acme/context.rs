@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::state::Acme;
+use crate::acme::Contact;
 use crate::acme::message::{Request, Response};
 use crate::base::{Actor, NodeId, time};
 use crate::cluster::replication::channel;
@@ -72,7 +73,14 @@ impl Context {
             return Role::Detached;
         };
         let has_waited = node.cluster.as_ref().is_none_or(|cluster| {
-            let is_synced = cluster.startup_sync() == StartupSync::Complete;
+            // A node without `peers` and without an account may have lost its disk. Its former peers
+            // need some time to find it.
+            let has_account = || {
+                let state = self.acme.state.lock();
+                state.replica.managed().any(|(_, entry)| entry.record.has_result())
+            };
+            let is_synced = cluster.startup_sync() == StartupSync::Complete
+                && (cluster.members().len() > 1 || has_account());
             time::now() >= node.started + if is_synced { START_DELAY } else { ISOLATED_START_DELAY }
         });
         if *node.draining.borrow() {
@@ -106,7 +114,11 @@ impl Context {
             Err(channel::Error::Connect(e)) if e.kind() == io::ErrorKind::ConnectionRefused => {
                 Reply::Absent
             }
-            Err(channel::Error::Handshake(e)) if e.kind() != io::ErrorKind::TimedOut => {
+            // A peer with too many concurrent handshakes closes connections too.
+            Err(channel::Error::Handshake(e))
+                if e.kind() != io::ErrorKind::TimedOut
+                    && !self.acme.state.lock().peers.has_support(actor(peer)) =>
+            {
                 Reply::Absent
             }
             Err(error) => {
@@ -114,8 +126,12 @@ impl Context {
                 Reply::Unresponsive
             }
         };
-        let has_responded = !matches!(reply, Reply::Unresponsive);
-        self.acme.state.lock().peers.record_contact(actor(peer), has_responded, time::now());
+        let contact = match reply {
+            Reply::Response(_) => Contact::Responded,
+            Reply::Absent => Contact::Absent,
+            Reply::Unresponsive => Contact::Unresponsive,
+        };
+        self.acme.state.lock().peers.record_contact(actor(peer), contact, time::now());
         reply
     }
 

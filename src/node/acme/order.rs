@@ -1,19 +1,14 @@
 //! Orders a certificate or requests its renewal information, and records failures.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use super::job::Job;
 use crate::acme::{
-    Failure, FailureKind, Journal as _, LoadedCertificate, Obtained, back_off, update_renewal,
+    Failure, FailureKind, Journal as _, LoadedCertificate, Obtained, Record, back_off,
+    count_early_renewals, directory_pause, update_renewal,
 };
 use crate::base::events::EventKind;
 use crate::base::time;
-
-/// Bounds of the pause for all names of a CA that is unavailable or limits requests. The upper bound
-/// keeps a failure of one name from blocking the others.
-const MIN_DIRECTORY_PAUSE: Duration = Duration::from_secs(1);
-const MAX_DIRECTORY_PAUSE: Duration = Duration::from_secs(10);
 
 impl Job<'_> {
     pub(super) async fn order(&self) -> Result<(), Failure> {
@@ -52,7 +47,12 @@ impl Job<'_> {
         let text = format!("{node} obtained a certificate for {name}, valid until {expires}");
         acme.deps.events.tell(EventKind::CertificatesRenewed, name, text);
         let obtained = Obtained { issued, ordered_by: node.to_string() };
-        self.publish_result(|record| record.set_certificate(obtained, time::unix_ms())).await;
+        let early_renewals = count_early_renewals(record, self.entry.validity(), time::unix_ms());
+        let edit = |record: &mut Record| {
+            record.set_certificate(obtained, time::unix_ms());
+            record.early_renewals = early_renewals;
+        };
+        self.publish_result(edit).await;
         Ok(())
     }
 
@@ -106,11 +106,15 @@ impl Job<'_> {
     }
 
     fn pause_directory(&self, failure: &Failure) {
-        if matches!(failure.kind, FailureKind::Unavailable | FailureKind::RateLimited) {
-            let pause = failure.retry_after.unwrap_or_default();
-            let pause = pause.clamp(MIN_DIRECTORY_PAUSE, MAX_DIRECTORY_PAUSE);
-            let until_ms = time::unix_ms() + pause.as_millis() as u64;
-            self.context.acme.state.lock().paused.insert(self.account_id(), until_ms);
+        let (mut state, now_ms) = (self.context.acme.state.lock(), time::unix_ms());
+        let records = state.replica.managed().map(|(_, entry)| &entry.record);
+        let limited = records
+            .filter(|record| record.backoff.as_ref().is_some_and(|b| b.not_before_ms > now_ms))
+            .filter(|record| record.key.directory == self.managed.issuer.directory)
+            .count();
+        if let Some(pause_ms) = directory_pause(failure, limited) {
+            let until_ms = state.paused.entry(self.account_id()).or_default();
+            *until_ms = (*until_ms).max(now_ms + pause_ms);
         }
     }
 }

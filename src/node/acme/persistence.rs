@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::state::Acme;
-use crate::acme::{AcmePlan, RecordKey, Store};
+use crate::acme::{AcmePlan, RecordId, RecordKey, Store};
 use crate::base::time;
 
 impl Acme {
@@ -24,6 +24,7 @@ impl Acme {
         };
         if !added.is_empty() {
             self.load(added).await;
+            self.state.lock().is_loaded = true;
         }
         self.wake.notify_one();
     }
@@ -40,6 +41,18 @@ impl Acme {
             state.replica.managed().map(|(_, entry)| entry.record.key.clone()).collect()
         };
         self.load(keys).await;
+    }
+
+    /// Reads the record `id` again if that has failed before.
+    pub(super) async fn retry_read(self: &Arc<Self>, id: RecordId) {
+        let key = {
+            let state = self.state.lock();
+            let entry = state.replica.get(id).filter(|_| state.unreadable.contains_key(&id));
+            entry.map(|entry| entry.record.key.clone())
+        };
+        if let Some(key) = key {
+            self.load(vec![key]).await;
+        }
     }
 
     /// Stores the changed records. Those that cannot be written stay in `unsaved`.
@@ -69,16 +82,19 @@ impl Acme {
             for key in &keys {
                 acme.load_record(key);
             }
-            acme.state.lock().is_loaded = true;
         };
         let _ = spawn_blocking(load).await;
     }
 
     fn load_record(&self, key: &RecordKey) {
         let (id, Some(store)) = (key.id(), self.store.get()) else { return };
+        let mut read_error = None;
         let stored = store.load(key).unwrap_or_else(|error| {
             let file = store.path(key);
-            tracing::error!(file = %file.display(), %error, "ignoring an unreadable ACME record");
+            tracing::error!(file = %file.display(), %error, "cannot read an ACME record");
+            // A damaged file may be replaced, but a system error may be temporary.
+            read_error =
+                error.raw_os_error().map(|_| format!("cannot read {}: {error}", file.display()));
             None
         });
         let needs_interim = stored.as_ref().is_none_or(|record| record.certificate.is_none());
@@ -86,6 +102,8 @@ impl Acme {
         let stored_version = stored.as_ref().map(|record| record.version()).unwrap_or_default();
 
         let mut state = self.state.lock();
+        state.unreadable.remove(&id);
+        state.unreadable.extend(read_error.map(|error| (id, error)));
         if let Some(record) = stored {
             self.merge_into(&mut state, record);
         }
@@ -107,7 +125,9 @@ impl Acme {
         let mut first_error = None;
         for id in ids {
             let record = self.state.lock().replica.get(id).map(|entry| entry.record.clone());
+            let is_unreadable = self.state.lock().unreadable.contains_key(&id);
             if let Some(record) = &record
+                && (record.has_result() || !is_unreadable)
                 && let Err(error) = store.save(record)
             {
                 let file = store.path(&record.key);

@@ -53,8 +53,10 @@ pub(super) async fn run(context: Context) {
         prune_at: time::now() + FIRST_PRUNE_DELAY,
     };
     loop {
+        let started = time::now();
         let interval = scheduler.run_round();
-        sleep(MIN_INTERVAL).await;
+        // A round scans all records. This keeps it below 5% of the thread, however many there are.
+        sleep(((time::now() - started) * 20).clamp(MIN_INTERVAL, IDLE_INTERVAL)).await;
         tokio::select! {
             () = sleep(interval) => {}
             () = scheduler.context.acme.wake.notified() => {}

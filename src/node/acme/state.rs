@@ -65,6 +65,8 @@ pub(super) struct State {
     pub(super) is_loaded: bool,
     /// Records that have changed since they were stored.
     pub(super) unsaved: HashSet<RecordId>,
+    /// Records whose file the system could not read, with the error.
+    pub(super) unreadable: HashMap<RecordId, String>,
     /// Why the last write failed.
     pub(super) store_error: Option<String>,
     /// Records that an operator has changed, and that peers have not been sent yet.
@@ -156,6 +158,8 @@ impl Acme {
             state.unsent.insert(record.key.id());
             let edited = record.edited(self.writer, now_ms, |record| {
                 record.is_renewal_requested = record.certificate.is_some();
+                // An order that is too old is replaced.
+                record.order.iter_mut().for_each(|order| order.created_ms = 0);
                 record.backoff.iter_mut().for_each(|backoff| backoff.retry_at_ms = now_ms);
             });
             self.merge_into(&mut state, edited);
@@ -202,12 +206,10 @@ impl Acme {
     pub(super) fn install(&self, state: &State, id: RecordId) {
         let Some(entry) = state.replica.get(id) else { return };
         let Some(name) = &entry.record.key.name else { return };
-        let certificate = match entry.served() {
-            Some(loaded) => Some(Arc::clone(&loaded.certified_key)),
-            None => self.self_sign(|signer| signer.placeholder(name)),
-        };
-        if let Some(certificate) = certificate {
-            self.deps.served.install(name, certificate);
+        if let Some(loaded) = entry.served() {
+            self.deps.served.install(name, Arc::clone(&loaded.certified_key));
+        } else if let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name)) {
+            self.deps.served.install_placeholder(name, placeholder);
         }
     }
 

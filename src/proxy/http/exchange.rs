@@ -62,7 +62,8 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
     if let Some(error) = cx.request.rejection {
         return Err(error.into());
     }
-    let Some(route) = cx.request.route.clone() else {
+    // The token of a validation request can expire before its headers are complete.
+    let Some(route) = cx.request.route.clone().filter(|_| !cx.session.is_validation_only()) else {
         let Some(response) = cx.request.acme_response.take() else { return Ok(Disposition::Close) };
         cx.request.is_last |= cx.session.is_validation_only();
         return Err(Reply::AcmeChallenge(response));

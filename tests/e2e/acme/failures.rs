@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::ca::{Ca, CaOptions};
-use super::front::{Action, CHALLENGE, FINALIZE, NEW_ACCOUNT, NEW_ORDER, ORDER};
+use super::front::{Action, CERTIFICATE, CHALLENGE, FINALIZE, NEW_ACCOUNT, NEW_ORDER, ORDER};
 use super::site::{REDIRECT, Site, TIMEOUT, rules, served, wait_for};
 use super::{SLOW, scenario};
 use crate::harness::certs::Certs;
@@ -102,6 +102,38 @@ fn temporary_failures_do_not_create_another_order() {
         site.wait_for_certificate(&ca, "a.test");
         assert_eq!(ca.counts(), [1, 1, 1]);
         assert!(site.nodes[0].log().contains("502 Bad Gateway"));
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn failed_download_does_not_discard_the_certificate() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        intercept(&ca, 0, CERTIFICATE, || Action::problem(404, "malformed", "Not found", None));
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!(ca.counts(), [1, 1, 1]);
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn renew_command_replaces_an_order_that_keeps_failing() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let stuck = std::sync::OnceLock::new();
+        ca.front().set_rule(move |call| {
+            match call.is(FINALIZE) && *stuck.get_or_init(|| call.path.clone()) == call.path {
+                true => Action::problem(500, "serverInternal", "Stuck order", None),
+                false => Action::Forward,
+            }
+        });
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_error(0, "a.test", "Stuck order");
+        site.run(0, "certificates renew a.test");
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!(ca.counts(), [1, 2, 1]);
     });
 }
 

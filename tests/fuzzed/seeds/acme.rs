@@ -13,6 +13,7 @@ pub(super) fn records() -> Vec<Vec<u8>> {
     let order = PendingOrder {
         url: "https://ca.test/order".to_owned(),
         account_url: "https://ca.test/account".to_owned(),
+        created_ms: 1,
         key: Secret::new(vec![1, 2, 3]),
         challenge: Some(challenge),
     };
