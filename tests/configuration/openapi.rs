@@ -9,12 +9,13 @@ use serde_json::Value;
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING_FILES: [&str; 9] = [
+const ROUTING_FILES: [&str; 10] = [
     "shared_config.rs",
     "routes/route.rs",
     "views.rs",
     "commands.rs",
     "connections.rs",
+    "key_usage.rs",
     "purge.rs",
     "upgrade.rs",
     "assets.rs",
