@@ -381,6 +381,14 @@ mod tests {
     }
 
     #[test]
+    fn hint_for_an_unquoted_key_does_not_print_it() {
+        for line in ["tidegate limits show Bearer s3cret", "tidegate limits reset Bearer s3cret`"] {
+            let hint = hints::hint(&parse(line).unwrap_err(), &argv(line)).unwrap();
+            assert!(hint.contains("quote a key") && !hint.contains("s3cret"), "{hint}");
+        }
+    }
+
+    #[test]
     fn invalid_usage_exits_2_and_help_exits_0() {
         for line in [
             "tidegate fly",

@@ -193,6 +193,10 @@ fn unexpected_argument_hint(word: &str, args: &[OsString]) -> Option<String> {
     if !advice.is_empty() {
         return Some(format!("`{path} {word}` is not supported: {advice}"));
     }
+    // The word may be part of a credential, so neither this hint nor clap may print it.
+    if ["limits show", "limits reset"].contains(&&*path) && !word.starts_with('-') {
+        return Some(format!("`tidegate {path}` takes one key: quote a key that contains spaces"));
+    }
     let is_positional = !word.starts_with('-') && is_quotable(word);
     if path == "reload" && (is_positional || ["-c", "-f", "--config"].contains(&word)) {
         let advice =

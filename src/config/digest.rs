@@ -1,11 +1,18 @@
 //! The digest that nodes compare to detect configuration drift.
 
+use std::collections::HashMap;
+use std::iter;
+use std::sync::Arc;
+
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use serde_json::Value;
 
 use super::file::{File, Http, INHERITED, Route};
+use super::plan::Plan;
 use crate::base::hex;
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::http_plan::HttpOptions;
+use crate::traffic::request_limits::OverridePlan;
 
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
 /// canonical form.
@@ -19,6 +26,41 @@ pub(super) fn digest(file: &File) -> String {
     let canonical = canonical(file).to_string();
     let hash = sha256(&SHA256, canonical.as_bytes());
     hex(hash.as_ref())
+}
+
+/// Extends the `settings_digest` of `plan` with the number of keys that each overrides file has for
+/// each quota. The keys are left out, because they are credentials.
+pub(super) fn with_overrides_files(plan: &Plan) -> String {
+    let mut rules: Vec<_> = plan.filters.values().map(count_keys_of_rule).collect();
+    rules.retain(|files| !files.is_empty());
+    if rules.is_empty() {
+        return plan.settings_digest.clone();
+    }
+    rules.sort();
+    let canonical = serde_json::json!([plan.settings_digest, rules]).to_string();
+    hex(sha256(&SHA256, canonical.as_bytes()).as_ref())
+}
+
+/// The key counts of each overrides file in `rule`.
+fn count_keys_of_rule(rule: &RuleFilterSettings) -> Vec<Vec<(String, usize)>> {
+    let settings = iter::once(&rule.rule).chain(&rule.routes);
+    let overrides = settings.flat_map(|settings| &settings.quotas.overrides);
+    let shared = rule.shared_limits.iter().map(|limit| &limit.overrides);
+    let with_file = overrides.chain(shared).flatten().filter(|plan| plan.file.is_some());
+    with_file.map(|plan| count_keys(plan)).collect()
+}
+
+/// The sorted pairs of tier name and key count in the file of `plan`.
+fn count_keys(plan: &OverridePlan) -> Vec<(String, usize)> {
+    // Equal quotas share one value, so each name is formatted only once.
+    let mut counts: HashMap<_, (String, usize)> = HashMap::new();
+    for quota in plan.from_file.iter().map(|item| item.quota.as_ref()) {
+        let name = || quota.map_or_else(|| "exempt".to_owned(), |quota| quota.tier_name());
+        counts.entry(quota.map(Arc::as_ptr)).or_insert_with(|| (name(), 0)).1 += 1;
+    }
+    let mut counts: Vec<_> = counts.into_values().collect();
+    counts.sort();
+    counts
 }
 
 /// Converts the configuration to the JSON that is hashed, without node-specific settings.

@@ -10,11 +10,15 @@
 //!
 //! Keys are credentials, and any word of a malformed line may be one, so errors quote nothing.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
+
+use ipnet::IpNet;
 
 use super::error::Problem;
 use super::file::{LimitOverride, Scalar, Yaml};
@@ -60,6 +64,34 @@ impl<'a> OverrideReader<'a> {
     ) -> Result<KeyOverride, Problem> {
         self.check_key(key)?;
         Ok(KeyOverride { key: key.into(), quota: self.quota(settings)? })
+    }
+
+    /// Returns `key` with each address replaced by the client that the limit counts it as.
+    pub(super) fn normalize<'k>(&self, key: &'k str) -> Cow<'k, str> {
+        let OverrideSyntax { is_address, ipv6_prefix, .. } = self.syntax;
+        if !is_address.contains(&true) {
+            return Cow::Borrowed(key);
+        }
+        let client = |ip: IpAddr| match ip.to_canonical() {
+            ip @ IpAddr::V6(_) => IpNet::new(ip, *ipv6_prefix).map_or(ip, |net| net.network()),
+            ip @ IpAddr::V4(_) => ip,
+        };
+        let mut values: Vec<String> = Vec::new();
+        for (value, is_address) in
+            key.splitn(is_address.len(), COMBINATION_SEPARATOR).zip(is_address)
+        {
+            let address = parse_client(value).filter(|_| *is_address);
+            values.push(address.map_or_else(|| value.to_owned(), |ip| client(ip).to_string()));
+        }
+        Cow::Owned(values.join(COMBINATION_SEPARATOR.to_string().as_str()))
+    }
+
+    /// The hint for a `key` that appears twice.
+    pub(super) fn duplicate_hint(&self, key: &str) -> &'static str {
+        match self.syntax.is_address.contains(&true) && key.contains(':') {
+            true => "keep one of them; IPv6 addresses within one `ipv6_prefix` are the same key",
+            false => "keep one of them",
+        }
     }
 
     /// Checks that `key` has a value for each part of the limit's key.
@@ -146,7 +178,7 @@ impl<'a> OverrideReader<'a> {
     /// Parses the text of a file. Returns the overrides, or the first errors with their line numbers.
     fn parse(&mut self, text: &str) -> Result<Vec<KeyOverride>, Vec<(usize, Problem)>> {
         let (mut overrides, mut errors) = (Vec::new(), Vec::new());
-        let mut first_lines: HashMap<&str, usize> = HashMap::new();
+        let mut first_lines: HashMap<Cow<'_, str>, usize> = HashMap::new();
         // Most lines repeat the settings of an earlier line.
         let mut known_settings: HashMap<&str, Option<Arc<OverrideQuota>>> = HashMap::new();
         for (number, line) in (1..).zip(text.lines()) {
@@ -157,9 +189,9 @@ impl<'a> OverrideReader<'a> {
             }
             let parsed = split_line(line).and_then(|(key, settings)| {
                 self.check_key(key)?;
-                if let Some(first) = first_lines.insert(key, number) {
+                if let Some(first) = first_lines.insert(self.normalize(key), number) {
                     let message = format!("the key already appears on line {first}");
-                    return Err(Problem::new(message, "keep one of them"));
+                    return Err(Problem::new(message, self.duplicate_hint(key)));
                 }
                 let quota = match known_settings.get(settings) {
                     Some(quota) => quota.clone(),
@@ -279,7 +311,12 @@ mod tests {
     /// Returns each key with its rate, or the error messages.
     fn parse(text: &str) -> Result<Vec<String>, Vec<String>> {
         let window = Duration::from_secs(3600);
-        let syntax = OverrideSyntax { is_fixed_window: false, window, is_address: vec![false] };
+        let syntax = OverrideSyntax {
+            is_fixed_window: false,
+            window,
+            is_address: vec![false],
+            ipv6_prefix: 64,
+        };
         let describe = |item: &KeyOverride| {
             format!("{} {}", item.key, item.quota.as_ref().map_or("exempt", |quota| &quota.text))
         };

@@ -62,6 +62,8 @@ pub struct Plan {
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
     /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
     pub digest: String,
+    /// The digest without the contents of overrides files, which can change without a reload.
+    pub settings_digest: String,
     /// The source of the plan, for [`show`](super::effective::show).
     pub written: PlanSource,
     /// The rate limits as they were written, for display.

@@ -6,6 +6,7 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::digest::with_overrides_files;
 use super::error::Problem;
 use super::file_set::FileFingerprints;
 use super::plan::Plan;
@@ -133,10 +134,33 @@ impl Plan {
         rules
     }
 
+    /// Combines [`Plan::reload_credentials`] and [`Plan::reload_overrides`].
+    pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
+        let (plan, mut errors) = self.reload_credentials();
+        let (plan, override_errors) = plan.reload_overrides();
+        errors.extend(override_errors);
+        (plan, errors)
+    }
+
+    /// Reloads the files of rate limit overrides, and updates the digest. Returns the updated plan
+    /// and one error for each unusable file, which keeps its previous content.
+    pub fn reload_overrides(&self) -> (Plan, Vec<MaterialError>) {
+        let mut plan = self.clone();
+        let mut errors: Vec<MaterialError> = Vec::new();
+        for_each_material(&mut plan, |material| {
+            if let Material::Overrides(current) = material {
+                let error = reload_overrides_file(current).err();
+                errors.extend(error.filter(|error| !errors.contains(error)));
+            }
+        });
+        plan.digest = with_overrides_files(&plan);
+        (plan, errors)
+    }
+
     /// Reloads the TLS files, user files and admin token. Returns the updated plan and one error
     /// for each unusable file. Such a file keeps its previous content and does not hold back the
     /// others, which may contain revocations.
-    pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
+    pub fn reload_credentials(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
         let mut errors: Vec<MaterialError> = Vec::new();
@@ -149,7 +173,7 @@ impl Plan {
                     cache.roots(current.file.clone()).map(|new| *current = new)
                 }
                 Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
-                Material::Overrides(current) => reload_overrides(current),
+                Material::Overrides(_) => Ok(()),
                 Material::Users(current) => match cache.users(current.path.clone()) {
                     Ok(new) => {
                         *current = new;
@@ -174,7 +198,7 @@ impl Plan {
 }
 
 /// Reads the file of `current` again, if it has one.
-fn reload_overrides(current: &mut Arc<OverridePlan>) -> Result<(), MaterialError> {
+fn reload_overrides_file(current: &mut Arc<OverridePlan>) -> Result<(), MaterialError> {
     let Some(path) = &current.file else { return Ok(()) };
     let plan = overrides::with_file(current, path).map_err(|mut problems| {
         let Problem { message, hint } = problems.swap_remove(0);

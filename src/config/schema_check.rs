@@ -19,7 +19,7 @@ use super::schema::walk::join;
 use super::schema::{BYTES, Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
-use unknown::{key_list, unknown_key_error};
+use unknown::{hidden_key_error, key_list, may_be_secret, unknown_key_error};
 pub(super) use values::check_scalar;
 use values::{type_mismatch, unsupported};
 
@@ -288,6 +288,13 @@ impl Checker {
             }
             let known_key = keys.iter().find(|key| matches_keyword(name, key.name));
             let known_key = known_key.or_else(|| rate::alias(name, keys));
+            if known_key.is_none()
+                && foreign_rate.as_ref().is_none_or(|rate| !rate.has_key(name))
+                && may_be_secret(name, pairs, &self.enclosing_keys)
+            {
+                self.reject(key_node, field, hidden_key_error(keys));
+                continue;
+            }
             let name = known_key.map_or(name, |key| key.name);
             let child_field = join(field, name);
             if let Some(first_line) = seen.insert(name, key_node.position.line) {

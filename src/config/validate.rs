@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
-use super::digest::digest;
+use super::digest::{digest, with_overrides_files};
 use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};
 use super::file_set::FileFingerprints;
@@ -184,7 +184,8 @@ pub(super) fn plan(
         let hint = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
         diagnostics.warn("trusted_proxies", message, hint);
     }
-    let plan = Plan {
+    let settings_digest = digest(file);
+    let mut plan = Plan {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
         max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
@@ -210,9 +211,11 @@ pub(super) fn plan(
         pools,
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
-        digest: digest(file),
+        digest: String::new(),
+        settings_digest,
         written: PlanSource::default(),
     };
+    plan.digest = with_overrides_files(&plan);
     let Diagnostics { errors, warnings, cache, .. } = diagnostics;
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
 }

@@ -18,6 +18,9 @@ use crate::config::{self, FileFingerprints};
 const PIPE_RELOAD_ERROR: &str =
     "cannot reload a configuration that was read from standard input or a pipe";
 
+/// Marks the error of an overrides file in the status, which lists it with certificate errors.
+const OVERRIDES_PREFIX: &str = "rate limit overrides: ";
+
 /// Maximum number of changed rules that are logged individually.
 const MAX_LOGGED_RULES: usize = 20;
 
@@ -236,8 +239,8 @@ impl Node {
         self.rejected_files.lock().clone()
     }
 
-    /// Reads the TLS files, htpasswd files and admin token of the running configuration again, and
-    /// applies those that are valid. The configuration file itself is not read.
+    /// Reads the TLS files, htpasswd files, overrides files and admin token of the running
+    /// configuration again, and applies those that are valid. The configuration file is not read.
     pub async fn reload_certificates(&self) -> ReloadOutcome {
         let _guard = self.reload_lock.lock().await;
         self.reload_certificates_locked().await
@@ -246,33 +249,60 @@ impl Node {
     /// Does the work of [`Node::reload_certificates`]. The caller must hold `reload_lock`.
     async fn reload_certificates_locked(&self) -> ReloadOutcome {
         let running = self.plan();
-        let (plan, errors) = running.reload_material();
+        let (renewed, errors) = running.reload_credentials();
+        let (plan, override_errors) = renewed.reload_overrides();
         let mut errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        let mut override_errors: Vec<_> = override_errors.iter().map(ToString::to_string).collect();
+        let (has_new_credentials, has_new_overrides) = (renewed != *running, plan != renewed);
         let mut outcome = ReloadOutcome::Unchanged;
-        if plan != *running {
+        if has_new_credentials || has_new_overrides {
             match self.apply_plan(plan).await {
                 Ok(()) => {
                     outcome = ReloadOutcome::Applied;
-                    tracing::info!("certificates and credentials reloaded");
-                    let text = format!("{} reloaded its certificates and credentials", self.name);
-                    self.emit_event(EventKind::CertificatesRenewed, text);
-                    self.warn_about_expiry();
+                    if has_new_credentials {
+                        self.report_new_credentials();
+                    }
+                    if has_new_overrides {
+                        self.report_new_overrides();
+                    }
                 }
-                Err(error) => errors.push(error.to_string()),
+                Err(error) if has_new_credentials => errors.push(error.to_string()),
+                Err(error) => override_errors.push(error.to_string()),
             }
         }
-        let result = if errors.is_empty() { Ok(outcome) } else { Err(errors.join("\n")) };
-        match &result {
-            Ok(ReloadOutcome::Unchanged) if self.certificates_error.lock().is_some() => {
+        log_error_lines("keeping the previous certificates and credentials", &errors.join("\n"));
+        log_error_lines("keeping the previous rate limit overrides", &override_errors.join("\n"));
+        errors.extend(override_errors.iter().map(|error| format!("{OVERRIDES_PREFIX}{error}")));
+        let error = (!errors.is_empty()).then(|| errors.join("\n"));
+        let previous_error = std::mem::replace(&mut *self.certificates_error.lock(), error);
+        if !errors.is_empty() {
+            return ReloadOutcome::Rejected;
+        }
+        match previous_error.filter(|_| outcome == ReloadOutcome::Unchanged) {
+            // Errors of overrides files come last, so no other file had an error.
+            Some(error) if error.starts_with(OVERRIDES_PREFIX) => {
+                tracing::info!("rate limit overrides are valid again and unchanged");
+            }
+            Some(_) => {
                 tracing::info!("certificate and credential files are valid again and unchanged");
             }
-            Ok(_) => {}
-            Err(errors) => {
-                log_error_lines("keeping the previous certificates and credentials", errors)
-            }
+            None => {}
         }
-        *self.certificates_error.lock() = result.clone().err();
-        result.unwrap_or(ReloadOutcome::Rejected)
+        outcome
+    }
+
+    fn report_new_credentials(&self) {
+        tracing::info!("certificates and credentials reloaded");
+        let text = format!("{} reloaded its certificates and credentials", self.name);
+        self.emit_event(EventKind::CertificatesRenewed, text);
+        self.warn_about_expiry();
+    }
+
+    fn report_new_overrides(&self) {
+        self.reload_status.record_activation(&self.plan().digest);
+        tracing::info!("rate limit overrides reloaded");
+        let text = format!("{} reloaded its rate limit overrides", self.name);
+        self.emit_event(EventKind::ConfigReloaded, text);
     }
 
     /// Reloads the key file that was configured at startup.

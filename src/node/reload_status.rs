@@ -95,8 +95,8 @@ impl ReloadStatus {
         self.applied.fetch_add(1, AcqRel);
     }
 
-    /// Records that a revision of the shared configuration replaced the rules. The result of the
-    /// last reload stays, because it describes the node's own file.
+    /// Records that a revision of the shared configuration or an overrides file changed the rules.
+    /// The result of the last reload stays, because it describes the node's own file.
     pub(super) fn record_activation(&self, digest: &str) {
         let now_ms = time::unix_ms();
         self.loaded_ms.store(now_ms, Relaxed);

@@ -31,12 +31,11 @@ impl Target {
         let weight_of = |record: &SrvRecord| u32::from(record.weight.max(1));
         // Limit the factor instead of each product, so that the records keep their proportions.
         let factor = plan.weight.min(MAX_WEIGHT / records.iter().map(weight_of).max().unwrap_or(1));
-        let resolved: Vec<_> =
-            records.iter().filter(|record| !record.addresses.is_empty()).collect();
-        let priorities = resolved.chunk_by(|left, right| left.priority == right.priority);
+        // A priority without addresses keeps its rank, so that backups do not become primaries.
+        let priorities = records.chunk_by(|left, right| left.priority == right.priority);
         let mut targets = Vec::new();
         for (rank, records) in (base_rank(plan)..).zip(priorities) {
-            for &record in records {
+            for record in records {
                 targets.extend(record.addresses.iter().map(|ip| Target {
                     address: SocketAddr::new(*ip, record.port),
                     weight: weight_of(record) * factor,
@@ -76,6 +75,21 @@ mod tests {
         let records = [(10, 0), (10, 3), (20, 1), (900, 1)];
         assert_eq!(targets(1, false, &records), [(1, 0), (3, 0), (1, 1), (1, 2)]);
         assert_eq!(targets(1, true, &records[1..3]), [(3, BACKUP_RANK), (1, BACKUP_RANK + 1)]);
+    }
+
+    #[test]
+    fn backups_stay_backups_if_the_primary_has_no_address() {
+        let plan = BackendPlan::new(Endpoint::srv("a").unwrap());
+        let record = |priority: u16, port: u16| SrvRecord {
+            priority,
+            target: "a.".into(),
+            port,
+            weight: 1,
+            addresses: vec![[10, 0, 0, 1].into()],
+        };
+        let primary = SrvRecord { addresses: Vec::new(), ..record(10, 80) };
+        let targets = Target::from_srv(&plan, &[primary, record(20, 81), record(20, 82)]);
+        assert_eq!(targets.iter().map(|target| target.rank).collect::<Vec<_>>(), [1, 1]);
     }
 
     #[test]

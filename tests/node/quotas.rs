@@ -117,6 +117,23 @@ async fn file_with_100_000_overrides_is_read_again_and_kept_if_invalid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changed_overrides_file_updates_the_digest_and_is_not_reported_as_a_certificate() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = start(&api_rule(&format!("limit: 4, overrides_file: {:?}", file.path()))).await;
+    let before: Value = node.get_json("/api/v1/status").await;
+    std::fs::write(&file, "gold 9\n").unwrap();
+    assert_eq!(node.node.reload_certificates().await, ReloadOutcome::Applied);
+    let after: Value = node.get_json("/api/v1/status").await;
+    assert_ne!(after["config"]["digest"], before["config"]["digest"]);
+    let events = || async { node.get_json::<Value>("/api/v1/events").await.to_string() };
+    wait_until("the change is reported", || async {
+        events().await.contains("reloaded its rate limit overrides")
+    })
+    .await;
+    assert!(!events().await.contains("certificates_renewed"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn spellings_of_a_cookie_or_parameter_share_a_quota() {
     let rule = |key| {
         format!("protocol: http, rate_limit: {{ key: \"{key}\", limit: 4, window: 30d }}, {ROUTES}")

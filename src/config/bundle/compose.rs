@@ -37,7 +37,16 @@ impl Plan {
         }
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
         let Plan {
-            rules, filters, pools, strict_sni, acme, trusted_proxies, rates, digest, ..
+            rules,
+            filters,
+            pools,
+            strict_sni,
+            acme,
+            trusted_proxies,
+            rates,
+            digest,
+            settings_digest,
+            ..
         } = loaded.plan;
         let written = PlanSource::new(source, name, dir, loaded.fingerprints);
         let plan = Plan {
@@ -49,6 +58,7 @@ impl Plan {
             trusted_proxies,
             rates,
             digest,
+            settings_digest,
             written,
             ..self.clone()
         };

@@ -1,8 +1,10 @@
 //! Suggests the intended name or location of an unknown key.
 
 use crate::config::error::{Problem, quote};
+use crate::config::guard::has_text;
 use crate::config::scalars::matches_keyword;
 use crate::config::schema::{Key, Kind, Presence};
+use crate::config::yaml::SpannedNode;
 
 /// Keys of HAProxy, nginx, Traefik and Consul, with their tidegate equivalents.
 const FOREIGN_KEYS: &[(&str, &str)] = &[
@@ -74,6 +76,35 @@ pub(super) fn unknown_key_error(
         return Problem::new(message, format!("did you mean `{suggestion}`?"));
     }
     Problem::new(message, format!("valid keys: {}", key_list(keys)))
+}
+
+/// Whether the unknown key `name` may be the API key of a wrongly indented override. `pairs` are
+/// the entries of its section, whose schema is the last of `enclosing_keys`.
+pub(super) fn may_be_secret(
+    name: &str,
+    pairs: &[(SpannedNode, SpannedNode)],
+    enclosing_keys: &[&'static [Key]],
+) -> bool {
+    let Some(&keys) = enclosing_keys.last() else { return false };
+    let has_overrides = || {
+        supported(keys).any(|key| key == "overrides")
+            && pairs.iter().any(|(key, _)| has_text(key, "overrides"))
+    };
+    // `nearest` is too generous here: it accepts `key_live_123` as a misspelling of `key`.
+    let is_close_to = |key: &str| {
+        name.len() <= key.len() + 2
+            && strsim::osa_distance(name, key) <= key.len().div_ceil(4).min(2)
+    };
+    (Kind::Section(keys).is_keyed_by_secret() || has_overrides())
+        && !enclosing_keys.iter().any(|keys| supported(keys).any(is_close_to))
+}
+
+/// The error for an unknown key that must not be quoted, in a section with `keys`.
+pub(super) fn hidden_key_error(keys: &[Key]) -> Problem {
+    Problem::new(
+        "unknown key (not shown, because it may be an API key)",
+        format!("check its indentation under `overrides:`; valid keys: {}", key_list(keys)),
+    )
 }
 
 /// The supported keys of a section, separated by commas.

@@ -30,6 +30,34 @@ fn digest_covers_quotas_but_not_keys() {
 }
 
 #[test]
+fn digest_covers_the_key_counts_of_a_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = limit(&format!("key: \"header:K\", overrides_file: {:?}", file.path()));
+    let load = |text: &str| {
+        std::fs::write(&file, text).unwrap();
+        load_valid(&config).plan
+    };
+    let first = load("a 9\nb 8");
+    assert_eq!(load("c 8\nd 9").digest, first.digest);
+    for text in ["", "a 9\nb 7", "a 9\nb 8\nc 8", "a 9\nb 8\nc exempt"] {
+        let digest = load(text).digest;
+        assert_ne!(digest, first.digest, "{text}");
+        assert_eq!(first.reload_material().0.digest, digest, "{text}");
+    }
+}
+
+#[test]
+fn addresses_in_a_file_are_duplicates_within_the_ipv6_prefix() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "2001:db8::1 7\n2001:db8::2 8\n").unwrap();
+    let config =
+        |prefix: u8| limit(&format!("ipv6_prefix: {prefix}, overrides_file: {:?}", file.path()));
+    load_valid(&config(128));
+    let errors = load_invalid(&config(64)).to_string();
+    assert!(errors.contains("already appears on line 1"), "{errors}");
+}
+
+#[test]
 fn each_mistake_has_one_error_that_does_not_quote_the_key() {
     let shared = |route: &str| {
         let route = format!("routes: [{{ match: {{ path: /a }}, respond: 200, {route} }}]");
@@ -42,6 +70,12 @@ fn each_mistake_has_one_error_that_does_not_quote_the_key() {
         (overrides("{ s3cret: {} }"), "has no rate"),
         (overrides("{ s3cret: { limit: 0 } }"), "out of range"),
         (overrides("{ s3cret: { limt: 1 } }"), "did you mean `limit`"),
+        (overrides("{ a: { limit: 1, s3cret: 2 } }"), "check its indentation"),
+        (overrides("{ a: { limit: 1, key_s3cret: 2 } }"), "check its indentation"),
+        (overrides("{ a: 1 }, s3cret: { limit: 2 }"), "check its indentation"),
+        (overrides("{ a: 1 }, brust: 2"), "did you mean `burst`"),
+        (limit("overrides: { \"2001:db8::1\": 1, \"2001:db8::2\": 2 }"), "`ipv6_prefix`"),
+        (limit("overrides: { \"10.0.0.1\": 1, \"::ffff:10.0.0.1\": 2 }"), "same key"),
         (overrides("{ s3cret: 1, s3cret: 2 }"), "same key as overrides[0]"),
         (overrides("{ s3cret: { limit: 1, exempt: true } }"), "an exempt key has no rate"),
         (overrides("{ \"${s3cret}\": 1 }"), "not substituted"),

@@ -186,6 +186,7 @@ fn limit_overrides(
         is_fixed_window: limit.kind == Some(LimitKind::FixedWindow),
         window: limit.window.as_ref().map_or(Duration::from_secs(1), |window| window.0),
         is_address: limit.key.parts().iter().map(|part| *part == LimitKey::Client).collect(),
+        ipv6_prefix: limit.ipv6_prefix,
     };
     let (mut reader, mut inline, mut indexes) =
         (OverrideReader::new(&syntax), Vec::new(), HashMap::new());
@@ -193,10 +194,10 @@ fn limit_overrides(
         let Some(settings) = settings else { continue };
         let Some(key) = settings.key.as_deref().map(str::trim) else { continue };
         let field = format!("{field}.overrides[{i}]");
-        let result = match indexes.insert(key, i) {
+        let result = match indexes.insert(reader.normalize(key), i) {
             Some(first) => Err(Problem::new(
                 format!("has the same key as overrides[{first}]"),
-                "keep one of them",
+                reader.duplicate_hint(key),
             )),
             None => reader.build(key, settings),
         };

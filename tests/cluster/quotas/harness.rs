@@ -167,8 +167,12 @@ impl Harness {
         let key = |client: u32| IpAddr::V4(client.into()).to_string().into();
         let inline =
             (0..clients).map(|client| KeyOverride { key: key(client), quota: quota.clone() });
-        let syntax =
-            OverrideSyntax { is_fixed_window: false, window: STEP, is_address: vec![true] };
+        let syntax = OverrideSyntax {
+            is_fixed_window: false,
+            window: STEP,
+            is_address: vec![true],
+            ipv6_prefix: 64,
+        };
         let plan =
             OverridePlan { inline: inline.collect(), file: None, from_file: Vec::new(), syntax };
         self.overrides = Some(Arc::new(plan));

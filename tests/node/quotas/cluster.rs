@@ -68,3 +68,26 @@ async fn node_scope_is_shown_and_reset_for_each_node() {
         assert_eq!(usage.limits.iter().map(|limit| limit.used).collect::<Vec<_>>(), expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reset_still_applies_when_a_key_returns_to_an_earlier_quota() {
+    async fn replace(nodes: &[TestNode], old: &str, new: &str) {
+        for node in nodes {
+            let text = std::fs::read_to_string(&node.file).unwrap();
+            std::fs::write(&node.file, text.replace(old, new)).unwrap();
+            assert_eq!(node.node.reload(&node.file).await, ReloadOutcome::Applied);
+        }
+    }
+    let nodes = start_three_nodes(&api_rule("limit: 10, overrides: { gold: 15 }")).await;
+    assert_eq!(admitted(&nodes, "/", "gold", 18).await, 15);
+    wait_for_usage(&nodes, "gold", 15).await;
+    replace(&nodes, "gold: 15", "gold: 25").await;
+    wait_for_usage(&nodes, "gold", 15).await;
+    // A copy of the moved key can still be in flight during the first reset.
+    wait_until("the key is reset", || async {
+        key_usage(&nodes[0], KeyAction::Reset, "gold", None).await.limits[0].used == 0
+    })
+    .await;
+    replace(&nodes, "gold: 25", "gold: 15").await;
+    assert_eq!(admitted(&nodes, "/", "gold", 18).await, 15);
+}

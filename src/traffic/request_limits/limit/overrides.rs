@@ -45,6 +45,8 @@ pub struct OverrideSyntax {
     pub window: Duration,
     /// For each part of the limit's key, whether it is an IP address.
     pub is_address: Vec<bool>,
+    /// The number of leading bits that identify an IPv6 client.
+    pub ipv6_prefix: u8,
 }
 
 /// The override of one key.
