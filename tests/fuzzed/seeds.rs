@@ -52,6 +52,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "http_response" => http::responses(),
         "neighbor" => floating_ips::neighbor_packets(),
         "netlink" => floating_ips::netlink_replies(),
+        "overrides" => overrides_files(),
         "proxy_header" => proxy_headers(),
         "records" => golden_records(),
         "replication" => shared_config::replication(),
@@ -61,6 +62,13 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),
     }
+}
+
+/// A valid and an invalid `overrides_file`.
+fn overrides_files() -> Vec<Vec<u8>> {
+    let valid =
+        "# plans\r\na 100\nb limit=5 window=1d\n\"c d\" requests_per_second=2 burst=9\ne exempt\n";
+    vec![valid.into(), "SECRET 1\nSECRET 2\na SECRET\n\"SECRET\n".into()]
 }
 
 /// One example of every record, from `tests/cluster/released`.

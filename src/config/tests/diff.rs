@@ -28,6 +28,8 @@ const TEXTS: &[[&str; 2]] = &[
     ["text/a", "text/b"],
     ["Via", "Forwarded"],
     ["2030-01-01T00:00:00Z", "2031-01-01T00:00:00Z"],
+    ["cookie", "client"],
+    ["_a._tcp.a.test", "_b._tcp.a.test"],
 ];
 
 /// Two different valid values of a key; `None` for a section, whose keys are tested instead.

@@ -25,6 +25,7 @@ pub mod http_response;
 pub mod hyper_peer;
 pub mod neighbor;
 pub mod netlink;
+pub mod overrides;
 pub mod proxy_header;
 pub mod records;
 pub mod replication;
@@ -37,7 +38,7 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 25] = [
+pub const ALL: [Target; 26] = [
     ("acme", acme::fuzz),
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
@@ -56,6 +57,7 @@ pub const ALL: [Target; 25] = [
     ("http_response", http_response::fuzz),
     ("neighbor", neighbor::fuzz),
     ("netlink", netlink::fuzz),
+    ("overrides", overrides::fuzz),
     ("proxy_header", proxy_header::fuzz),
     ("records", records::fuzz),
     ("replication", replication::fuzz),
