@@ -19,6 +19,9 @@ pub(crate) const CHROMIUM: [Requirement; 2] = [
 /// How long to wait for a page state. A browser is slow while other tests occupy every CPU.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How often a page is loaded again after the browser has aborted one of its scripts.
+const MAX_RELOADS: usize = 20;
+
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -101,6 +104,18 @@ impl Browser {
     /// Navigates the current page to `url`.
     pub(super) fn navigate(&self, url: &str) {
         self.session_command("POST", "/url", &json!({ "url": url }));
+        // Chromium aborts all requests when an address of the host changes, as it does while other
+        // tests remove their containers. A page that has lost a script never starts.
+        let has_lost_script = "return performance.getEntriesByType('resource')\
+            .some((entry) => entry.name.endsWith('.js') && entry.responseStatus === 0)";
+        for _ in 0..MAX_RELOADS {
+            if self.run_script(has_lost_script) != true {
+                return;
+            }
+            // Discard the errors of the aborted load.
+            self.log("browser");
+            self.session_command("POST", "/refresh", &json!({}));
+        }
     }
 
     /// Runs a function body in the page and returns its result.

@@ -2,7 +2,8 @@
 //! file paths are substituted.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
 
 use super::backends::{start_haproxy, start_nginx};
 use super::proxy_headers::{self, CLIENT, start_haproxy_in_front};
@@ -11,7 +12,7 @@ use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::openssl::run_handshake;
+use crate::harness::openssl::{extract_pem, run_handshake};
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
 use crate::harness::{Requirement, acquire_permit, repo_root};
 use crate::pages::examples;
@@ -38,6 +39,8 @@ fn tls_examples_work_as_documented() {
         let name = text.lines().find_map(|line| line.trim().strip_prefix("- name: ")).unwrap();
         println!("{page}:{line}: {name}");
         match name {
+            "example" if text.contains("strict_sni") => check_strict_sni(&text),
+            "example" if text.contains("forward_client_cert") => check_forwarded_certificate(&text),
             "example" => check_termination(&text),
             "web" => check_sni_certificates(&text),
             "through" => check_sni_passthrough(&text),
@@ -50,7 +53,7 @@ fn tls_examples_work_as_documented() {
         }
         tested.push(name.to_owned());
     }
-    assert_eq!(tested.len(), 8, "unexpected number of examples: {tested:?}");
+    assert_eq!(tested.len(), 10, "unexpected number of examples: {tested:?}");
 }
 
 /// Starts the example with these servers as its backends. Also returns the rule's address.
@@ -101,6 +104,41 @@ fn check_termination(text: &str) {
     let (_node, web) = start_example(&certs, text, &[("127.0.0.1:8081", backend.address())]);
     assert_eq!(get(&certs, web, "localhost", &[]), "Reply from upstream b");
     run_handshake(&certs, web, &["-tls1_2"]).assert_served_by("b");
+}
+
+fn check_strict_sni(text: &str) {
+    const UNRECOGNIZED_NAME: u8 = 112;
+    let (certs, backend) = (Certs::generate(), Backend::http("b"));
+    let (_node, web) = start_example(&certs, text, &[("127.0.0.1:8081", backend.address())]);
+    assert_eq!(get(&certs, web, "localhost", &[]), "Reply from upstream b");
+    for arguments in [&["-noservername"][..], &["-servername", "other.test"]] {
+        let handshake = run_handshake(&certs, web, arguments);
+        assert_eq!(handshake.alert(), Some(UNRECOGNIZED_NAME), "{}", handshake.0);
+    }
+}
+
+fn check_forwarded_certificate(text: &str) {
+    // The backend responds with the `Client-Cert` headers that it has received.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let backend = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let body: String = lines
+                .take_while(|line| !line.is_empty())
+                .filter(|line| line.to_ascii_lowercase().starts_with("client-cert:"))
+                .map(|line| line["client-cert:".len()..].trim().to_owned())
+                .collect();
+            let _ = write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}");
+        }
+    });
+    let certs = Certs::generate();
+    let (_node, web) = start_example(&certs, text, &[("127.0.0.1:8081", backend)]);
+    let [_, cert, _, key] = certs.client_cert_args("client.a");
+    let pem = extract_pem(&std::fs::read_to_string(&cert).unwrap()).unwrap();
+    let base64: String = pem.lines().filter(|line| !line.starts_with("-----")).collect();
+    let arguments = ["--cert", &cert, "--key", &key, "--header", "Client-Cert: :forged:"];
+    assert_eq!(get(&certs, web, "localhost", &arguments), format!(":{base64}:"));
 }
 
 fn check_sni_certificates(text: &str) {
