@@ -36,7 +36,7 @@ bench: ## Benchmark limiter decisions; to compare with HAProxy and nginx: make b
 	cargo bench --bench $(or $(NAME),decision)
 
 fuzz: ## Fuzz each target for 60 seconds, or for SECONDS=N
-	tests/fuzz/run $(or $(SECONDS),60)
+	fuzz/run $(or $(SECONDS),60)
 
 package: ## Build a release artifact: make package KIND=deb, tar or image
 	deploy/package $(or $(KIND),deb)

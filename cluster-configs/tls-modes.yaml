@@ -9,7 +9,7 @@
 #     tidegate run --config cluster-configs/tls-modes.yaml
 #     tidegate client --certs certs --id client.b --connect 127.0.0.1:8446
 #
-# docs/tls.md walks through it.
+# docs/internals/tls-modes.md walks through it.
 
 admin: { listen: "127.0.0.1:9900" }
 trusted_proxies: ["127.0.0.0/8"]                  # peers that may send PROXY headers

@@ -11,19 +11,26 @@ WORKDIR /build
 
 # Build the dependencies with an empty program, so that this layer stays cached when only the sources change.
 COPY Cargo.toml Cargo.lock ./
+COPY crates/cluster/Cargo.toml crates/cluster/
+COPY crates/commit/Cargo.toml crates/commit/
+COPY crates/core/Cargo.toml crates/core/
+COPY crates/proxy/Cargo.toml crates/proxy/
+COPY tests/support/Cargo.toml tests/support/
 COPY deploy/build-static deploy/
 COPY deploy/profile deploy/profile
-RUN mkdir src \
-    && touch src/lib.rs \
+RUN for crate in . crates/* tests/support; do mkdir $crate/src && touch $crate/src/lib.rs; done \
     && echo 'fn main() {}' > src/main.rs \
     && deploy/build-static
 
 # The binary is static because the final stage has no loader and no libc.
 # The sources may be older than the placeholders above, so touch them to force a rebuild.
+COPY crates crates
 COPY src src
 # The built-in manual.
-COPY docs/*.md docs/
-RUN touch src/lib.rs src/main.rs \
+COPY docs docs
+# The commit in `tidegate --version`. The build context has no repository.
+ARG TIDEGATE_COMMIT
+RUN touch crates/*/src/lib.rs src/lib.rs src/main.rs \
     && cp "$(deploy/build-static)" /tidegate \
     && mkdir /state
 

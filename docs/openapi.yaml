@@ -1,4 +1,4 @@
-# The admin API of tidegate; see admin-api.md. tests/e2e/schemas/admin_api.rs checks this file against running nodes.
+# The admin API of tidegate; see reference/admin-api.md. tests/e2e/schemas/admin_api.rs checks this file against running nodes.
 openapi: 3.1.0
 info:
   title: tidegate admin API
@@ -503,6 +503,7 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
         '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
   /api/v1/config/apply:
@@ -514,6 +515,7 @@ paths:
       parameters:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
         - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
+        - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
         - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
       requestBody:
         required: true
@@ -546,6 +548,7 @@ paths:
       parameters:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
         - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
+        - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
         - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
         - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
       responses:
@@ -930,6 +933,7 @@ paths:
               schema: {$ref: '#/components/schemas/Leaving'}
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
 
   /api/v1/session:
     post:
@@ -1040,7 +1044,7 @@ paths:
       parameters:
         - name: page
           in: path
-          description: File name without `.md`.
+          description: File name without `.md`. The pages of `docs/reference/` have the prefix `reference-`.
           schema: {type: string}
           required: true
       responses:
@@ -1225,6 +1229,8 @@ components:
         acme: {$ref: '#/components/schemas/AcmeStatus'}
         tickets: {$ref: '#/components/schemas/TicketStatus'}
         unserved: {type: array, items: {$ref: '#/components/schemas/Unserved'}}
+        full_limit_tables: {type: string, description: Names the rate limits that exceed `max_keys`. Omitted if none does.}
+        floating_ip_problems: {type: array, items: {type: string}, description: Omitted if empty.}
         old_processes: {type: array, items: {$ref: '#/components/schemas/DrainingProcess'}, description: 'Processes that an upgrade has replaced, oldest first.'}
 
     ConfigStatus:
@@ -1575,7 +1581,7 @@ components:
         refused: {type: integer}
         keys: {type: integer, description: Tracked keys.}
         max_keys: {type: integer}
-        untracked: {type: integer, description: Admitted without tracking because the table was full.}
+        untracked: {type: integer, description: Keys evicted with their usage because the table was full.}
         spent_elsewhere: {type: integer, description: Tokens deducted because peers spent them.}
         shadow: {type: boolean, description: Whether the limit only counts.}
         shared: {type: boolean, description: Whether all clients share one allowance.}
@@ -1707,7 +1713,7 @@ components:
 
     AbsentPeer:
       type: object
-      required: [node, address, failed, heard_s, rejected, fault, refused, hangs]
+      required: [node, address, failed, heard_s, rejected, fault, refused, hangs, required]
       properties:
         node: {type: string, description: 'Name, or address if the name is unknown.'}
         address: {type: string}
@@ -1717,6 +1723,7 @@ components:
         fault: {type: [string, 'null'], description: Why TCP connections to it fail.}
         refused: {type: boolean, description: Whether the connection was refused.}
         hangs: {type: boolean, description: Whether it accepts connections without responding.}
+        required: {type: boolean, description: Whether its entry in `cluster.peers` leads to no member.}
 
     CacheExplanation:
       type: object
@@ -1984,6 +1991,7 @@ components:
         stored_revision: {type: [integer, 'null'], description: The newest committed revision that the node has.}
         on_probation: {type: boolean, description: Whether the running revision is uncommitted.}
         confirmed: {type: boolean, description: Whether the node has compared its revision with the cluster since it started.}
+        voters: {type: array, items: {type: string}, description: The names of the nodes of which a change needs a majority.}
         error: {type: [string, 'null'], description: Why the node cannot store or activate the newest revision.}
 
     Bundle:
@@ -2005,6 +2013,7 @@ components:
       properties:
         outcome: {type: string, enum: [applied, unchanged, valid, failed]}
         error: {type: [string, 'null']}
+        activated: {type: array, items: {type: string}, description: 'The nodes on which the new rules served traffic, even if the change then failed.'}
         revision: {type: [integer, 'null'], description: The new revision.}
         parent: {type: [integer, 'null'], description: The revision that was current before.}
         changes:

@@ -19,6 +19,7 @@ mod console;
 mod demo;
 pub mod doctor;
 mod events;
+mod examples;
 mod forget;
 mod help;
 mod hints;
@@ -67,7 +68,7 @@ use top::TopArgs;
 #[derive(Debug, Parser)]
 #[command(
     name = "tidegate",
-    version,
+    version = crate::base::version::version(),
     args_conflicts_with_subcommands = true,
     disable_version_flag = true
 )]
@@ -111,7 +112,7 @@ enum Command {
     Members(ViewArgs),
     /// List the floating IPs and their holders, or move one
     Ips(ips::IpsArgs),
-    /// List certificates with their expiry and next renewal, or renew one
+    /// List certificates with their expiry and next renewal, or renew or export one
     Certificates(certificates::CertificatesArgs),
     /// List backends with their health and each node's vote
     Backends(BackendsArgs),
@@ -188,7 +189,7 @@ enum Command {
 impl Cli {
     /// Parses the command line. The first element is the program name.
     fn parse_args(argv: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut command = help::with_grouped_help(Cli::command());
+        let mut command = help::with_grouped_help(examples::with_examples(Cli::command()));
         let matches = command.try_get_matches_from_mut(argv)?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }

@@ -1,7 +1,7 @@
 //! tidegate: a TCP, TLS and HTTP load balancer with built-in clustering.
 //!
 //! Every node runs the complete proxy data plane and a SWIM gossip agent. The modules form layers,
-//! and a module imports only from layers below its own (`tests/architecture` checks this, and
+//! and a module imports only from layers below its own (`tests/integration/architecture` checks this, and
 //! `docs/architecture.md` explains it):
 //!
 //! ```text
@@ -34,35 +34,21 @@
 // Proving that the future of an HTTP connection is `Send` exceeds the default depth.
 #![recursion_limit = "256"]
 
-pub mod base;
-
-#[doc(hidden)]
-pub mod auth;
-pub mod balance;
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub mod crdt;
-pub mod health;
+pub use tidegate_cluster::{cluster, crdt};
 #[doc(hidden)]
-pub mod http;
-pub mod traffic;
-
-#[doc(hidden)]
-pub mod cache;
-pub mod net;
+pub use tidegate_core::{auth, cache, http};
+#[doc(inline)]
+pub use tidegate_core::{balance, base, health, net, traffic};
+#[doc(inline)]
+pub use tidegate_proxy::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
+#[doc(inline)]
+pub use tidegate_proxy::{proxy, upstream};
 
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod acme;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod cluster;
-pub mod upstream;
-
-pub mod proxy;
-
-pub use proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod admin;

@@ -6,6 +6,11 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const COMMIT: Option<&str> = tidegate_commit::commit!();
+
 fn main() -> ExitCode {
+    if let Some(commit) = COMMIT {
+        tidegate::base::version::set_commit(commit);
+    }
     tidegate::cli::main()
 }

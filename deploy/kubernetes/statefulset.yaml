@@ -28,6 +28,8 @@ spec:
         runAsGroup: 65532
         # Lets the node read the mounted keys, which root owns, and write its state.
         fsGroup: 65532
+        # Without this, each mount would make the private files in the state volume accessible to the group.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       affinity:
         podAntiAffinity:
@@ -83,7 +85,12 @@ spec:
             sources:
               - configMap: { name: tidegate }
               - secret: { name: tidegate }
-        # Bans and drains survive the loss of a pod, because its peers have copies. To keep them when all pods restart
-        # together, use a persistent volume (volumeClaimTemplates).
-        - name: state
-          emptyDir: {}
+  # Keeps the last good configuration, ACME certificates, bans and quota usage when a pod is replaced.
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+        labels: { app.kubernetes.io/name: tidegate }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 1Gi }

@@ -9,7 +9,7 @@ groups:
     rules:
       - record: rule:tidegate_sessions:rate5m
         expr: sum by (job, rule) (rate(tidegate_sessions_total[5m]))
-      # Sessions that ended because a backend or a node failed. docs/metrics.md lists the reasons.
+      # Sessions that ended because a backend or a node failed. docs/reference/metrics.md lists the reasons.
       - record: rule:tidegate_sessions_failed:rate5m
         expr: sum by (job, rule) (rate(tidegate_sessions_total{reason=~"no_backend|circuit_open|max_requests|backend_full|queue_full|queue_timeout|connect_failed|connect_timeout|no_local_port|backend_tls_failed|backend_http2_failed|upstream_reset|upstream_lost|upstream_tls_broken|answer_truncated|panic"}[5m]))
       - record: rule:tidegate_requests:rate5m
@@ -115,6 +115,14 @@ groups:
           summary: "{{ $labels.instance }} is isolated from its peers"
           description: "The node still serves traffic, using only its local limits, bans and health checks."
           runbook_url: docs/runbook.md#tidegatenodealone
+      - alert: TidegateFloatingIpUnheld
+        expr: sum by (job, address) (tidegate_floating_ip_held) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node holds the floating IP {{ $labels.address }}"
+          description: "Clients cannot reach the address."
+          runbook_url: docs/runbook.md#tidegatefloatingipunheld
       # Ten minutes allow for a restart or a deployment.
       - alert: TidegateBackendDown
         expr: max by (job, rule) (tidegate_backend_states{state="down"}) > 0

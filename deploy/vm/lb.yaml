@@ -1,23 +1,15 @@
-# /etc/tidegate/lb.yaml for the first of three nodes. The other nodes differ only in the lines marked (node).
+# /etc/tidegate/lb.yaml of every node. The rules are in rules.yaml, and reach the nodes through `tidegate apply`.
 
-shutdown_timeout: 30s
-drain_delay: 5s                       # /readyz fails for this long before shutdown; exceed the external check interval
-
-rules:
-  - name: web
-    listen: "0.0.0.0:80"
-    backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
-    health_check: { type: http, path: /healthz, interval: 1s, timeout: 500ms, rise: 2, fall: 2 }
-    rate_limit: { connections_per_second: 1000, burst: 2000 }     # per client address, across all nodes
+admin:
+  token_file: token
 
 cluster:
-  enabled: true
-  bind_addr: "0.0.0.0:9090"
-  advertise_addr: "10.0.0.1:9090"     # (node) the address at which peers reach this node
-  state_dir: /var/lib/tidegate        # keeps the node ID, generation and known peers across restarts
-  node_name: lb1                      # (node)
-  peers: []                           # (node) empty on the first node; on the others: ["10.0.0.1:9090"]
-# Uncomment the following lines for a floating IP, after step 7 of README.md.
-#  keys_file: /etc/tidegate/cluster.keys
-#floating_ips:
-#  - address: 10.0.0.100
+  node_name: lb1                      # the only line that differs between the nodes
+  bind_addr: "0.0.0.0:9090"           # UDP and TCP; allow access only from other nodes
+  peers: ["10.0.0.1:9090", "10.0.0.2:9090", "10.0.0.3:9090"]    # a node skips its own address
+  keys_file: cluster.keys
+  state_dir: /var/lib/tidegate
+  shared_config: true
+
+floating_ips:
+  - address: 10.0.0.100

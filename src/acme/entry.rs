@@ -1,11 +1,12 @@
 //! One record as a node sees it: with its parsed certificate and the node's own settings.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::certificates::LoadedCertificate;
-use super::plan::IssuerPlan;
-use super::record::Record;
-use super::schedule::{Settings, Validity, renewal_time, retry_time};
+use super::plan::{DnsProvider, IssuerPlan, LETSENCRYPT_STAGING};
+use super::record::{Backoff, Record, RecordId, RecordKey};
+use super::schedule::{Settings, Validity, bounded, renewal_time, retry_time};
 use super::status::{CertificateStatus, FailureStatus, RenewalSource, ServedCertificate};
 use crate::base::{NodeId, stable_hash};
 
@@ -18,6 +19,9 @@ pub struct Entry {
     pub certificate: Option<Arc<LoadedCertificate>>,
     /// Set if this node's configuration contains the name or the directory.
     pub managed: Option<Managed>,
+    /// The earliest local time at which the record had its current backoff and check time. Delays
+    /// that a faster clock has written count from here.
+    pub(super) seen_ms: u64,
 }
 
 /// How this node manages a record.
@@ -27,13 +31,10 @@ pub struct Managed {
     pub issuer: Arc<IssuerPlan>,
     /// Identifies the issuer's settings in a backoff.
     pub settings: Settings,
-    /// A certificate for the same name from another directory, and the node that obtained it. It is
-    /// served until the first order completes, so that changing the CA causes no outage.
-    pub interim: Option<(Arc<LoadedCertificate>, String)>,
 }
 
-/// Work that needs the CA. If several tasks are due, they run in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Work that needs the CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
     /// Register the account.
     Register,
@@ -43,6 +44,19 @@ pub enum Task {
     CheckRenewal,
 }
 
+/// Each queue has its own slots and pauses, so that new names cannot delay renewals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Queue {
+    /// Accounts, and orders that replace a certificate.
+    Renewal,
+    /// The first order for a name at a CA.
+    FirstOrder,
+    /// Requests for renewal information.
+    Check,
+    /// Removals of leftover TXT values.
+    Cleanup,
+}
+
 impl Entry {
     /// The validity period of the record's certificate.
     pub fn validity(&self) -> Option<Validity> {
@@ -50,78 +64,125 @@ impl Entry {
         Some(Validity { not_before_ms: info.not_before_ms, not_after_ms: info.not_after_ms })
     }
 
-    /// The certificate from a CA that this node serves, if it has one.
-    pub fn served(&self) -> Option<&Arc<LoadedCertificate>> {
-        let interim = self.managed.as_ref()?.interim.as_ref();
-        self.certificate.as_ref().or(interim.map(|(certificate, _)| certificate))
+    /// Orders the certificates for one name. After the configured CA comes the CA that was in use
+    /// last, except that browsers reject staging certificates.
+    pub(super) fn preference(&self, now_ms: u64) -> Option<(bool, bool, bool, u64, RecordId)> {
+        let (record, is_valid) = (&self.record, now_ms < self.validity()?.not_after_ms);
+        let is_trusted = record.key.directory != LETSENCRYPT_STAGING;
+        Some((is_valid, self.managed.is_some(), is_trusted, record.updated_ms, record.key.id()))
     }
 
     /// The next task and the time at which it is due, if this node manages the record.
     pub fn next_task(&self, now_ms: u64) -> Option<(Task, u64)> {
         let (record, settings) = (&self.record, self.managed.as_ref()?.settings);
-        let retry_at = record.backoff.as_ref().map(|backoff| retry_time(backoff, settings));
+        let retry_at = self.backoff(now_ms).map_or(0, |backoff| retry_time(&backoff, settings));
         if record.key.name.is_none() {
-            return record.registration.is_none().then(|| (Task::Register, retry_at.unwrap_or(0)));
+            return record.registration.is_none().then_some((Task::Register, retry_at));
         }
-        let is_renewing = record.order.is_some() || record.is_renewal_requested;
-        let Some(validity) = self.validity().filter(|_| !is_renewing && retry_at.is_none()) else {
-            return Some((Task::Order, retry_at.unwrap_or(0)));
-        };
-        let (renew_at, _) = renewal_time(record, validity);
-        let check_at = record.renewal.map_or(0, |renewal| renewal.check_at_ms);
+        let renew_at = self.scheduled_renewal(now_ms).unwrap_or(0);
+        let check_at = self.check_time().max(retry_at);
         if check_at < renew_at && now_ms < renew_at {
             Some((Task::CheckRenewal, check_at))
         } else {
-            Some((Task::Order, renew_at))
+            Some((Task::Order, renew_at.max(retry_at)))
         }
     }
 
-    /// The rendezvous score of `node`. The node with the highest score runs the next task. Scores
-    /// change with every failure, so that a node that cannot reach the CA does not block a name.
-    pub fn score(&self, node: NodeId) -> (u64, u64) {
+    /// When the renewal is due. `None` if an order is needed regardless of the time.
+    pub fn scheduled_renewal(&self, now_ms: u64) -> Option<u64> {
+        let is_renewing = self.record.order.is_some() || self.record.is_renewal_requested;
+        Some(renewal_time(&self.record, self.validity().filter(|_| !is_renewing)?, now_ms).0)
+    }
+
+    /// When to request renewal information.
+    pub fn check_time(&self) -> u64 {
+        self.record.renewal.zip(self.validity()).map_or(0, |(renewal, validity)| {
+            renewal.check_at_ms.min(self.seen_ms.saturating_add(validity.max_check_interval()))
+        })
+    }
+
+    /// The times of the backoff by this node's clock.
+    pub fn backoff(&self, now_ms: u64) -> Option<Backoff> {
+        let backoff = self.record.backoff.as_ref()?;
+        let start_ms =
+            if backoff.at_ms > now_ms { self.seen_ms.min(now_ms) } else { backoff.at_ms };
+        Some(bounded(backoff, start_ms, self.validity().filter(|v| start_ms < v.not_after_ms)))
+    }
+
+    /// The queue in which `task` waits.
+    pub fn queue(&self, task: Task) -> Queue {
+        match task {
+            Task::Order if self.certificate.is_none() => Queue::FirstOrder,
+            Task::Order | Task::Register => Queue::Renewal,
+            Task::CheckRenewal => Queue::Check,
+        }
+    }
+
+    /// The record that must not be ordered at the same time. A name and its wildcard share a TXT
+    /// record set, and many hooks replace the whole set.
+    pub fn conflicting_record(&self) -> Option<RecordId> {
+        let (key, dns) = (&self.record.key, self.managed.as_ref()?.issuer.dns.as_ref()?);
+        let name =
+            key.name.as_ref().filter(|_| matches!(dns.provider, DnsProvider::Hook { .. }))?;
+        let other = name.strip_prefix("*.").map_or_else(|| format!("*.{name}"), str::to_owned);
+        Some(RecordKey::certificate(&key.directory, &other).id())
+    }
+
+    /// The node with the highest rank runs the next task. Nodes that have failed come last, so that
+    /// every node gets its turn.
+    pub fn rank(&self, node: NodeId) -> impl Ord + use<> {
+        (Reverse(self.record.failed_nodes.iter().position(|id| *id == node.0)), self.score(node))
+    }
+
+    /// The rendezvous score of `node`, which is all that older versions compare.
+    fn score(&self, node: NodeId) -> (u64, u64) {
         let failures = self.record.backoff.as_ref().map_or(0, |backoff| backoff.count);
         let salt = self.record.key.id().0.wrapping_add(failures.into());
         (stable_hash(salt, &node.0.to_be_bytes()), node.0)
     }
 
-    /// The status of a managed name. `account` is the entry of its directory.
-    pub fn status(&self, account: Option<&Entry>) -> Option<CertificateStatus> {
+    /// The status of a managed name. `account` is the entry of its directory, and `served` the entry
+    /// whose certificate clients receive.
+    pub(super) fn status(
+        &self,
+        account: Option<&Entry>,
+        served: Option<&Entry>,
+        now_ms: u64,
+    ) -> Option<CertificateStatus> {
         let (record, managed) = (&self.record, self.managed.as_ref()?);
-        let describe = |loaded: &LoadedCertificate, (renew_at_ms, renewal_source), node: &str| {
-            ServedCertificate {
-                serial: loaded.info.serial.clone(),
-                not_before_ms: loaded.info.not_before_ms,
-                not_after_ms: loaded.info.not_after_ms,
+        let (renew_at_ms, renewal_source) = match self.validity() {
+            Some(validity) => renewal_time(record, validity, now_ms),
+            None => (managed.settings.since_ms, RenewalSource::Operator),
+        };
+        let describe = |served: &Entry| {
+            let info = &served.certificate.as_ref()?.info;
+            Some(ServedCertificate {
+                serial: info.serial.clone(),
+                not_before_ms: info.not_before_ms,
+                not_after_ms: info.not_after_ms,
                 renew_at_ms,
                 renewal_source,
-                ordered_by: node.to_owned(),
-            }
-        };
-        let certificate = match (&self.certificate, &record.certificate, self.validity()) {
-            (Some(loaded), Some(obtained), Some(validity)) => {
-                Some(describe(loaded, renewal_time(record, validity), &obtained.ordered_by))
-            }
-            _ => managed.interim.as_ref().map(|(loaded, node)| {
-                describe(loaded, (managed.settings.since_ms, RenewalSource::Operator), node)
-            }),
+                ordered_by: served.record.certificate.as_ref()?.ordered_by.clone(),
+            })
         };
         Some(CertificateStatus {
             name: record.key.name.clone()?,
             directory: record.key.directory.clone(),
-            certificate,
+            certificate: served.and_then(describe),
             is_ordering: record.order.is_some(),
-            failure: account.and_then(Entry::failure).or_else(|| self.failure()),
+            failure: account.into_iter().chain([self]).find_map(|entry| entry.failure(now_ms)),
         })
     }
 
-    fn failure(&self) -> Option<FailureStatus> {
-        let backoff = self.record.backoff.as_ref()?;
+    /// The latest failure and the time of the retry, if this node manages the record.
+    pub fn failure(&self, now_ms: u64) -> Option<FailureStatus> {
+        let backoff = self.backoff(now_ms)?;
         Some(FailureStatus {
             kind: backoff.kind,
-            message: backoff.message.clone(),
+            message: self.record.backoff.as_ref()?.message.clone(),
             count: backoff.count,
             at_ms: backoff.at_ms,
-            retry_at_ms: retry_time(backoff, self.managed.as_ref()?.settings),
+            retry_at_ms: retry_time(&backoff, self.managed.as_ref()?.settings),
         })
     }
 }

@@ -18,6 +18,9 @@ pub enum Request {
     Compare {
         /// The digest of the sender's managed records.
         digest: u64,
+        /// The digest of its spare certificates. Older versions have none.
+        #[serde(default)]
+        spare_digest: Option<u64>,
     },
     /// Returns these records.
     Fetch(Vec<RecordId>),
@@ -37,6 +40,12 @@ pub enum Response {
         is_candidate: bool,
         /// Their versions, or `None` if the digests are equal.
         index: Option<Vec<(RecordId, Version)>>,
+        /// The versions of its spare certificates, unless their digests are equal.
+        #[serde(default)]
+        spares: Vec<(RecordId, Version)>,
+        /// The directories of the certificates in both lists.
+        #[serde(default)]
+        directories: Vec<String>,
     },
     /// Records for the sender to merge.
     Records(Vec<Record>),
@@ -48,6 +57,12 @@ pub enum Response {
         is_running: bool,
         /// The peer's version of the record.
         record: Option<Box<Record>>,
+        /// The peer's Unix time in milliseconds.
+        #[serde(default)]
+        now_ms: Option<u64>,
+        /// The rest of the record's backoff by the peer's clock.
+        #[serde(default)]
+        backoff_ms: u64,
     },
     /// The peer has not loaded its records yet, or does not know the request.
     Unavailable,

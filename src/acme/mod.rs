@@ -19,24 +19,30 @@ mod status;
 mod store;
 #[cfg(test)]
 mod testing;
+mod turns;
 
 pub use ca::Ca;
 pub use certificates::{CertificateError, LoadedCertificate, SelfSigner, challenge_server_name};
-pub use entry::{Entry, Managed, Task};
+pub use dns::is_executable;
+pub use entry::{Entry, Managed, Queue, Task};
 pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
     RenewalWindow,
 };
 pub use peers::{Candidacy, Contact, PeerTable};
 pub use plan::{
-    AcmePlan, DnsPlan, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES,
-    TsigAlgorithm,
+    AcmePlan, DnsPlan, DnsProvider, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING,
+    MAX_NAMES, TsigAlgorithm, UpdateServer,
 };
-pub use record::{Backoff, Obtained, Record, RecordId, RecordKey, Registration, Renewal, Version};
+pub use record::{
+    Backoff, Obtained, Record, RecordId, RecordKey, Registration, Renewal, TxtValue, Version,
+};
 pub use replica::{Agenda, Replica};
 pub use schedule::{
-    Settings, Validity, back_off, count_early_renewals, directory_pause, update_renewal,
+    CLOCK_TOLERANCE_MS, Settings, Validity, back_off, cluster_failure, corrected_time,
+    count_early_renewals, directory_pause, update_renewal,
 };
 pub use secret::Secret;
 pub use status::{CertificateStatus, FailureStatus, OrderCounts, RenewalSource, ServedCertificate};
 pub use store::Store;
+pub use turns::Turns;

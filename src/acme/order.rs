@@ -23,13 +23,19 @@ pub struct PendingOrder {
     pub url: String,
     /// The URL of the account that created the order.
     pub account_url: String,
-    /// When the order was created, in Unix milliseconds.
+    /// When the order was created, in Unix milliseconds. 0 if an operator wants it replaced.
     #[serde(default)]
     pub created_ms: u64,
     /// The private key of the future certificate, as PKCS#8.
     pub key: Secret,
     /// The challenge that is being validated. `None` if the name is already authorized.
     pub challenge: Option<Challenge>,
+    /// The number of failed attempts to finish the order.
+    #[serde(default)]
+    pub failures: u32,
+    /// False if an older version wrote the record, which then lacks the challenge's TXT value.
+    #[serde(default)]
+    pub is_txt_listed: bool,
 }
 
 /// A challenge and its expected response.
@@ -99,12 +105,14 @@ pub struct Failure {
     pub message: String,
     /// The CA's `Retry-After`.
     pub retry_after: Option<Duration>,
+    /// The response was no ACME problem, so it may come from a proxy that only this node uses.
+    pub is_error_page: bool,
 }
 
 impl Failure {
     /// Creates a failure without `Retry-After`.
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Failure {
-        Failure { kind, message: message.into(), retry_after: None }
+        Failure { kind, message: message.into(), retry_after: None, is_error_page: false }
     }
 }
 
@@ -112,7 +120,7 @@ impl Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
-    /// The CA could not be reached, timed out, or returned a 5xx status.
+    /// The CA could not be reached, timed out or returned a 5xx status, or a proxy responded.
     Unavailable,
     /// The CA returned 429 or `rateLimited`.
     RateLimited,
@@ -149,4 +157,14 @@ pub trait Journal: Sync {
     /// the previous order has failed and cannot be resumed.
     fn save(&self, order: Option<PendingOrder>)
     -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Records and publishes the TXT value of a dns-01 challenge, and waits until it has propagated.
+    /// The inner error is that of the DNS provider.
+    fn publish_txt(
+        &self,
+        key_authorization: &str,
+    ) -> impl Future<Output = Result<Result<(), String>, Failure>> + Send;
+
+    /// Removes the recorded TXT values. A failure does not affect the order.
+    fn remove_txt(&self) -> impl Future<Output = ()> + Send;
 }

@@ -26,6 +26,8 @@ pub struct AcmePlan {
     pub names: BTreeMap<String, Arc<IssuerPlan>>,
     /// The names that each rule serves, in file order.
     pub rules: BTreeMap<RuleName, Vec<String>>,
+    /// The program of each of this node's DNS hooks.
+    pub dns_hooks: BTreeMap<String, PathBuf>,
 }
 
 /// A CA and how to order from it. Issuers with the same `directory` share one account, so they
@@ -42,7 +44,7 @@ pub struct IssuerPlan {
     pub profile: Option<String>,
     /// External account binding.
     pub eab: Option<EabPlan>,
-    /// The DNS server for dns-01.
+    /// The settings for dns-01.
     pub dns: Option<DnsPlan>,
     /// The challenge types to attempt, in order. Never empty.
     pub challenges: Vec<ChallengeKind>,
@@ -57,9 +59,32 @@ pub struct EabPlan {
     pub key: Secret,
 }
 
-/// A DNS server that accepts signed updates (RFC 2136).
+/// The settings for dns-01.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsPlan {
+    /// Adds and removes the TXT values.
+    pub provider: DnsProvider,
+    /// How long to wait for all name servers after the provider has accepted a value.
+    pub propagation_delay: std::time::Duration,
+}
+
+/// A way to change a zone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DnsProvider {
+    /// Signed updates.
+    Server(UpdateServer),
+    /// A program from `dns_hooks`.
+    Hook {
+        /// The name, which is the same on every node.
+        name: String,
+        /// The absolute path on this node.
+        program: PathBuf,
+    },
+}
+
+/// A DNS server that accepts signed updates (RFC 2136).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpdateServer {
     /// The primary server of the zone.
     pub server: Endpoint,
     /// The name of the TSIG key.
@@ -68,8 +93,6 @@ pub struct DnsPlan {
     pub key: Secret,
     /// The TSIG algorithm.
     pub algorithm: TsigAlgorithm,
-    /// How long to wait for secondary servers after the primary has accepted a record.
-    pub propagation_delay: std::time::Duration,
 }
 
 /// A TSIG algorithm (RFC 8945).

@@ -6,7 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::order::{Account, FailureKind, Issued, PendingOrder};
-use crate::base::stable_hash;
+use crate::base::{NodeId, stable_hash};
+
+const MAX_FAILED_NODES: usize = 64;
 
 /// Identifies a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,8 +28,8 @@ pub struct RecordId(pub u64);
 pub struct Record {
     /// The account or certificate that the record describes.
     pub key: RecordKey,
-    /// For a certificate, the time at which it was obtained. For an account, the number of earlier
-    /// accounts that the CA has stopped accepting.
+    /// For a certificate, the time at which it was obtained, by the CA's clock. For an account, the
+    /// number of earlier accounts that the CA has stopped accepting.
     pub generation: u64,
     /// The time of the last change. It increases even if the writer's clock is behind.
     pub updated_ms: u64,
@@ -49,6 +51,26 @@ pub struct Record {
     pub order: Option<PendingOrder>,
     /// The failures since the last success.
     pub backoff: Option<Backoff>,
+    /// The IDs of the nodes on which a task has failed, with the latest last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_nodes: Vec<u64>,
+    /// Whether the node that obtained the certificate disagreed with the CA about the time.
+    #[serde(default)]
+    pub had_wrong_clock: bool,
+    /// The dns-01 values that may exist in a zone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub txt_values: Vec<TxtValue>,
+}
+
+/// One value of a TXT record set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TxtValue {
+    /// The ID of the DNS provider that added it.
+    pub provider: String,
+    /// The name of the record set after following aliases, with a trailing dot.
+    pub owner: String,
+    /// The text.
+    pub value: String,
 }
 
 /// An account and how it was registered.
@@ -144,6 +166,9 @@ impl Record {
             is_renewal_requested: false,
             order: None,
             backoff: None,
+            failed_nodes: Vec::new(),
+            had_wrong_clock: false,
+            txt_values: Vec::new(),
         }
     }
 
@@ -170,8 +195,25 @@ impl Record {
         *self = Record {
             generation: now_ms.max(self.generation.saturating_add(1)),
             certificate: Some(certificate),
+            txt_values: std::mem::take(&mut self.txt_values),
             ..Record::new(self.key.clone())
         };
+    }
+
+    /// Makes `node` the last choice for the next task.
+    pub fn demote(&mut self, node: NodeId) {
+        self.failed_nodes.retain(|failed| *failed != node.0);
+        self.failed_nodes.push(node.0);
+        self.failed_nodes.drain(..self.failed_nodes.len().saturating_sub(MAX_FAILED_NODES));
+    }
+
+    /// Records a failed order or registration on `node`.
+    pub fn set_failure(&mut self, backoff: Backoff, node: NodeId) {
+        self.backoff = Some(backoff);
+        self.demote(node);
+        self.order.iter_mut().for_each(|order| order.failures = order.failures.saturating_add(1));
+        // If the renewal was due only by a wrong clock, the next check clears the failure.
+        self.renewal.iter_mut().for_each(|renewal| renewal.check_at_ms = 0);
     }
 
     /// Discards the account, so that a new one is registered.

@@ -1,11 +1,13 @@
 //! A node's copy of the records. It does no I/O and reads no clock.
 
+mod spares;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::certificates::{CertificateError, LoadedCertificate};
-use super::entry::{Entry, Managed, Task};
-use super::plan::{AcmePlan, IssuerPlan, MAX_NAMES};
+use super::entry::{Entry, Managed, Queue, Task};
+use super::plan::{AcmePlan, DnsProvider, IssuerPlan, MAX_NAMES};
 use super::record::{Record, RecordId, RecordKey, Version};
 use super::schedule::Settings;
 use super::status::CertificateStatus;
@@ -15,19 +17,21 @@ use crate::base::stable_hash;
 /// node serves the record's challenge on behalf of its peers.
 const UNMANAGED_TTL_MS: u64 = 3_600_000;
 /// Beyond this number of records, those that this node does not manage are ignored.
-const MAX_RECORDS: usize = 2 * MAX_NAMES;
+const MAX_RECORDS: usize = 4 * MAX_NAMES;
 
 /// The records that a node knows.
 #[derive(Debug, Default)]
 pub struct Replica {
     entries: HashMap<RecordId, Entry>,
+    /// The records of each name, one per directory.
+    by_name: HashMap<String, Vec<RecordId>>,
 }
 
 /// The tasks at one point in time.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Agenda {
     /// The records with a due task, most urgent first.
-    pub due: Vec<RecordId>,
+    pub due: Vec<(RecordId, Queue)>,
     /// When the next of the other tasks is due.
     pub next_ms: Option<u64>,
 }
@@ -75,30 +79,53 @@ impl Replica {
             _ => None,
         };
         let managed = known.and_then(|known| known.managed.clone());
-        self.entries.insert(id, Entry { record, certificate, managed });
+        let same_delays = known.filter(|known| {
+            known.record.backoff == record.backoff && known.record.renewal == record.renewal
+        });
+        let seen_ms = same_delays.map_or(u64::MAX, |known| known.seen_ms);
+        self.index_name(&record.key);
+        self.entries.insert(id, Entry { record, certificate, managed, seen_ms });
         Ok(true)
     }
 
-    /// Serves the certificate of `other`, which is from another directory, until `id` has its own.
-    /// Expired and unusable certificates are ignored.
-    pub fn offer_interim(&mut self, id: RecordId, other: &Record, now_ms: u64) {
-        let managed = self.entries.get_mut(&id).and_then(|entry| entry.managed.as_mut());
-        if let (Some(managed), Some(name), Some(obtained)) =
-            (managed, &other.key.name, &other.certificate)
-            && let Ok(loaded) = LoadedCertificate::parse(name, &obtained.issued)
-            && now_ms < loaded.info.not_after_ms
-        {
-            managed.interim = Some((Arc::new(loaded), obtained.ordered_by.clone()));
+    /// Notes the local time, which may have moved backwards. Call it after every change.
+    pub fn observe(&mut self, now_ms: u64) {
+        for entry in self.entries.values_mut() {
+            entry.seen_ms = entry.seen_ms.min(now_ms);
+            if let Some(managed) = &mut entry.managed {
+                managed.settings.since_ms = managed.settings.since_ms.min(now_ms);
+            }
         }
     }
 
-    /// Drops old records that this node does not manage, and returns their IDs.
+    /// Returns the old records that this node does not manage, and drops them unless they have a
+    /// spare certificate or a TXT value.
     pub fn expire(&mut self, now_ms: u64) -> Vec<RecordId> {
-        let expired = self.entries.extract_if(|_, entry| {
-            entry.managed.is_none()
-                && entry.record.updated_ms.saturating_add(UNMANAGED_TTL_MS) < now_ms
-        });
-        expired.map(|(id, _)| id).collect()
+        let is_old = |entry: &Entry| {
+            // The writer's clock may be behind.
+            let changed_ms = entry.record.updated_ms.max(entry.seen_ms);
+            entry.managed.is_none() && changed_ms.saturating_add(UNMANAGED_TTL_MS) < now_ms
+        };
+        let old: Vec<_> = self.all().filter(|(_, entry)| is_old(entry)).map(|(id, _)| id).collect();
+        for id in &old {
+            let entry = &self.entries[id];
+            if !self.is_spare(entry)
+                && entry.record.txt_values.is_empty()
+                && let Some(name) = self.entries.remove(id).and_then(|entry| entry.record.key.name)
+                && let Some(ids) = self.by_name.get_mut(&name)
+            {
+                ids.retain(|other| other != id);
+                if ids.is_empty() {
+                    self.by_name.remove(&name);
+                }
+            }
+        }
+        old
+    }
+
+    /// All entries.
+    pub fn all(&self) -> impl Iterator<Item = (RecordId, &Entry)> {
+        self.entries.iter().map(|(id, entry)| (*id, entry))
     }
 
     /// The entry with this ID.
@@ -113,8 +140,7 @@ impl Replica {
 
     /// The entries that this node manages.
     pub fn managed(&self) -> impl Iterator<Item = (RecordId, &Entry)> {
-        let entries = self.entries.iter().filter(|(_, entry)| entry.managed.is_some());
-        entries.map(|(id, entry)| (*id, entry))
+        self.all().filter(|(_, entry)| entry.managed.is_some())
     }
 
     /// The versions of the managed records.
@@ -124,10 +150,7 @@ impl Replica {
 
     /// A hash of [`Replica::index`] that does not depend on its order.
     pub fn digest(&self) -> u64 {
-        self.managed().fold(0, |digest, (id, entry)| {
-            digest
-                ^ stable_hash(id.0, entry.record.version().0.map(u64::to_be_bytes).as_flattened())
-        })
+        digest(self.managed())
     }
 
     /// The managed records of which a peer's `index` has a higher version.
@@ -147,30 +170,49 @@ impl Replica {
 
     /// The tasks of all managed records.
     pub fn agenda(&self, now_ms: u64) -> Agenda {
-        let tasks = self.managed().filter_map(|(id, _)| Some((self.next_task(id, now_ms)?, id)));
-        let (mut due, later): (Vec<_>, Vec<_>) = tasks.partition(|((_, time), _)| *time <= now_ms);
-        due.sort_unstable();
-        Agenda {
-            due: due.into_iter().map(|(_, id)| id).collect(),
-            next_ms: later.into_iter().map(|((_, time), _)| time).min(),
+        let (mut due, mut next_ms) = (Vec::new(), None::<u64>);
+        for (id, entry) in self.managed() {
+            let Some((task, time)) = self.next_task(id, now_ms) else { continue };
+            if time > now_ms {
+                next_ms = Some(next_ms.map_or(time, |next_ms| next_ms.min(time)));
+                continue;
+            }
+            // Retries come last and take turns, because they may never succeed.
+            let retry_ms = entry.record.backoff.as_ref().map(|_| time);
+            let served = self.best(&entry.record.key, now_ms).and_then(Entry::validity);
+            let expiry_ms = served.map_or(u64::MAX, |validity| validity.not_after_ms);
+            due.push(((retry_ms, expiry_ms, id), entry.queue(task)));
         }
+        due.sort_unstable_by_key(|(urgency, _)| *urgency);
+        Agenda { due: due.into_iter().map(|((.., id), queue)| (id, queue)).collect(), next_ms }
     }
 
     /// The status of each managed name, sorted by name.
-    pub fn statuses(&self) -> Vec<CertificateStatus> {
-        let status =
-            |(_, entry): (_, &Entry)| entry.status(self.account(&entry.record.key.directory));
+    pub fn statuses(&self, now_ms: u64) -> Vec<CertificateStatus> {
+        let status = |(_, entry): (_, &Entry)| {
+            let key = &entry.record.key;
+            entry.status(self.account(&key.directory), self.best(key, now_ms), now_ms)
+        };
         let mut statuses: Vec<_> = self.managed().filter_map(status).collect();
         statuses.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         statuses
     }
 
+    /// Adds a new record to `by_name`.
+    fn index_name(&mut self, key: &RecordKey) {
+        if let Some(name) = key.name.as_ref().filter(|_| !self.entries.contains_key(&key.id())) {
+            self.by_name.entry(name.clone()).or_default().push(key.id());
+        }
+    }
+
     /// Sets the issuer of `key`, and returns whether the key was unmanaged before.
     fn manage(&mut self, key: &RecordKey, issuer: &Arc<IssuerPlan>, now_ms: u64) -> bool {
+        self.index_name(key);
         let entry = self.entries.entry(key.id()).or_insert_with(|| Entry {
             record: Record::new(key.clone()),
             certificate: None,
             managed: None,
+            seen_ms: now_ms,
         });
         let (previous, hash) = (entry.managed.take(), hash_settings(issuer));
         let is_new = previous.is_none();
@@ -179,18 +221,27 @@ impl Replica {
         entry.managed = Some(Managed {
             issuer: Arc::clone(issuer),
             settings: unchanged.unwrap_or(Settings { hash, since_ms: now_ms }),
-            interim: previous.and_then(|managed| managed.interim),
         });
         is_new
     }
 }
 
-/// Hashes everything that can make an order fail. File paths are left out, because they differ
+fn digest<'a>(entries: impl Iterator<Item = (RecordId, &'a Entry)>) -> u64 {
+    entries.fold(0, |digest, (id, entry)| {
+        digest ^ stable_hash(id.0, entry.record.version().0.map(u64::to_be_bytes).as_flattened())
+    })
+}
+
+/// Hashes everything that can make an order fail. The path of `ca` is left out, because it differs
 /// between nodes.
 fn hash_settings(issuer: &IssuerPlan) -> u64 {
     let IssuerPlan { directory: _, ca, email, profile, eab, dns, challenges } = issuer;
     let text = format!("{email:?} {profile:?} {eab:?} {dns:?} {challenges:?}");
-    let keys = eab.iter().map(|eab| &eab.key).chain(dns.iter().map(|dns| &dns.key));
+    let dns_key = dns.as_ref().and_then(|dns| match &dns.provider {
+        DnsProvider::Server(server) => Some(&server.key),
+        DnsProvider::Hook { .. } => None,
+    });
+    let keys = eab.iter().map(|eab| &eab.key).chain(dns_key);
     let parts = keys.map(|key| key.expose()).chain(ca.iter().flat_map(|ca| ca.der()));
     parts.fold(stable_hash(0, text.as_bytes()), stable_hash)
 }

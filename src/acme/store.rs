@@ -7,6 +7,7 @@
 //!
 //! Each file is replaced atomically. Files have mode 0600 and directories 0700.
 
+use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -70,11 +71,32 @@ impl Store {
         }
     }
 
-    /// Reads the newest certificate for the name of `key` from any other directory.
-    pub fn load_from_other_directory(&self, key: &RecordKey) -> Option<Record> {
-        let records = list(&self.dir).filter_map(|dir| read(&dir.join(relative_path(key))).ok());
-        let others = records.filter(|r| r.key.name == key.name && r.key.directory != key.directory);
-        others.max_by_key(|record| record.generation)
+    /// Reads the records for the name of `key` from all other directories.
+    pub fn load_from_other_directories(&self, key: &RecordKey) -> Vec<io::Result<Record>> {
+        let own = self.path(key);
+        let mut results: Vec<_> = match fs::read_dir(&self.dir) {
+            Ok(dirs) => {
+                let paths = dirs.flatten().map(|dir| dir.path().join(relative_path(key)));
+                paths.filter(|path| *path != own).map(|path| read(&path)).collect()
+            }
+            Err(error) => vec![Err(error)],
+        };
+        results.retain(|result| match result {
+            Ok(record) => record.key.name == key.name,
+            Err(e) => !matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
+        });
+        results
+    }
+
+    /// Reads the records that have TXT values, apart from the `known` ones.
+    pub fn load_with_txt_values(&self, known: &[RecordKey]) -> Vec<Record> {
+        let known: HashSet<_> = known.iter().map(|key| self.path(key)).collect();
+        let paths = self.certificate_files().filter(|path| !known.contains(path));
+        paths.filter_map(|path| read(&path).ok()).filter(|r| !r.txt_values.is_empty()).collect()
+    }
+
+    fn certificate_files(&self) -> impl Iterator<Item = PathBuf> {
+        list(&self.dir).flat_map(|dir| list(&dir.join(CERTIFICATES_DIR)))
     }
 
     /// Parses the contents of a file.
@@ -106,7 +128,7 @@ impl Store {
     /// Deletes the expired certificates of names that are no longer managed. Accounts are kept. A
     /// failure only wastes space, and is ignored.
     pub fn prune(&self, is_managed: impl Fn(&RecordKey) -> bool, now_ms: u64) {
-        for path in list(&self.dir).flat_map(|dir| list(&dir.join(CERTIFICATES_DIR))) {
+        for path in self.certificate_files() {
             let Ok(record) = read(&path) else { continue };
             let is_valid = || {
                 let stored = record.key.name.as_ref().zip(record.certificate.as_ref());
@@ -172,7 +194,7 @@ mod tests {
             store.save(&staging).unwrap();
             assert_eq!(store.load(&staging.key).unwrap().as_ref(), Some(&staging));
             assert_eq!(store.load(&production).unwrap(), None);
-            assert_eq!(store.load_from_other_directory(&production).as_ref(), Some(&staging));
+            assert_eq!(store.load_from_other_directories(&production).remove(0).unwrap(), staging);
             let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
             assert_eq!((mode(&store.dir), mode(&store.path(&staging.key))), (0o700, 0o600));
         }

@@ -20,6 +20,8 @@ pub(super) enum Page {
     Search,
     /// A page of `docs/`.
     Document(&'static pages::Document),
+    /// The name of a page that an earlier release had, and the page that replaced it.
+    Replaced(&'static str, &'static pages::Document),
 }
 
 impl Page {
@@ -28,7 +30,9 @@ impl Page {
         match path.strip_prefix("/docs/")? {
             "" => Some(Page::Contents),
             "search" => Some(Page::Search),
-            name => pages::find(name).map(Page::Document),
+            name => pages::find_by_name(name).map(Page::Document).or_else(|| {
+                moved::replacement(name).map(|(name, document)| Page::Replaced(name, document))
+            }),
         }
     }
 
@@ -36,22 +40,26 @@ impl Page {
     pub(super) fn render(self, query: Option<&str>) -> String {
         match self {
             Page::Contents => {
-                let body = markdown::render(&navigation::contents());
+                let body = markdown::render(&navigation::contents(), "");
                 layout("Contents", "", &navigation::sidebar(None), &body)
             }
             Page::Search => {
                 let query = search::truncate(query.unwrap_or_default());
                 layout("Search", query, &navigation::sidebar(None), &search::render_results(query))
             }
-            Page::Document(document) => {
-                let sections = markdown::sections(document.text);
-                let title = sections.first().map_or(document.name, |first| &first.heading);
-                let sidebar = navigation::sidebar(Some((document.name, &sections)));
-                let body = markdown::render(document.text) + &moved::notices(document.name);
-                layout(title, "", &sidebar, &body)
-            }
+            Page::Document(document) => render_document(document, &document.name()),
+            Page::Replaced(name, document) => render_document(document, name),
         }
     }
+}
+
+/// Renders `document` for the URL whose last segment is `name`.
+fn render_document(document: &pages::Document, name: &str) -> String {
+    let sections = markdown::sections(document.text);
+    let title = sections.first().map_or(name, |first| &first.heading);
+    let sidebar = navigation::sidebar(Some((document, &sections)));
+    let body = markdown::render(document.text, document.directory()) + &moved::notices(name);
+    layout(title, "", &sidebar, &body)
 }
 
 /// Wraps `body` and `sidebar` in the HTML page of the manual. All URLs are relative, because a

@@ -26,6 +26,9 @@ pub fn render(api: &dyn NodeApi) -> Result<Vec<u8>, prometheus::Error> {
     scrape.encode()
 }
 
+/// Ends each label value in the key of a series. It sorts before every other character.
+const LABEL_END: char = '\0';
+
 /// The samples of one scrape, by metric name.
 #[derive(Default)]
 struct Scrape(BTreeMap<&'static str, Family>);
@@ -35,12 +38,12 @@ struct Family {
     kind: MetricType,
     label_names: Vec<&'static str>,
     /// Keyed by label values, because a duplicate series would make Prometheus reject the scrape.
-    series: BTreeMap<Vec<String>, Value>,
+    series: BTreeMap<Box<str>, Value>,
 }
 
 enum Value {
     Number(f64),
-    Histogram(Histogram),
+    Histogram(Box<Histogram>),
 }
 
 impl Sink for Scrape {
@@ -53,7 +56,7 @@ impl Sink for Scrape {
             Sample::Gauge(value) => (MetricType::GAUGE, Value::Number(value)),
             Sample::Flag(value) => (MetricType::GAUGE, Value::Number(u8::from(value).into())),
             Sample::Histogram(value) => {
-                (MetricType::HISTOGRAM, Value::Histogram(cumulative_histogram(value)))
+                (MetricType::HISTOGRAM, Value::Histogram(Box::new(cumulative_histogram(value))))
             }
         };
         let label_names = labels.iter().map(|(name, _)| *name);
@@ -67,7 +70,7 @@ impl Sink for Scrape {
             family.kind == kind && label_names.eq(family.label_names.iter().copied()),
             "{name} is reported with different types or label names"
         );
-        match family.series.entry(labels.iter().map(|(_, value)| (*value).to_owned()).collect()) {
+        match family.series.entry(series_key(labels)) {
             btree_map::Entry::Vacant(entry) => {
                 entry.insert(value);
             }
@@ -93,7 +96,8 @@ impl Scrape {
 
 impl Family {
     fn into_proto(self, name: &str) -> MetricFamily {
-        let metrics = self.series.into_iter().map(|(label_values, value)| {
+        let metrics = self.series.into_iter().map(|(key, value)| {
+            let label_values = key.split(LABEL_END).map(str::to_owned);
             let labels = self.label_names.iter().zip(label_values).map(|(name, value)| {
                 let mut pair = LabelPair::default();
                 pair.set_name((*name).to_owned());
@@ -112,7 +116,7 @@ impl Family {
                     gauge.set_value(value);
                     metric.set_gauge(gauge);
                 }
-                Value::Histogram(histogram) => metric.set_histogram(histogram),
+                Value::Histogram(histogram) => metric.set_histogram(*histogram),
             }
             metric
         });
@@ -123,6 +127,16 @@ impl Family {
         family.set_metric(metrics.collect());
         family
     }
+}
+
+/// Joins the label values in one allocation, because a scrape can have over 100,000 series.
+fn series_key(labels: Labels) -> Box<str> {
+    let mut key = String::with_capacity(labels.iter().map(|(_, value)| value.len() + 1).sum());
+    for (_, value) in labels {
+        key.extend(value.split(LABEL_END));
+        key.push(LABEL_END);
+    }
+    key.into()
 }
 
 /// Converts counts per bucket to cumulative counts. The encoder adds the `+Inf` bucket.

@@ -26,6 +26,22 @@ use crate::net::tls::Certificate;
 /// The error message for a node that has stopped. Clients compare it, so it must not change.
 pub const NODE_STOPPED: &str = "this node has stopped";
 
+/// The error message for a change that reached a replaced process and had no effect. Clients compare
+/// it to repeat the request, so it must not change.
+pub const HANDED_OVER: &str = "this node has just been upgraded; repeat the request";
+
+/// The kinds of requests that change a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// A change that finishes within a few seconds.
+    Command,
+    /// An apply or a rollback.
+    SharedConfig,
+}
+
+/// Keeps the node from handing over to a new process until it is dropped.
+pub type ChangePermit = Box<dyn Send>;
+
 /// A response that may have to wait for peers.
 pub type ApiFuture<'a, T> = BoxFuture<'a, T>;
 
@@ -113,6 +129,13 @@ pub trait NodeApi: Send + Sync {
         operation: ConnectionOperation,
         all_nodes: bool,
     ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>>;
+    /// Admits a request that changes the node. The caller holds the permit until the change is done.
+    ///
+    /// # Errors
+    /// The change cannot be made, because of a binary upgrade.
+    fn admit_change(&self, _kind: ChangeKind) -> ApiFuture<'_, Result<ChangePermit, CommandError>> {
+        Box::pin(async { Ok(Box::new(()) as ChangePermit) })
+    }
     /// Runs a command for the whole cluster and returns a description of its effect.
     ///
     /// # Errors

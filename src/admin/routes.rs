@@ -109,7 +109,7 @@ pub fn authorize(
         }));
     }
     let Some(route) = route else {
-        let message = "unknown path; see /docs/admin-api for the available endpoints";
+        let message = "unknown path; see /docs/reference-admin-api for the available endpoints";
         return Err(Box::new(error(StatusCode::NOT_FOUND, message)));
     };
     if !route.accepts_method(&head.method) {
@@ -147,6 +147,13 @@ pub fn authorize(
 /// and the server omits the body.
 pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
     let AuthorizedRequest { route, query, headers, read_only, session } = request;
+    let _permit = match route.change_kind() {
+        Some(kind) => match api.admit_change(kind).await {
+            Ok(permit) => Some(permit),
+            Err(rejection) => return command_error_response(&rejection),
+        },
+        None => None,
+    };
     match route {
         Route::Index => with_html_page(respond(StatusCode::OK, HTML, ""), assets::INDEX),
         Route::Manual(page) => {

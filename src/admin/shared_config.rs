@@ -1,6 +1,7 @@
 //! The API of shared configuration: applying a bundle, rolling back, and the history.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ pub struct ChangeOptions {
     pub dry_run: bool,
     /// The revision that must be current. 0 means that there is none.
     pub expect: Option<u64>,
+    /// Proceed without unreachable nodes, as long as a majority takes part.
+    pub allow_missing: bool,
     /// Proceed without a majority, and without unreachable or older nodes.
     pub force: bool,
 }
@@ -45,7 +48,7 @@ impl ConfigChange {
         bundle: Option<&[u8]>,
     ) -> Result<(ConfigChange, ChangeOptions), CommandError> {
         // A misspelled `dry_run` must not turn into a real change.
-        let known = ["revision", "dry_run", "expect", "force"];
+        let known = ["revision", "dry_run", "expect", "allow_missing", "force"];
         query.reject_unknown(if bundle.is_some() { &known[1..] } else { &known })?;
         let flag =
             |name| parameter(query, name, "`true` or `false`").map(Option::unwrap_or_default);
@@ -53,6 +56,7 @@ impl ConfigChange {
         let options = ChangeOptions {
             dry_run: flag("dry_run")?,
             expect: number("expect")?,
+            allow_missing: flag("allow_missing")?,
             force: flag("force")?,
         };
         let change = match bundle {
@@ -80,6 +84,9 @@ pub struct ApplyReport {
     pub outcome: ApplyOutcome,
     /// Why the change failed.
     pub error: Option<String>,
+    /// The nodes on which the new rules have served traffic, even if the change then failed.
+    #[serde(default)]
+    pub activated: Vec<String>,
     /// The new revision, if one was committed.
     pub revision: Option<u64>,
     /// The revision that was current before.
@@ -169,6 +176,13 @@ pub struct ApplyTimings {
     pub commit_ms: u64,
 }
 
+impl ApplyTimings {
+    /// The time from the first activation until the end of the change.
+    pub fn after_validation(&self) -> Duration {
+        Duration::from_millis(self.activate_ms + self.probation_ms + self.commit_ms)
+    }
+}
+
 /// The shared configuration of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedConfigStatus {
@@ -184,6 +198,9 @@ pub struct SharedConfigStatus {
     pub on_probation: bool,
     /// Whether the node has compared its revision with the cluster since it started.
     pub confirmed: bool,
+    /// The names of the nodes of which a change needs a majority. Empty until all nodes can vote.
+    #[serde(default)]
+    pub voters: Vec<String>,
     /// Why the node cannot store or activate the newest revision.
     pub error: Option<String>,
 }

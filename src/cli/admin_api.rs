@@ -16,6 +16,8 @@ use super::console::{CliError, block_on, failed, print, terminal_width};
 
 /// Shorter than the timeout of a container health check, which is often 3 s.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The token that `tidegate init --shared-config` creates for the packaged service.
+const DEFAULT_TOKEN_FILE: &str = "/etc/tidegate/token";
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct AdminArgs {
@@ -32,7 +34,8 @@ pub(super) struct AdminArgs {
 pub(super) struct NodeArgs {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE]
+    /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE] [default: /etc/tidegate/token,
+    /// only for the default URL]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -137,8 +140,20 @@ pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
         .token_file
         .clone()
         .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
-    let token = file.map(|file| read_token(&file)).transpose()?;
+    let token = match file {
+        Some(file) => Some(read_token(&file)?),
+        None => default_token(&target, Path::new(DEFAULT_TOKEN_FILE)),
+    };
     Ok(Client::new(target, token).with_trust(load_trust_roots(&args.admin)?))
+}
+
+/// The local node's token, which must not be sent to any other address. An unusable file is not an
+/// error, because the node may not require a token.
+fn default_token(target: &Target, file: &Path) -> Option<String> {
+    if DEFAULT_URL.parse::<Target>().ok()? != *target {
+        return None;
+    }
+    read_token(file).ok().filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
 /// The trust roots for the admin API's certificate.
@@ -188,6 +203,21 @@ mod tests {
     fn invalid_duration_error_shows_an_example() {
         assert_eq!(parse_duration_arg("24h"), Ok(Duration::from_secs(86_400)));
         assert!(parse_duration_arg("yesterday").unwrap_err().contains("for example `3s`"));
+    }
+
+    #[test]
+    fn default_token_is_optional_and_is_sent_only_to_the_default_url() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("token");
+        let token_for = |url: &str| default_token(&url.parse().unwrap(), &file);
+        assert_eq!(token_for(DEFAULT_URL), None);
+        std::fs::write(&file, "two\nlines\n").unwrap();
+        assert_eq!(token_for(DEFAULT_URL), None);
+        std::fs::write(&file, "secret\n").unwrap();
+        assert_eq!(token_for(DEFAULT_URL).as_deref(), Some("secret"));
+        for other in ["http://10.0.0.2:9900", "http://127.0.0.1:9901"] {
+            assert_eq!(token_for(other), None, "{other}");
+        }
     }
 
     #[test]

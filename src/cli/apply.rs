@@ -38,6 +38,9 @@ struct ChangeArgs {
     /// Fail unless this is the current revision. 0 means that there is none
     #[arg(long, value_name = "REVISION")]
     expect: Option<u64>,
+    /// Proceed without unreachable nodes. A majority must still take part and pass the probation
+    #[arg(long)]
+    allow_missing: bool,
     /// Proceed without unreachable or older nodes, without a majority, and if a rule loses its last
     /// available backend
     #[arg(long)]
@@ -82,6 +85,7 @@ fn change(
         ("revision", revision.as_deref()),
         ("expect", expect.as_deref()),
         ("dry_run", args.dry_run.then_some("true")),
+        ("allow_missing", args.allow_missing.then_some("true")),
         ("force", args.force.then_some("true")),
     ];
     let client = admin_client(&args.view.node)?;
@@ -93,7 +97,6 @@ fn change(
     } else {
         tables::render_apply_report(&report)
     })?;
-    report
-        .error
-        .map_or(Ok(()), |error| Err(CliError::Failed(format!("nothing was applied: {error}"))))
+    let prefix = if report.activated.is_empty() { "nothing was applied: " } else { "" };
+    report.error.map_or(Ok(()), |error| Err(CliError::Failed(format!("{prefix}{error}"))))
 }

@@ -1,4 +1,7 @@
-//! `tidegate certificates`: lists the certificates in use, and renews an ACME certificate.
+//! `tidegate certificates`: lists the certificates in use, and renews or exports an ACME
+//! certificate.
+
+mod export;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -28,6 +31,8 @@ enum CertificatesCommand {
         #[command(flatten)]
         node: NodeArgs,
     },
+    /// Copy an ACME certificate from this host's state directory, and print `changed` or `unchanged`
+    Export(export::ExportArgs),
 }
 
 /// Runs `tidegate certificates`.
@@ -36,6 +41,7 @@ pub(super) fn run(args: &CertificatesArgs) -> Result<(), CliError> {
         None => print_view(&args.view, "/api/v1/certificates", |view, width| {
             tables::render_certificates(view, time::unix_ms() as f64 / 1000.0, width)
         }),
+        Some(CertificatesCommand::Export(args)) => export::run(args),
         Some(CertificatesCommand::Renew { name, node }) => {
             run_command(node, CommandKind::Renew, &json!({ "name": name }))
         }

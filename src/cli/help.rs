@@ -39,7 +39,7 @@ pub(super) fn with_grouped_help(command: Command) -> Command {
     let commands = format_command_list(&command);
     command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} \
-         {{usage}}\n\n{commands}Options:\n{{options}}\n\nRun `tidegate COMMAND --help` for \
+         {{usage}}\n\n{commands}Options:\n{{options}}{{after-help}}\n\nRun `tidegate COMMAND --help` for \
          details on a command"
     ))
 }

@@ -19,21 +19,30 @@ pub struct IpProblem {
     pub fix: String,
 }
 
-/// Returns the problems of the addresses for which this node is a candidate.
+/// Returns the problems of the addresses for which this node is a candidate, or that have none.
 pub(super) fn find(plan: &Plan) -> Vec<IpProblem> {
     let Some(cluster) = &plan.cluster else { return Vec::new() };
     let plans = plan.floating_ips.iter().filter(|ip| ip.priority(&cluster.node_name).is_some());
     let plans: Vec<_> = plans.collect();
-    if plans.is_empty() {
+    if plan.floating_ips.is_empty() {
         return Vec::new();
     }
     let running = query_running_node(plan).unwrap_or_default().ips;
     let describe = |address, Problem { cause, fix }| IpProblem { address, cause, fix };
     // A running node that has found an interface has the privileges, even if this process does not.
     let has_privileges = running.iter().any(|ip| ip.interface.is_some());
-    let privileges = privilege_problem().filter(|_| !has_privileges);
+    let privileges = privilege_problem().filter(|_| !has_privileges && !plans.is_empty());
     let mut problems: Vec<_> =
         privileges.map(|problem| describe(None, problem)).into_iter().collect();
+    for ip in &plan.floating_ips {
+        // A shorter list may omit this node on purpose, and a running node knows the candidates.
+        if ip.nodes.len() >= cluster.peers.len()
+            && running.iter().all(|known| known.address != ip.address)
+        {
+            let unlisted = Problem::unlisted(ip, &cluster.node_name);
+            problems.extend(unlisted.map(|problem| describe(Some(ip.address), problem)));
+        }
+    }
     for plan in plans {
         let peer_holds = running.iter().any(|ip| {
             ip.address == plan.address && ip.holder.is_some() && ip.state != FloatingIpState::Holder

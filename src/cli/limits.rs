@@ -119,7 +119,7 @@ fn run_key_action(args: &KeyArgs, action: KeyAction) -> Result<(), CliError> {
         Format::Table => tables::render_key_usage(&usage, action, terminal_width()),
     })?;
     if action == KeyAction::Reset && !usage.missing.is_empty() {
-        let message = "some nodes did not confirm the reset, and can bring the old usage back; \
+        let message = "some nodes did not confirm the reset, and may still apply the old usage; \
                        repeat the command when they respond";
         return Err(CliError::Failed(message.to_owned()));
     }

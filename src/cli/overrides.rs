@@ -75,7 +75,7 @@ pub(super) enum BackendCommand {
     Add {
         /// Add the backend at this host and port, for example 10.0.0.9:8081
         backend: String,
-        /// Set the backend's relative share of traffic [default: 1, or its configured weight]
+        /// Set the backend's relative share of traffic [default: its configured weight, otherwise 1]
         #[arg(long, value_parser = parse_weight)]
         weight: Option<u32>,
         /// Add the backend to this rule. Optional if there is only one rule

@@ -13,6 +13,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use super::console::{CliError, failed, print};
+use super::examples::examples_of;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CompletionsArgs {
@@ -32,6 +33,7 @@ const EXTRA_SECTIONS: [(&str, &[(&str, &str)]); 3] = [
         "FILES",
         &[
             ("/etc/tidegate/lb.yaml", "Configuration of the systemd service"),
+            ("/etc/tidegate/token", "Admin token that commands send to the local node by default"),
             (
                 "/var/lib/tidegate",
                 "Persistent state: node identity, peers, bans and the last good configuration",
@@ -91,10 +93,25 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let page = Man::new(command.clone()).source(source).manual("tidegate");
     let mut file = File::create(directory.join(page.get_filename()))?;
     page.render(&mut file)?;
+    examples_section(command).to_writer(&mut file)?;
     if command.get_name() == "tidegate" {
         extra_sections().to_writer(&mut file)?;
     }
     file.flush()
+}
+
+fn examples_section(command: &Command) -> Roff {
+    let mut page = Roff::new();
+    page.control("SH", ["EXAMPLES"]);
+    for (description, lines) in examples_of(command.get_bin_name().unwrap_or(command.get_name())) {
+        page.control("PP", []).text([roman(format!("{description}:"))]);
+        page.control("RS", []).control("nf", []);
+        for line in lines.lines() {
+            page.text([bold(line)]);
+        }
+        page.control("fi", []).control("RE", []);
+    }
+    page
 }
 
 fn extra_sections() -> Roff {
@@ -128,6 +145,7 @@ mod tests {
         );
         assert!(page("tidegate-run.1").contains("last\\-good"));
         assert!(page("tidegate-backend-add.1").contains("tidegate backend add"));
+        assert!(page("tidegate-ips-move.1").contains("tidegate ips move 10.0.0.100 lb2"));
         assert!(!main.contains("man\\-pages") && page("tidegate-man-pages.1").is_empty());
     }
 

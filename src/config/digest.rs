@@ -1,13 +1,13 @@
 //! The digest that nodes compare to detect configuration drift.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::iter;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use serde_json::Value;
 
-use super::file::{File, Http, INHERITED, Route};
+use super::file::{File, Http, INHERITED, Route, Rule, to_json};
 use super::plan::Plan;
 use crate::base::hex;
 use crate::proxy::http::filter::RuleFilterSettings;
@@ -22,8 +22,8 @@ use crate::traffic::request_limits::OverridePlan;
 /// peers (each node lists the others). Listeners contribute their ports but not their addresses. TLS
 /// files contribute their presence but not their path, because each node may have its own
 /// certificate.
-pub(super) fn digest(file: &File) -> String {
-    let canonical = canonical(file).to_string();
+pub(super) fn digest(file: File) -> String {
+    let canonical = canonical(file);
     let hash = sha256(&SHA256, canonical.as_bytes());
     hex(hash.as_ref())
 }
@@ -64,10 +64,14 @@ fn count_keys(plan: &OverridePlan) -> Vec<(String, usize)> {
 }
 
 /// Converts the configuration to the JSON that is hashed, without node-specific settings.
-fn canonical(file: &File) -> Value {
-    // The file contains only values that JSON can represent.
-    let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
+///
+/// Rules and routes are encoded one at a time, because a tree of thousands of routes with all their
+/// defaults would take more memory than the running node.
+fn canonical(mut file: File) -> String {
+    let rules = std::mem::take(&mut file.rules).into_iter().flatten().map(canonical_rule);
+    let mut json = to_json(&file);
     remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin", "state_dir"]);
+    remove_keys(&mut json, &["dns_hooks"]);
     // Released versions lack this key, and must compute the same digest.
     remove_keys(&mut json, &["upgrade_timeout"]);
     if let Some(cluster) = json.get_mut("cluster") {
@@ -79,36 +83,68 @@ fn canonical(file: &File) -> Value {
         remove_keys(ip, &["interface"]);
         mask_values(ip, &["on_change"]);
     }
-    let rules_json = json.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
-    for (rule, rule_json) in file.rules.iter().zip(rules_json) {
-        if let (Some(rule), Some(listen)) = (rule, rule_json.get_mut("listen")) {
-            *listen = rule.listen.iter().flatten().map(|listen| listen.0.port()).collect();
-        }
-        hide_tls_paths(rule_json);
-        hide_passwords(rule_json);
-        hide_auth_paths(rule_json);
-        hide_overrides(rule_json);
-        normalize_panic_threshold(rule_json);
-        normalize_http(rule_json);
+    encode(json, Some(("rules", rules.collect())))
+}
+
+/// Omits default and inherited values from `http` and `routes`, and omits the keys themselves if
+/// nothing remains. Released versions have neither key and must compute the same digest. Keys added
+/// to these sections later are likewise omitted while they have their default.
+fn canonical_rule(mut rule: Rule) -> String {
+    let routes = std::mem::take(&mut rule.routes);
+    let mut json = to_json(&rule);
+    json["listen"] = rule.listen.iter().flatten().map(|listen| listen.0.port()).collect();
+    normalize_shared_keys(&mut json);
+    let mut http = json["http"].take();
+    remove_keys(&mut json, &["http", "routes"]);
+    let mut options = to_json(&Http::from(HttpOptions::default()));
+    remove_equal_keys(&mut http, &options);
+    for (key, value) in http.as_object().into_iter().flatten() {
+        options[key] = value.clone();
+        json["http"][key] = value.clone();
     }
-    sort_keys(json)
+    let default = to_json(&Route::default());
+    let routes = routes.into_iter().flatten();
+    let routes: Vec<_> =
+        routes.map(|route| canonical_route(&route, &json, &options, &default)).collect();
+    encode(json, (!routes.is_empty()).then_some(("routes", routes)))
+}
+
+/// Omits the values that `route` has in common with its `rule`, with the rule's HTTP `options` or
+/// with the `default` route.
+fn canonical_route(route: &Route, rule: &Value, options: &Value, default: &Value) -> String {
+    let mut json = to_json(route);
+    normalize_shared_keys(&mut json);
+    json["groups"].as_array_mut().into_iter().flatten().for_each(hide_tls_paths);
+    remove_equal_keys(&mut json["http"], options);
+    for key in INHERITED {
+        if json[*key] == rule[*key] {
+            remove_keys(&mut json, &[key]);
+        }
+    }
+    remove_equal_keys(&mut json, default);
+    encode(json, None)
+}
+
+/// Normalizes the keys that both a rule and a route can have.
+fn normalize_shared_keys(section: &mut Value) {
+    hide_tls_paths(section);
+    // Anyone who sees the digest could use it to test guesses of a password.
+    mask_values(&mut section["health_check"], &["password"]);
+    hide_auth_paths(section);
+    hide_overrides(section);
+    normalize_panic_threshold(section);
 }
 
 /// Removes auth file paths, which may differ between nodes.
-fn hide_auth_paths(rule: &mut Value) {
-    let hide = |auth: Option<&mut Value>| {
-        if let Some(auth) = auth.filter(|auth| auth.is_object()) {
-            mask_values(auth, &["basic"]);
-            mask_values(&mut auth["tls"], BACKEND_TLS_PATHS);
-        }
-    };
-    let routes = rule["routes"].as_array_mut().into_iter().flatten();
-    routes.for_each(|route| hide(route.get_mut("auth")));
-    hide(rule.get_mut("auth"));
+fn hide_auth_paths(section: &mut Value) {
+    if let Some(auth) = section.get_mut("auth").filter(|auth| auth.is_object()) {
+        mask_values(auth, &["basic"]);
+        mask_values(&mut auth["tls"], BACKEND_TLS_PATHS);
+    }
 }
 
 /// Removes the keys of rate limit overrides, which are credentials, and the paths of their files.
-fn hide_overrides(rule: &mut Value) {
+fn hide_overrides(section: &mut Value) {
     fn hide(limits: &mut Value) {
         if let Some(list) = limits.as_array_mut() {
             return list.iter_mut().for_each(hide);
@@ -117,69 +153,19 @@ fn hide_overrides(rule: &mut Value) {
         let overrides = limits.get_mut("overrides").and_then(Value::as_array_mut);
         overrides.into_iter().flatten().for_each(|item| mask_values(item, &["key"]));
     }
-    let routes = rule["routes"].as_array_mut().into_iter().flatten();
-    routes.filter_map(|route| route.get_mut("rate_limit")).for_each(hide);
-    rule.get_mut("rate_limit").into_iter().for_each(hide);
-    let shared = rule.get_mut("shared_limits").and_then(Value::as_object_mut);
+    section.get_mut("rate_limit").into_iter().for_each(hide);
+    let shared = section.get_mut("shared_limits").and_then(Value::as_object_mut);
     shared.into_iter().flat_map(|limits| limits.values_mut()).for_each(hide);
-}
-
-/// Removes passwords, because anyone who sees the digest could use it to test guesses.
-fn hide_passwords(rule: &mut Value) {
-    let routes = rule["routes"].as_array_mut().into_iter().flatten();
-    for section in routes.filter(|route| route.is_object()) {
-        mask_values(&mut section["health_check"], &["password"]);
-    }
-    mask_values(&mut rule["health_check"], &["password"]);
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
 /// omits the key keeps its digest, and the two values still produce different digests.
-fn normalize_panic_threshold(rule: &mut Value) {
-    let swap = |section: &mut Value| {
-        if let Some(threshold) = section.get_mut("panic_threshold") {
-            match threshold.as_str() {
-                Some("0") => *threshold = "0.5".into(),
-                Some("0.5") => *threshold = "0".into(),
-                _ => {}
-            }
-        }
-    };
-    rule["routes"].as_array_mut().into_iter().flatten().for_each(swap);
-    swap(rule);
-}
-
-/// Removes default and inherited values from `http` and `routes`, and removes the keys themselves
-/// if nothing remains. Released versions have neither key and must compute the same digest. Keys
-/// added to these sections later are likewise omitted while they have their default.
-fn normalize_http(rule: &mut Value) {
-    let to_json = |section| serde_json::to_value(section).unwrap_or(Value::Null);
-    let (mut http, mut routes) = (rule["http"].take(), rule["routes"].take());
-    remove_keys(rule, &["http", "routes"]);
-    remove_equal_keys(&mut http, &to_json(Http::from(HttpOptions::default())));
-    let default = serde_json::to_value(Route::default()).unwrap_or(Value::Null);
-    let mut options = to_json(Http::from(HttpOptions::default()));
-    for (key, rule_value) in http.as_object().into_iter().flatten() {
-        options[key] = rule_value.clone();
-    }
-    for route in routes.as_array_mut().into_iter().flatten().filter(|route| route.is_object()) {
-        hide_tls_paths(route);
-        for group in route["groups"].as_array_mut().into_iter().flatten() {
-            hide_tls_paths(group);
-        }
-        remove_equal_keys(&mut route["http"], &options);
-        for key in INHERITED {
-            if route[*key] == rule[*key] {
-                remove_keys(route, &[key]);
-            }
-        }
-        remove_equal_keys(route, &default);
-    }
-    for (key, section) in [("http", http), ("routes", routes)] {
-        let empty = section.as_object().is_none_or(|map| map.is_empty())
-            && section.as_array().is_none_or(|list| list.is_empty());
-        if !empty {
-            rule[key] = section;
+fn normalize_panic_threshold(section: &mut Value) {
+    if let Some(threshold) = section.get_mut("panic_threshold") {
+        match threshold.as_str() {
+            Some("0") => *threshold = "0.5".into(),
+            Some("0.5") => *threshold = "0".into(),
+            _ => {}
         }
     }
 }
@@ -243,15 +229,15 @@ fn remove_keys(section: &mut Value, keys: &[&str]) {
     }
 }
 
-/// Sorts keys recursively, so that the result does not depend on the JSON crate's map order.
-fn sort_keys(value: Value) -> Value {
-    match value {
-        Value::Object(map) => {
-            let mut pairs: Vec<_> = map.into_iter().map(|(k, v)| (k, sort_keys(v))).collect();
-            pairs.sort_by(|a, b| a.0.cmp(&b.0));
-            Value::Object(pairs.into_iter().collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(sort_keys).collect()),
-        other => other,
-    }
+/// Encodes `section` with sorted keys, so that the result does not depend on the JSON crate's map
+/// order. `list` sets one key to a list of items that are already encoded.
+fn encode(mut section: Value, list: Option<(&str, Vec<String>)>) -> String {
+    section.sort_all_objects();
+    let Some((list_key, items)) = list else { return section.to_string() };
+    let fields = section.as_object().into_iter().flatten();
+    let mut fields: BTreeMap<_, _> =
+        fields.map(|(key, value)| (key.as_str(), value.to_string())).collect();
+    fields.insert(list_key, format!("[{}]", items.join(",")));
+    let fields: Vec<_> = fields.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
+    format!("{{{}}}", fields.join(","))
 }

@@ -103,6 +103,11 @@ pub(super) fn is_plain_text(text: &str) -> bool {
         && serde_yaml::from_str::<Yaml>(text).is_ok_and(|parsed| parsed == text)
 }
 
+/// Converts a section to JSON, which can represent every value of a configuration.
+pub(super) fn to_json(section: &impl Serialize) -> serde_json::Value {
+    serde_json::to_value(section).unwrap_or_default()
+}
+
 /// A list in which rejected items are `None`, so that the others keep their index.
 pub(super) type Items<T> = Vec<Option<T>>;
 
@@ -155,6 +160,7 @@ section! {
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
         floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        dns_hooks: DnsHooks => optional(DNS_HOOKS), omit_if "DnsHooks::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
     }
@@ -167,15 +173,17 @@ impl File {
         File::deserialize(checked).map(File::without_disabled).map_err(|error| error.to_string())
     }
 
-    /// A copy of the settings outside the rules.
-    pub(super) fn without_rules(&self) -> File {
-        File { rules: Vec::new(), ..self.clone() }
+    /// Round-trips `checked` through the file types to fill in defaults. The result omits the HTTP
+    /// routes, because there can be thousands and each expands to many kilobytes.
+    pub(super) fn fill_defaults(checked: &Yaml) -> Result<Yaml, String> {
+        let mut file = File::deserialize(checked).map_err(|error| error.to_string())?;
+        file.rules.iter_mut().flatten().for_each(|rule| rule.routes.clear());
+        serde_yaml::to_value(&file).map_err(|error| error.to_string())
     }
 
-    /// Round-trips `checked` through the file types to fill in defaults.
-    pub(super) fn fill_defaults(checked: Yaml) -> Result<Yaml, String> {
-        let file = serde_yaml::from_value::<File>(checked).map_err(|error| error.to_string())?;
-        serde_yaml::to_value(&file).map_err(|error| error.to_string())
+    /// Fills in the defaults of one HTTP route of a file that [`File::fill_defaults`] has accepted.
+    pub(super) fn fill_route_defaults(checked: &Yaml) -> Yaml {
+        serde_yaml::to_value(Route::deserialize(checked).ok()).unwrap_or_default()
     }
 
     /// The defaults for an HTTP rule without `http:`.

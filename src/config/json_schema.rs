@@ -170,6 +170,7 @@ fn keywords(words: &[Word]) -> Vec<Value> {
     for word in words {
         match word {
             Word::Name(name) | Word::Alias(name, _) => names.push(*name),
+            Word::Mistake(..) => {}
             Word::Prefix(prefix, ..) => {
                 forms.push(json!({ "type": "string", "pattern": format!("^{prefix}.") }));
             }

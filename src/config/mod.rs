@@ -57,7 +57,7 @@ pub use source::{FileCopies, Source};
 pub use summary::summary;
 pub use url::Url;
 pub(crate) use validate::is_loop;
-pub use written::PlanSource;
+pub use written::{ExportedSource, PlanSource};
 
 use crate::base::file::{open, open_typed};
 use documents::FileTexts;
@@ -216,16 +216,17 @@ impl Draft {
         let (mut tree, files) =
             documents::parse(texts).map_err(|errors| ConfigErrors::new(name, errors))?;
         variables::substitute(&mut tree, environment);
-        Draft::check(&tree, files, name)
+        Draft::check(tree, files, name)
     }
 
     /// Checks and deserializes a tree whose variables are already substituted.
     fn check(
-        tree: &yaml::SpannedNode,
+        tree: yaml::SpannedNode,
         files: Vec<std::sync::Arc<str>>,
         name: &str,
     ) -> Result<Draft, ConfigErrors> {
-        let (checked, positions, mut errors) = schema_check::check(tree, File::KEYS, files);
+        let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
+        drop(tree);
         match File::from_checked(&checked) {
             Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
             Err(message) => {
@@ -244,12 +245,15 @@ impl Draft {
         copies: &FileCopies,
         shared: Option<&SharedRules>,
     ) -> Result<Loaded, ConfigErrors> {
-        let validate::Validated { plan, errors, mut warnings, fingerprints } =
+        let validate::Validated { mut plan, errors, mut warnings, fingerprints } =
             validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
         let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
         if !all_errors.is_empty() {
             return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));
         }
+        drop((self.written, self.positions));
+        plan.settings_digest = digest::digest(self.file);
+        plan.digest = digest::with_overrides_files(&plan);
         warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         Ok(Loaded { plan, warnings, fingerprints, source: Source::default() })
     }

@@ -10,6 +10,8 @@
 //!
 //! Keys are credentials, and any word of a malformed line may be one, so errors quote nothing.
 
+mod line;
+
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -18,8 +20,7 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
-use ipnet::IpNet;
-
+use self::line::{LINE_HINT, lines, split_line};
 use super::error::Problem;
 use super::file::{LimitOverride, Scalar, Yaml};
 use super::scalars::{ConfigScalar as _, format_window};
@@ -31,7 +32,7 @@ use crate::traffic::limiter::parse_client;
 use crate::traffic::request_limits::{
     COMBINATION_SEPARATOR, KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax,
 };
-use crate::traffic::{Algorithm, Quota};
+use crate::traffic::{Algorithm, Quota, client_network};
 
 /// Maximum size of a file.
 const MAX_BYTES: u64 = 16 << 20;
@@ -41,9 +42,6 @@ const MAX_KEYS: usize = 500_000;
 const MAX_QUOTAS: usize = 1000;
 /// Maximum number of invalid lines reported.
 const MAX_REPORTED: usize = 20;
-
-const LINE_HINT: &str =
-    "write `KEY 1000`, `KEY limit=1000 window=1h` or `KEY exempt`, and quote a key with spaces";
 
 /// Validates the overrides of one limit. Equal quotas share one value.
 pub(super) struct OverrideReader<'a> {
@@ -72,10 +70,7 @@ impl<'a> OverrideReader<'a> {
         if !is_address.contains(&true) {
             return Cow::Borrowed(key);
         }
-        let client = |ip: IpAddr| match ip.to_canonical() {
-            ip @ IpAddr::V6(_) => IpNet::new(ip, *ipv6_prefix).map_or(ip, |net| net.network()),
-            ip @ IpAddr::V4(_) => ip,
-        };
+        let client = |ip: IpAddr| client_network(ip, *ipv6_prefix).addr();
         let mut values: Vec<String> = Vec::new();
         for (value, is_address) in
             key.splitn(is_address.len(), COMBINATION_SEPARATOR).zip(is_address)
@@ -181,7 +176,7 @@ impl<'a> OverrideReader<'a> {
         let mut first_lines: HashMap<Cow<'_, str>, usize> = HashMap::new();
         // Most lines repeat the settings of an earlier line.
         let mut known_settings: HashMap<&str, Option<Arc<OverrideQuota>>> = HashMap::new();
-        for (number, line) in (1..).zip(text.lines()) {
+        for (number, line) in (1..).zip(lines(text)) {
             // A byte-order mark also appears in the middle of concatenated files.
             let line = line.trim_start_matches('\u{feff}').trim();
             if line.is_empty() || line.starts_with('#') {
@@ -241,21 +236,6 @@ pub(super) fn with_file(plan: &OverridePlan, path: &Path) -> Result<OverridePlan
     })?;
     let (inline, syntax) = (plan.inline.clone(), plan.syntax.clone());
     Ok(OverridePlan { inline, file: Some(path.to_owned()), from_file, syntax })
-}
-
-/// Splits a line into its key and its settings, without a trailing comment.
-fn split_line(line: &str) -> Result<(&str, &str), Problem> {
-    let split = match line.strip_prefix('"') {
-        Some(quoted) => quoted.split_once('"'),
-        None => line.split_once([' ', '\t']),
-    };
-    let (key, rest) =
-        split.ok_or_else(|| Problem::new("the line is not a key with its settings", LINE_HINT))?;
-    if key.ends_with(':') && !line.starts_with('"') && parse_client(key).is_none() {
-        let hint = "remove the colon, because the file is not YAML; or quote a key that really ends with one";
-        return Err(Problem::new("the key ends with a colon", hint));
-    }
-    Ok((key, rest.split('#').next().unwrap_or_default().trim()))
 }
 
 /// Parses words such as `limit=5` by the rules for the same keys in the configuration.
@@ -353,6 +333,39 @@ mod tests {
         assert_eq!(errors.len(), lines.len(), "{errors:?}");
         assert!(errors.iter().all(|error| !error.contains("s3cret")), "{errors:?}");
         assert!(errors[8].starts_with("9: the key already appears on line 8"), "{errors:?}");
+    }
+
+    #[test]
+    fn other_quotes_spaces_and_line_ends_work() {
+        for end in ["\r", "\r\n", "\u{85}", "\u{2028}"] {
+            for key in
+                ["'a'", "`a`", "´a´", "「a」", "“a”", "„a“", "‘a’", "« a »", "\"a \"", "a\u{a0}"]
+            {
+                let text = format!("# Plans{end}{key} 5 # gold{end}b\u{3000}6{end}");
+                assert_eq!(parse(&text).unwrap(), ["a 5 per hour", "b 6 per hour"], "{text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn key_that_would_never_match_is_an_error() {
+        for line in [
+            "<a> 5",
+            "[a] 5",
+            "(a) 5",
+            "a=> 5",
+            "a-> 5",
+            "a, 5",
+            "a; 5",
+            "a| 5",
+            "a' 5",
+            "'a 5",
+            "a\u{200b} 5",
+            "a,window=1d 5",
+        ] {
+            let errors = parse(&format!("b 1\r\n{line}")).expect_err(line);
+            assert!(errors[0].starts_with("2: "), "{errors:?}");
+        }
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Plan {
     /// Removes the rules, and with them the names that need certificates.
     pub(crate) fn without_rules(self) -> Plan {
         let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
-        Plan { rules: Vec::new(), acme, ..self }
+        Plan { rules: Vec::new(), filters: HashMap::new(), pools: HashMap::new(), acme, ..self }
     }
 }
 

@@ -1,8 +1,13 @@
-//! TLS files, user files and files of rate limit overrides. Each is read once per plan, and again when it changes.
+//! The files that a configuration names. Each is read once per plan, and again when it changes.
+//!
+//! [`FileCache`] records the files that are read, for bundles. Watching, reloading and expiry checks
+//! all use the one traversal in [`material`].
+
+mod material;
+mod page;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
-use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,16 +16,13 @@ use super::error::Problem;
 use super::file_set::FileFingerprints;
 use super::plan::Plan;
 use super::{overrides, user_file};
-use crate::acme::IssuerPlan;
+use crate::http::error_page::ErrorPage;
 use crate::net::tls::{
-    Certificate, CertificateFiles, Expiring, FileRole, MaterialError, OriginatePlan,
-    RevocationLists, Roots, TlsMode, Trust,
+    Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
 };
-use crate::proxy::RulePlan;
-use crate::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
-use crate::proxy::http_plan::RouteAction;
+use crate::proxy::auth_plan::UserFile;
 use crate::traffic::request_limits::OverridePlan;
-use crate::upstream::PoolPlan;
+use material::{Material, for_each_material, for_each_rule_material};
 
 /// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
@@ -29,6 +31,7 @@ pub(super) struct FileCache {
     roots: HashMap<PathBuf, ReadResult<Roots>>,
     crls: HashMap<PathBuf, ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
+    pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
     /// Fingerprints of all referenced files, including unreadable and uncached ones.
     pub(super) fingerprints: FileFingerprints,
 }
@@ -56,6 +59,12 @@ impl FileCache {
         self.crls.entry(file).or_insert_with_key(read).clone()
     }
 
+    pub(super) fn page(&mut self, file: PathBuf) -> Result<Arc<ErrorPage>, Problem> {
+        self.fingerprints.record(&file);
+        let read = |file: &PathBuf| page::read(file).map(Arc::new);
+        self.pages.entry(file).or_insert_with_key(read).clone()
+    }
+
     pub(super) fn users(&mut self, file: PathBuf) -> Result<Arc<UserFile>, Vec<Problem>> {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| user_file::read(file).map(Arc::new);
@@ -64,7 +73,7 @@ impl FileCache {
 }
 
 impl Plan {
-    /// The TLS files and user files in use, without duplicates.
+    /// The TLS files, user files, overrides files and error pages in use, without duplicates.
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
         for_each_material(&mut self.clone(), |material| match material {
@@ -77,6 +86,7 @@ impl Plan {
             Material::Crl(current) => drop(files.insert(current.file.clone())),
             Material::Users(current) => drop(files.insert(current.path.clone())),
             Material::Overrides(current) => files.extend(current.file.clone()),
+            Material::Page(current) => files.extend(current.file().map(Path::to_path_buf)),
         });
         files.into_iter().collect()
     }
@@ -106,7 +116,10 @@ impl Plan {
             Material::Certificate(current) => current.dated().for_each(&mut add),
             Material::Roots(current) => current.dated().for_each(&mut add),
             Material::Crl(current) => current.dated().for_each(&mut add),
-            Material::Pinned(_) | Material::Users(_) | Material::Overrides(_) => {}
+            Material::Pinned(_)
+            | Material::Users(_)
+            | Material::Overrides(_)
+            | Material::Page(_) => {}
         });
         entries
     }
@@ -114,8 +127,9 @@ impl Plan {
     /// The names of the rules that use each certificate or CA file.
     pub fn rules_by_certificate_file(&self) -> HashMap<PathBuf, BTreeSet<String>> {
         let mut rules: HashMap<PathBuf, BTreeSet<String>> = HashMap::new();
+        let mut pools = self.pools.clone();
         for rule in &self.rules {
-            for_each_rule_material(&mut rule.clone(), &mut |material| {
+            for_each_rule_material(&mut rule.clone(), &mut pools, &mut |material| {
                 let file = match material {
                     Material::Certificate(current) => current.files.cert.clone(),
                     Material::Roots(current) => current.file.clone(),
@@ -157,8 +171,8 @@ impl Plan {
         (plan, errors)
     }
 
-    /// Reloads the TLS files, user files and admin token. Returns the updated plan and one error
-    /// for each unusable file. Such a file keeps its previous content and does not hold back the
+    /// Reloads the TLS files, user files, error pages and admin token. Returns the updated plan and
+    /// one error for each unusable file. Such a file keeps its previous content and does not hold back the
     /// others, which may contain revocations.
     pub fn reload_credentials(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
@@ -174,6 +188,10 @@ impl Plan {
                 }
                 Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
                 Material::Overrides(_) => Ok(()),
+                Material::Page(current) => match current.file().map(Path::to_path_buf) {
+                    Some(file) => cache.page(file).map(|new| *current = new).map_err(file_error),
+                    None => Ok(()),
+                },
                 Material::Users(current) => match cache.users(current.path.clone()) {
                     Ok(new) => {
                         *current = new;
@@ -183,16 +201,13 @@ impl Plan {
                         if let Some(remaining) = user_file::without_revoked(current) {
                             *current = Arc::new(remaining);
                         }
-                        let Problem { message, hint } = problems.swap_remove(0);
-                        Err(MaterialError { which: FileRole::Users, what: message, remedy: hint })
+                        Err(file_error(problems.swap_remove(0)))
                     }
                 },
             };
             errors.extend(result.err().filter(|error| !errors.contains(error)));
         });
-        if let Err(Problem { message, hint }) = plan.admin.reload_token() {
-            errors.push(MaterialError { which: FileRole::Users, what: message, remedy: hint });
-        }
+        errors.extend(plan.admin.reload_token().err().map(file_error));
         (plan, errors)
     }
 }
@@ -200,117 +215,13 @@ impl Plan {
 /// Reads the file of `current` again, if it has one.
 fn reload_overrides_file(current: &mut Arc<OverridePlan>) -> Result<(), MaterialError> {
     let Some(path) = &current.file else { return Ok(()) };
-    let plan = overrides::with_file(current, path).map_err(|mut problems| {
-        let Problem { message, hint } = problems.swap_remove(0);
-        MaterialError { which: FileRole::Users, what: message, remedy: hint }
-    })?;
+    let plan = overrides::with_file(current, path)
+        .map_err(|mut problems| file_error(problems.swap_remove(0)))?;
     *current = Arc::new(plan);
     Ok(())
 }
 
-/// Certificates, revocation lists, users or overrides that were read from files.
-enum Material<'a> {
-    Certificate(&'a mut Arc<Certificate>),
-    Roots(&'a mut Arc<Roots>),
-    /// Pinned certificates, whose dates do not matter.
-    Pinned(&'a mut Arc<Roots>),
-    Crl(&'a mut Arc<RevocationLists>),
-    Users(&'a mut Arc<UserFile>),
-    Overrides(&'a mut Arc<OverridePlan>),
-}
-
-/// Visits all file-backed values in a plan. Shared values remain shared.
-fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
-    if let Some(certificate) = &mut plan.admin.tls {
-        visit(Material::Certificate(certificate));
-    }
-    let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
-    for issuer in plan.acme.names.values_mut().filter(|issuer| issuer.ca.is_some()) {
-        let updated = visited_issuers.entry(Arc::as_ptr(issuer)).or_insert_with(|| {
-            let mut plan = IssuerPlan::clone(issuer);
-            plan.ca.iter_mut().for_each(|ca| visit(Material::Roots(ca)));
-            Arc::new(plan)
-        });
-        *issuer = Arc::clone(updated);
-    }
-    for rule in plan.filters.values_mut() {
-        let settings = iter::once(&mut rule.rule).chain(&mut rule.routes);
-        let overrides = settings.flat_map(|settings| &mut settings.quotas.overrides);
-        let shared = rule.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
-        overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
-    }
-    for rule in &mut plan.rules {
-        for_each_rule_material(rule, &mut visit);
-    }
-}
-
-fn for_each_rule_material(rule: &mut RulePlan, visit: &mut impl FnMut(Material<'_>)) {
-    if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
-        for served in &mut tls.certificates {
-            visit(Material::Certificate(&mut served.certificate));
-        }
-        if let Some(clients) = &mut tls.clients {
-            visit(Material::Roots(&mut clients.ca));
-            clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
-        }
-    }
-    let mut visited_tls = VisitedTlsPlans::new();
-    for pool in pools(rule) {
-        let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
-        for tls in backend_tls.chain(pool.tls.as_mut()) {
-            visit_backend_tls(tls, &mut visited_tls, visit);
-        }
-    }
-    let Some(http) = &mut rule.http else { return };
-    let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
-    let route_options = http.routes.iter_mut().map(|route| &mut route.options);
-    let all_options = iter::once(&mut http.options).chain(route_options);
-    for auth in all_options.filter_map(|options| options.auth.as_mut()) {
-        let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
-            let mut plan = AuthPlan::clone(auth);
-            match &mut plan.by {
-                AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
-                AuthMethod::Forward(forward) => {
-                    for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
-                        visit_backend_tls(tls, &mut visited_tls, visit);
-                    }
-                }
-            }
-            Arc::new(plan)
-        });
-        *auth = Arc::clone(new);
-    }
-}
-
-/// Plans that were already visited, keyed by their original address.
-type VisitedTlsPlans = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
-
-/// Visits the certificate and CA files of one backend TLS plan, and replaces `tls` with the
-/// updated plan. `visited_tls` ensures that a shared plan is visited once and stays shared.
-fn visit_backend_tls(
-    tls: &mut Arc<OriginatePlan>,
-    visited_tls: &mut VisitedTlsPlans,
-    visit: &mut impl FnMut(Material<'_>),
-) {
-    let updated = visited_tls.entry(Arc::as_ptr(tls)).or_insert_with(|| {
-        let mut plan = OriginatePlan::clone(tls);
-        plan.certificate.iter_mut().for_each(|current| visit(Material::Certificate(current)));
-        match &mut plan.trust {
-            Trust::Roots(roots) => visit(Material::Roots(roots)),
-            Trust::Pinned(pinned) => visit(Material::Pinned(pinned)),
-            Trust::System | Trust::Anybody => {}
-        }
-        Arc::new(plan)
-    });
-    *tls = Arc::clone(updated);
-}
-
-/// The pools of a rule and of its routes.
-fn pools(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPlan> {
-    let routes = rule.http.iter_mut().flat_map(|http| &mut http.routes);
-    let groups = routes.flat_map(|route| match &mut route.action {
-        RouteAction::Forward(groups) => &mut groups[..],
-        RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
-    });
-    iter::once(&mut rule.pool).chain(groups.map(|group| &mut group.pool))
+/// The error for a file that is not a TLS file.
+fn file_error(Problem { message, hint }: Problem) -> MaterialError {
+    MaterialError { which: FileRole::Users, what: message, remedy: hint }
 }

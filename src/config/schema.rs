@@ -118,6 +118,8 @@ pub(super) enum Word {
     Name(&'static str),
     /// Another load balancer's keyword, and its tidegate equivalent.
     Alias(&'static str, &'static str),
+    /// A likely mistake, and the hint with which it is rejected.
+    Mistake(&'static str, &'static str),
     /// A prefix, its display form, and the function that checks the text after the prefix.
     Prefix(&'static str, &'static str, fn(&str) -> Result<(), Problem>),
 }

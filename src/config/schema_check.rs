@@ -7,6 +7,7 @@ mod rate;
 mod unknown;
 mod values;
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -19,7 +20,9 @@ use super::schema::walk::join;
 use super::schema::{BYTES, Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
-use unknown::{hidden_key_error, key_list, may_be_secret, unknown_key_error};
+use unknown::{
+    has_overrides, hidden_key_error, key_list, may_be_override, may_be_secret, unknown_key_error,
+};
 pub(super) use values::check_scalar;
 use values::{type_mismatch, unsupported};
 
@@ -237,12 +240,20 @@ impl Checker {
         };
         let mut checked = Mapping::new();
         let mut seen = HashSet::new();
+        let is_near_overrides = LazyCell::new(|| has_overrides(pairs));
         for (key_node, value) in pairs {
             let Value::Scalar { text: key, .. } = &key_node.value else {
                 let problem = Problem::new("a name must be a string", "write `name: value`");
                 self.reject(key_node, field, problem);
                 continue;
             };
+            if let Kind::Section(keys) = kind
+                && may_be_override(value)
+                && *is_near_overrides
+            {
+                self.reject(key_node, field, hidden_key_error(keys));
+                continue;
+            }
             let child_field = join(field, key);
             let duplicate_error =
                 || Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
@@ -276,6 +287,7 @@ impl Checker {
             |key: &Key| field.is_empty() && key.name == "rules" && shares_config(node);
         let mut checked = Mapping::new();
         let mut seen: HashMap<&str, u64> = HashMap::new();
+        let is_near_overrides = LazyCell::new(|| has_overrides(pairs));
         for (key_node, value) in pairs {
             let Value::Scalar { text: name, .. } = &key_node.value else {
                 let problem = Problem::new("a key must be a string", "write `key: value`");
@@ -290,7 +302,7 @@ impl Checker {
             let known_key = known_key.or_else(|| rate::alias(name, keys));
             if known_key.is_none()
                 && foreign_rate.as_ref().is_none_or(|rate| !rate.has_key(name))
-                && may_be_secret(name, pairs, &self.enclosing_keys)
+                && may_be_secret(name, *is_near_overrides, &self.enclosing_keys)
             {
                 self.reject(key_node, field, hidden_key_error(keys));
                 continue;

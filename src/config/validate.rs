@@ -26,14 +26,13 @@ mod tls;
 mod tls_files;
 mod workers;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
-use super::digest::{digest, with_overrides_files};
 use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};
 use super::file_set::FileFingerprints;
@@ -47,9 +46,9 @@ use super::url::Url;
 use super::written::PlanSource;
 use crate::base::file::{open, read_text};
 use crate::cluster::ClusterPlan;
-use crate::http::error_page::ErrorPage;
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 
 /// Collects errors, warnings and referenced files while the plan is built.
@@ -63,8 +62,6 @@ pub(super) struct Diagnostics<'a> {
     /// Set while shared rules are validated. Their paths resolve only inside the bundle.
     bundle: Option<&'a SharedRules>,
     cache: FileCache,
-    /// The result of reading each error page.
-    error_pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
     /// Files whose warnings have already been reported.
     warned_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
@@ -113,7 +110,7 @@ impl Diagnostics<'_> {
 
 /// The result of validation.
 pub(super) struct Validated {
-    /// Valid only if there are no errors.
+    /// Valid only if there are no errors. The digests are not set yet.
     pub(super) plan: Plan,
     pub(super) errors: Vec<ConfigError>,
     pub(super) warnings: Vec<ConfigError>,
@@ -140,7 +137,6 @@ pub(super) fn plan(
         copies,
         bundle: None,
         cache: FileCache::default(),
-        error_pages: HashMap::new(),
         warned_files: HashSet::new(),
         system_roots: None,
     };
@@ -155,7 +151,8 @@ pub(super) fn plan(
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
-    let filters = filters::plans(file, &rules, &mut diagnostics);
+    let mut filters = filters::plans(file, &rules, &mut diagnostics);
+    filters.values_mut().for_each(drop_inherited_settings);
     let acme = acme::plan(file, &rules, state_dir, &mut diagnostics);
     let pools = pool_settings::plans(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
@@ -184,8 +181,7 @@ pub(super) fn plan(
         let hint = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
         diagnostics.warn("trusted_proxies", message, hint);
     }
-    let settings_digest = digest(file);
-    let mut plan = Plan {
+    let plan = Plan {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
         max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
@@ -212,12 +208,19 @@ pub(super) fn plan(
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         digest: String::new(),
-        settings_digest,
+        settings_digest: String::new(),
         written: PlanSource::default(),
     };
-    plan.digest = with_overrides_files(&plan);
     let Diagnostics { errors, warnings, cache, .. } = diagnostics;
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
+}
+
+/// Frees the settings of the routes if they only repeat the rule's, which apply in their absence.
+/// Overrides stay, because the digest counts each use of a file.
+fn drop_inherited_settings(RuleFilterSettings { rule, routes, .. }: &mut RuleFilterSettings) {
+    if rule.quotas.overrides.is_empty() && routes.iter().all(|route| *route == *rule) {
+        *routes = Vec::new();
+    }
 }
 
 /// Sorts IPv4 listeners first, because they cannot be bound after a dual-stack `[::]` listener.

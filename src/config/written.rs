@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
 
-use super::shared_rules::is_shared_field;
+use super::shared_rules::{SharedRules, is_shared_field};
 use super::source::{FileCopies, Source};
-use super::{ConfigErrors, FileFingerprints, FileWatcher, Loaded};
+use super::{ConfigErrors, FileFingerprints, FileWatcher, Loaded, Plan};
 
 /// The SHA-256 hash of a referenced file.
 pub(super) type ContentHash = Vec<u8>;
@@ -29,6 +30,30 @@ pub struct PlanSource {
     fingerprints: FileFingerprints,
     /// The content hashes of those files at load time, by absolute path.
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
+}
+
+/// The source of a plan, in a form from which another process on this host can load it.
+#[derive(Serialize, Deserialize)]
+pub struct ExportedSource {
+    source: Source,
+    name: String,
+    dir: PathBuf,
+    shared: Option<SharedRules>,
+}
+
+impl ExportedSource {
+    /// Loads the plan with the current contents of the referenced files.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors together.
+    pub fn load(self) -> Result<Plan, ConfigErrors> {
+        let plan = self.source.load(&self.name, &self.dir, &FileCopies::new())?.plan;
+        match self.shared {
+            Some(rules) => Ok(plan.with_shared_rules(&Arc::new(rules))?.0),
+            None => Ok(plan),
+        }
+    }
 }
 
 impl PartialEq for PlanSource {
@@ -80,6 +105,16 @@ impl PlanSource {
     /// The source text.
     pub fn source(&self) -> &Source {
         &self.source
+    }
+
+    /// The source with its shared rules, for another process.
+    pub fn export(&self) -> ExportedSource {
+        ExportedSource {
+            source: self.source.clone(),
+            name: self.name.clone(),
+            dir: self.dir.clone(),
+            shared: self.source.shared_rules().cloned(),
+        }
     }
 
     /// The base directory for relative paths.

@@ -137,9 +137,12 @@ impl Builder {
                 if let Some(OpenContainer { position, anchor, values_at_start, contents }) =
                     self.open.pop()
                 {
+                    // Most containers have one or two items, but room for four.
                     let value = match contents {
-                        Items::List(items) => Value::List(items),
-                        Items::Map(pairs, _) => Value::Map(expand_merge_keys(pairs)?),
+                        Items::List(items) => Value::List(items.into_boxed_slice().into()),
+                        Items::Map(pairs, _) => {
+                            Value::Map(expand_merge_keys(pairs)?.into_boxed_slice().into())
+                        }
                     };
                     self.finish_node(
                         SpannedNode { position, value },

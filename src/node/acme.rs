@@ -13,9 +13,11 @@ mod context;
 mod job;
 mod order;
 mod persistence;
+mod renewal;
 mod scheduler;
 mod startup;
 mod state;
 mod sync;
+mod txt_values;
 
 pub(super) use state::{Acme, AcmeDeps, RenewError};

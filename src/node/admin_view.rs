@@ -23,7 +23,7 @@ use crate::admin::event_query::EventQuery;
 use crate::admin::explain_query::ExplainQuery;
 use crate::admin::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
-use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
+use crate::admin::node_api::{ApiFuture, ChangeKind, ChangePermit, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
 use crate::admin::purge::PurgeResult;
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
@@ -165,6 +165,18 @@ impl NodeApi for AdminView {
                 false => node.run_connection_operation(&operation, usize::MAX).await,
                 true => node.run_connection_operation_on_all_nodes(operation).await,
             }
+        })
+    }
+
+    fn admit_change(&self, kind: ChangeKind) -> ApiFuture<'_, Result<ChangePermit, CommandError>> {
+        Box::pin(async move {
+            let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
+            self.0
+                .upgrade()
+                .ok_or_else(stopped)?
+                .admit_change(kind)
+                .await
+                .map_err(CommandError::Conflict)
         })
     }
 

@@ -8,6 +8,7 @@
 //! An override applies only while its backend is configured as it was when the override was issued.
 //! A reload that changes that backend ends the override on that node.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::iter;
 use std::sync::Arc;
@@ -137,7 +138,14 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
 /// Added backends are left out, because they reach a running pool through `Pool::update`. They are
 /// kept only if the pool would otherwise be empty, because an HTTP rule without backends has no
 /// default route.
-pub(super) fn plan_for_build(file_plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
+pub(super) fn plan_for_build<'a>(
+    file_plan: &'a Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> Cow<'a, Plan> {
+    if active_overrides(store, now).all(|(.., is_drain)| is_drain) {
+        return Cow::Borrowed(file_plan);
+    }
     let added = added_backends(file_plan, store, now);
     let mut plan = apply(file_plan, store, now);
     for pool in plan.rules.iter_mut().flat_map(pools_mut) {
@@ -147,7 +155,7 @@ pub(super) fn plan_for_build(file_plan: &Plan, store: &OverrideStore, now: Insta
             pool.backends.retain(|backend| !added.contains(backend));
         }
     }
-    plan
+    Cow::Owned(plan)
 }
 
 /// The backends that `tidegate backend add` has added to each pool of `file_plan`, sorted by address.

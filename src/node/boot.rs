@@ -30,6 +30,7 @@ use super::reload_status::ReloadStatus;
 use super::round_robin::round_robin_start;
 use super::shared_config::{SharedConfig, SharedConfigError};
 use super::startup_wait::wait_for_peers;
+use super::state_owner::{self, Predecessor, StateOwner};
 use super::tickets::rotate_tickets;
 use super::upgrade::{Takeover, UpgradeState};
 use crate::admin::{self, ServerPlan};
@@ -53,6 +54,7 @@ use crate::net::{ResolveError, Resolver, port_in_use_hint};
 use crate::proxy::offenses::OffenseQueue;
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::{Bans, LimiterRegistry, PermitStore, SharedPacers};
+use crate::upstream::{Carryover, CheckSlots};
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +86,9 @@ pub enum BootError {
     /// The cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// The state directory belongs to another cluster.
+    #[error("{0}")]
+    ForeignState(String),
     /// The shared configuration.
     #[error(transparent)]
     SharedConfig(#[from] SharedConfigError),
@@ -180,6 +185,12 @@ impl Node {
         let purges = Purges::new(rand::random(), LogLimits::default());
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
+        let predecessor = takeover.as_ref().map(|takeover| Predecessor {
+            record: takeover.owner_record(),
+            has_overrides: !overrides.rows(time::now()).is_empty(),
+        });
+        let owner = Box::pin(StateOwner::claim(&plan, &resolver, predecessor)).await;
+        let owner = owner.map_err(BootError::ForeignState)?;
         let shared_config = SharedConfig::open(&plan)?;
         let acme_channel =
             peer_channels::acme_channel(&plan).map_err(BootError::ReplicationKeys)?;
@@ -205,6 +216,7 @@ impl Node {
                     caches: caches.clone(),
                     purges: purges.clone(),
                     floating_ips: elections,
+                    quarantine: owner.as_ref().map(|o| o.quarantine.clone()).unwrap_or_default(),
                     cache_addr: cache_listener.as_ref().map(|listener| listener.address),
                     queries: query_sender,
                     tls_streams: has_keys.then_some(tls_stream_sender),
@@ -219,7 +231,6 @@ impl Node {
         };
         if let Some(cluster) = &cluster {
             limiters.set_owner_client(cluster.owner_client());
-            permits.set_owner_client(cluster.owner_client());
         }
         let votes: Arc<dyn VoteSource> = match &cluster {
             Some(cluster) => cluster.vote_source(),
@@ -240,6 +251,8 @@ impl Node {
         }
         let rule_deps = RuleDeps {
             resolver,
+            carryover: takeover.as_deref().map(Takeover::carryover).unwrap_or_default(),
+            check_slots: CheckSlots::default(),
             verdicts,
             votes,
             limiters,
@@ -291,8 +304,8 @@ impl Node {
             is_successor: takeover.is_some(),
             reload_status: ReloadStatus::new(&plan.digest),
             events,
-            plan: ArcSwap::from_pointee(plan.clone()),
-            boot_plan: plan,
+            boot_plan: plan.clone().without_rules(),
+            plan: ArcSwap::from_pointee(plan),
             snapshot,
             digest,
             rule_deps,
@@ -302,6 +315,7 @@ impl Node {
             memory,
             cluster,
             shared_config,
+            state_owner: owner,
             acme,
             overrides,
             purges,
@@ -331,6 +345,7 @@ impl Node {
             overviews: Mutex::default(),
             admin_tasks: Mutex::default(),
         });
+        node.route_permit_requests();
         let old_processes = Arc::clone(&node.upgrade.old_processes);
         node.overrides.on_change(move || old_processes.overrides_changed());
         let mut control_listeners = Some((admin_listener, health_listener));
@@ -342,6 +357,7 @@ impl Node {
         node.tasks.lock().push(spawn_supervised("purges", purging));
         node.accept_peer_channels(tls_streams);
         node.serve_acme_peers();
+        node.verify_state_owner();
         let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
         node.tasks.lock().push(spawn_supervised("peer calls", peer_queries));
         let closing = close_connections_on_notify(
@@ -390,6 +406,7 @@ impl Node {
             spawn_supervised("overlay", backends),
             spawn_supervised("floating IPs", monitor_health(Arc::downgrade(&node))),
             spawn_supervised("expiry", expiry),
+            spawn_supervised("state owner", state_owner::maintain(Arc::downgrade(&node))),
             spawn_supervised("traffic", record_traffic(Arc::downgrade(&node))),
         ];
         node.tasks.lock().extend(tasks);
@@ -408,10 +425,21 @@ impl Node {
     /// Builds a snapshot from `plan`, binds new listeners, waits for the first health checks of new
     /// backends, and publishes the snapshot. On error, nothing changes.
     pub(super) async fn apply_plan(&self, plan: Plan) -> Result<(), BootError> {
+        self.apply_plan_with(plan, Carryover::default()).await
+    }
+
+    /// Like [`Node::apply_plan`], but backends that return start with their `earlier` state.
+    pub(super) async fn apply_plan_with(
+        &self,
+        plan: Plan,
+        earlier: Carryover,
+    ) -> Result<(), BootError> {
         // This lock serializes reloads.
         let mut listeners = self.listeners.lock().await;
+        let _carryover = self.carry_over(earlier);
         let pending = self.publish_plan(plan, &mut listeners).await?;
         listeners.open(pending, &self.workers);
+        self.upgrade.old_processes.update_rules().await;
         Ok(())
     }
 
@@ -454,6 +482,7 @@ impl Node {
             .overrides
             .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
+        drop(running_plan);
         self.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
         self.acme.configure(&plan.acme).await;
@@ -492,18 +521,17 @@ impl Node {
     }
 
     fn log_started(&self) {
-        let plan = self.plan();
+        let (plan, version) = (self.plan(), crate::base::version::version());
         for rule in &plan.rules {
             tracing::info!(rule = %rule.name, listen = ?rule.listen, "listening");
         }
         tracing::info!(
             node = %self.name,
-            version = env!("CARGO_PKG_VERSION"),
+            version,
             workers = self.boot_plan.workers,
             admin = %plan.admin.listen,
             "started"
         );
-        let version = env!("CARGO_PKG_VERSION");
         if !self.is_successor {
             let text = format!("{} started, version {version}", self.name);
             self.emit_event(EventKind::NodeStarted, text);

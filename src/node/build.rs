@@ -1,7 +1,7 @@
 //! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
 //! their state.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::traffic::{
     Access, Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
     ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
 };
-use crate::upstream::{Pool, PoolDeps, PoolPlan, PoolSettings};
+use crate::upstream::{CheckSlots, Pool, PoolDeps, PoolPlan, PoolSettings, SharedCarryover};
 
 mod auth;
 mod http;
@@ -38,6 +38,8 @@ type SettingsByPool = HashMap<RuleName, PoolSettings>;
 /// Node-wide services that rules are built from. They persist across reloads.
 pub(super) struct RuleDeps {
     pub(super) resolver: Resolver,
+    pub(super) carryover: SharedCarryover,
+    pub(super) check_slots: CheckSlots,
     pub(super) verdicts: Arc<LocalVerdicts>,
     pub(super) votes: Arc<dyn VoteSource>,
     pub(super) loads: Arc<LoadTable>,
@@ -77,8 +79,10 @@ pub(super) fn build_snapshot(
     previous: &Snapshot,
     deps: &RuleDeps,
 ) -> Result<Snapshot, BuildError> {
+    let old_rules = rules_by_name(previous);
+    let old = |rule: &RulePlan| old_rules.get(&rule.name).copied();
     // Do everything that can fail before any pool starts its health checks.
-    let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, previous, deps));
+    let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, old(rule), deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
     let access_log =
         open_access_log(plan.access_log.as_ref(), previous).map_err(BuildError::AccessLog)?;
@@ -92,10 +96,14 @@ pub(super) fn build_snapshot(
     let no_filters = RuleFilterSettings::default();
     let rules = rules.map(|(rule, tls)| {
         let filters = plan.filters.get(&rule.name).unwrap_or(&no_filters);
-        build_rule(rule, filters, &plan.pools, tls, previous, deps)
+        build_rule(rule, filters, &plan.pools, tls, old(rule), deps)
     });
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
+}
+
+pub(super) fn rules_by_name(snapshot: &Snapshot) -> HashMap<&RuleName, &Arc<Rule>> {
+    snapshot.rules.iter().map(|rule| (&rule.plan.name, rule)).collect()
 }
 
 /// An error in building a snapshot.
@@ -133,11 +141,10 @@ fn http_error(rule: &RulePlan, error: HttpPlanError) -> BuildError {
 /// nothing but the certificates has changed.
 fn build_rule_tls(
     plan: &RulePlan,
-    previous: &Snapshot,
+    old: Option<&Arc<Rule>>,
     deps: &RuleDeps,
 ) -> Result<Option<Arc<RuleTls>>, BuildError> {
     let Some(tls) = &plan.tls else { return Ok(None) };
-    let old = previous.rule(&plan.name);
     // Certificates are replaced in the running terminator by `install_certificates`.
     let is_reusable = |old: &&Arc<Rule>| {
         old.plan.tls.as_ref().is_some_and(|old| old.eq_ignoring_certificates(tls))
@@ -198,10 +205,9 @@ fn build_rule(
     filters: &RuleFilterSettings,
     pools: &SettingsByPool,
     tls: Option<Arc<RuleTls>>,
-    previous: &Snapshot,
+    old: Option<&Arc<Rule>>,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
-    let old = previous.rule(&plan.name);
     let same_filters =
         |old: &Rule| old.http.as_ref().is_none_or(|http| http.filter_settings() == filters);
     let same_pools = |old: &Rule| old.pools().all(|pool| has_settings(pool, pools));
@@ -298,7 +304,16 @@ fn start_pool(
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
     let settings = pools.get(&plan.rule).cloned().unwrap_or_default();
-    let pool = Pool::start_with_settings(plan.clone(), settings, pool_deps, previous, seed);
+    let (carryover, slots) = (Arc::clone(&deps.carryover), deps.check_slots.clone());
+    let pool = Pool::start_with_settings(
+        plan.clone(),
+        settings,
+        carryover,
+        slots,
+        pool_deps,
+        previous,
+        seed,
+    );
     pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }
@@ -373,14 +388,10 @@ pub(super) fn close_replaced_pools(next: &Snapshot, previous: &Snapshot) {
     }
 }
 
-fn pools_only_in<'a>(
-    snapshot: &'a Snapshot,
-    excluded: &'a Snapshot,
-) -> impl Iterator<Item = &'a Arc<Pool>> {
-    snapshot.rules.iter().flat_map(|rule| rule.pools()).filter(move |pool| {
-        let mut excluded_pools = excluded.rules.iter().flat_map(|rule| rule.pools());
-        excluded_pools.all(|other| !Arc::ptr_eq(other, pool))
-    })
+fn pools_only_in<'a>(snapshot: &'a Snapshot, excluded: &'a Snapshot) -> Vec<&'a Arc<Pool>> {
+    let pools = |snapshot: &'a Snapshot| snapshot.rules.iter().flat_map(|rule| rule.pools());
+    let excluded: HashSet<_> = pools(excluded).map(Arc::as_ptr).collect();
+    pools(snapshot).filter(|pool| !excluded.contains(&Arc::as_ptr(pool))).collect()
 }
 
 /// All limiters of `snapshot`, for the registry that the cluster reads.
@@ -415,7 +426,9 @@ mod tests {
 
     fn rule_deps() -> RuleDeps {
         RuleDeps {
+            check_slots: CheckSlots::default(),
             resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
+            carryover: SharedCarryover::default(),
             verdicts: Arc::default(),
             votes: Arc::new(NoVotes),
             loads: Arc::default(),

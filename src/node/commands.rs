@@ -21,6 +21,7 @@ use super::instance::Node;
 use crate::admin::commands::{BackendSelector, Command, CommandError};
 use crate::base::events::EventKind;
 use crate::base::{Endpoint, RuleName, time};
+use crate::cluster::Cluster;
 use crate::cluster::overrides::{OverrideKey, OverrideValue, format_client};
 use crate::config::{Plan, is_loop};
 use crate::upstream::PoolPlan;
@@ -64,6 +65,7 @@ impl Node {
         };
         let (overrides, duration, message) = match command {
             Command::Ban { client, duration, close_connections } => {
+                self.check_joined()?;
                 self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
@@ -110,9 +112,23 @@ impl Node {
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         // Only the issuing node emits the event, although every node applies the override.
         self.rule_deps.events.tell(kind, subject, &message);
+        self.upgrade.old_processes.update_overrides().await;
         let only_lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
         let loss_warning = if only_lifts { None } else { self.persistence_warning() };
         Ok(message + &loss_warning.unwrap_or_default())
+    }
+
+    /// Fails on a node that is waiting for its cluster's rules. Such a node does not know the
+    /// cluster's overrides either, so an earlier `unban` could replace its ban.
+    fn check_joined(&self) -> Result<(), CommandError> {
+        let is_cut_off =
+            |cluster: &Cluster| !cluster.has_active_peer() && !cluster.absent_peers().is_empty();
+        if self.plan().rules.is_empty() && self.cluster.as_ref().is_some_and(is_cut_off) {
+            let problem =
+                "this node has not joined its cluster yet; send the command to another node";
+            return Err(CommandError::Conflict(problem.to_owned()));
+        }
+        Ok(())
     }
 
     /// Returns the override that bans `client`, its lifetime, and the message for the operator.

@@ -8,8 +8,9 @@
 //!   this node ◀── report ─── peer        when the peer last received a datagram
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use super::peer_calls::{PeerQuery, parse_envelope};
 use crate::admin::api_types::{AbsentPeerLink, PeerLink, PeerLinks};
 use crate::base::{NodeId, NodeName, time};
 use crate::cluster::calls::MAX_QUERIED_PEERS;
-use crate::cluster::{AbsentPeer, CallError, Cluster, PeerResponse};
+use crate::cluster::{AbsentPeer, CallError, Cluster, PeerResponse, resolve_seeds};
 
 /// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -108,7 +109,14 @@ impl Node {
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
         let absent =
             cluster.absent_peers().into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
-        let (responses, absent) = tokio::join!(cluster.call_peers(None, query), join_all(absent));
+        let (responses, mut absent, required) = tokio::join!(
+            cluster.call_peers(None, query),
+            join_all(absent),
+            self.required_seeds(cluster)
+        );
+        for link in &mut absent {
+            link.required = required.contains(&link.address);
+        }
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
         let contacts = cluster.contacts().into_iter();
         let last_received: HashMap<NodeId, _> =
@@ -152,6 +160,20 @@ impl Node {
         };
         PeerLinks { peers: responses.into_iter().map(link).collect(), absent }
     }
+
+    /// The addresses of the entries in `cluster.peers` that lead to no member.
+    async fn required_seeds(&self, cluster: &Cluster) -> HashSet<String> {
+        let Some(plan) = &self.boot_plan.cluster else { return HashSet::new() };
+        let mut lookups = Vec::new();
+        for entry in plan.peers.chunks(1) {
+            lookups.push(resolve_seeds(&self.rule_deps.resolver, entry, CALLBACK_TIMEOUT));
+        }
+        let mut entries = join_all(lookups).await;
+        let absent: HashSet<SocketAddr> =
+            cluster.absent_peers().iter().map(|p| p.address).collect();
+        entries.retain(|entry| entry.addresses.iter().all(|address| absent.contains(address)));
+        entries.iter().flat_map(|entry| &entry.addresses).map(ToString::to_string).collect()
+    }
 }
 
 /// Probes a peer that is not an active member with a TCP connect. No request is sent, because the
@@ -174,6 +196,7 @@ async fn probe_absent_peer(peer: AbsentPeer) -> AbsentPeerLink {
         fault: connect_error,
         refused,
         hangs,
+        required: false,
     }
 }
 

@@ -1,14 +1,15 @@
 //! Graceful shutdown. The node reports that it is not ready, keeps accepting for `drain_delay`,
 //! closes its listeners, waits for open connections, and leaves the cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::instance::Node;
-use crate::base::Draining;
 use crate::base::events::EventKind;
+use crate::base::{Draining, time};
 
 /// Maximum wait for in-flight admin responses at the end of a shutdown.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +28,7 @@ pub enum DrainOutcome {
 impl Node {
     /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
     /// about 2 s to leave the cluster, and the time to release its floating IPs.
-    pub async fn drain(&self) -> DrainOutcome {
+    pub async fn drain(self: &Arc<Self>) -> DrainOutcome {
         let plan = self.plan();
         let live = self.open_connections();
         let text = format!("{} is shutting down and draining {live} connections", self.name);
@@ -53,8 +54,15 @@ impl Node {
             connections = self.workers.live(),
             "listeners closed: waiting for open connections"
         );
-        let outcome = self.wait_for_connections(plan.shutdown_timeout).await;
+        let closed_at = time::now();
+        let (outcome, ()) = tokio::join!(
+            self.wait_for_connections(plan.shutdown_timeout),
+            self.leave_shared_config()
+        );
+        let remaining = plan.shutdown_timeout.saturating_sub(time::now() - closed_at);
+        self.floating_ips.wait_for_delivery(remaining).await;
         self.floating_ips.release().await;
+        self.finish_txt_cleanups().await;
 
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;

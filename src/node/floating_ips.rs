@@ -3,6 +3,7 @@
 //! ```text
 //!   health ─▶ driver thread ◀─▶ elections (cluster::floating_ips)
 //!               ├─ leases and announcements
+//!               ├─ probes of each address's network
 //!               ├─ holder_watch: a TCP connection to each holder that this node would succeed
 //!               └─ hook thread
 //! ```
@@ -11,15 +12,19 @@
 //! starts no thread and opens no socket.
 
 mod api;
+mod backends;
 mod context;
 pub(crate) mod diagnosis;
 mod driver;
 mod health;
 mod holder_watch;
 mod hooks;
+mod probe_targets;
+mod probes;
 mod schedule;
 mod service;
 mod slot;
+mod warnings;
 
 pub(super) use self::health::monitor_health;
 pub(super) use self::service::{FloatingIpService, InheritedAddress};

@@ -22,6 +22,7 @@ use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
 use super::shared_config::SharedConfig;
+use super::state_owner::StateOwner;
 use super::upgrade::context::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
@@ -50,7 +51,8 @@ pub struct Node {
     pub(super) started: Instant,
     /// Whether this process has replaced another in a binary upgrade.
     pub(super) is_successor: bool,
-    /// The plan at startup. Its `workers`, `admin` and `cluster` settings apply until a restart.
+    /// The plan at startup, without its rules. Its `workers`, `admin` and `cluster` settings apply
+    /// until a restart.
     pub(super) boot_plan: Plan,
     pub(super) plan: ArcSwap<Plan>,
     pub(super) reload_status: ReloadStatus,
@@ -67,6 +69,8 @@ pub struct Node {
     pub(super) cluster: Option<Cluster>,
     /// Set with `cluster.shared_config`.
     pub(super) shared_config: Option<SharedConfig>,
+    /// Set in a cluster.
+    pub(super) state_owner: Option<StateOwner>,
     pub(super) acme: Arc<Acme>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) purges: Arc<Purges>,
@@ -171,6 +175,7 @@ impl Node {
             }
         }
         reasons.extend(self.shared_config.as_ref().and_then(|s| s.not_ready_reason(&self.plan())));
+        reasons.extend(self.state_owner.as_ref().and_then(StateOwner::not_ready_reason));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 

@@ -13,7 +13,7 @@ use crate::admin::limited_clients::is_limit_of;
 use crate::base::{KeyHash, LimitId, time};
 use crate::cluster::MemberState;
 use crate::traffic::request_limits::KeyBucket;
-use crate::traffic::{LimitScope, Limiter};
+use crate::traffic::{LevelSink as _, LimitScope, Limiter};
 
 /// Maximum number of buckets in one query, so that it fits `MAX_QUERY_SIZE`.
 const BUCKETS_PER_QUERY: usize = 48;
@@ -37,12 +37,18 @@ impl Node {
         let reset = action == KeyAction::Reset;
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
-            let buckets = chunk.iter().map(|bucket| bucket.id).collect();
-            let query = PeerQuery::KeyUsage { buckets, reset };
+            let buckets = || chunk.iter().map(|bucket| bucket.id).collect();
+            let query = PeerQuery::KeyUsage { buckets: buckets(), reset, reset_id: None };
             let mut responses: NodeResponses<Vec<f64>> = self.query_all(&query).await;
             if reset && self.cluster.is_some() {
                 // During the first round, a node that was not reset yet may have sent the old usage
-                // to one that was.
+                // to one that was. Only the second round is logged, because a logged reset spreads by
+                // itself, and could clear a node before it has reported its usage.
+                let query = PeerQuery::KeyUsage {
+                    buckets: buckets(),
+                    reset,
+                    reset_id: Some(rand::random()),
+                };
                 responses.missing.extend(self.query_all::<Vec<f64>>(&query).await.missing);
             }
             for (index, bucket) in chunk.iter().enumerate() {
@@ -65,11 +71,12 @@ impl Node {
     }
 
     /// The most tokens that each of `buckets` has used according to any table of this node. With
-    /// `reset`, the buckets are refilled afterward.
+    /// `reset`, the buckets are refilled afterward. With a `reset_id`, that is also logged and saved.
     pub(super) async fn local_key_usage(
         &self,
         buckets: &[BucketId],
         reset: bool,
+        reset_id: Option<u64>,
     ) -> Result<Vec<f64>, String> {
         let mut usage = Vec::with_capacity(buckets.len());
         for &BucketId { limit, key } in buckets {
@@ -90,7 +97,14 @@ impl Node {
             usage.push(owned.first().map_or(local, |owned| owned.max(local)));
             if reset {
                 all.iter().for_each(|limiter| limiter.reset_key(key, now));
+                // The registry also keeps usage from before a reload.
+                self.rule_deps.limiters.reset_key(now, limit, key);
             }
+        }
+        if let Some((cluster, id)) = self.cluster.as_ref().zip(reset_id) {
+            cluster
+                .reset_keys(id, buckets.iter().map(|bucket| (bucket.limit, bucket.key)).collect())
+                .await;
         }
         Ok(usage)
     }

@@ -48,6 +48,21 @@ impl Node {
         result
     }
 
+    /// Names the first rate limits that recently evicted keys with usage, if there are any.
+    pub(super) fn full_limit_tables(&self) -> Option<String> {
+        const MAX_NAMES: usize = 5;
+        let (snapshot, now) = (self.snapshot.current(), time::now());
+        let limits = snapshot.rules.iter().flat_map(|rule| {
+            let http = rule.http.iter().flat_map(|http| http.limits());
+            let tcp = rule.limiter.iter().map(|limiter| (&*rule.plan.name.0, limiter));
+            tcp.chain(http.map(|limit| (limit.name(), limit.limiter())))
+        });
+        let full = limits.filter(|(_, limiter)| limiter.has_full_table(now));
+        let names: Vec<&str> = full.map(|(name, _)| name).take(MAX_NAMES).collect();
+        (!names.is_empty())
+            .then(|| format!("the least used keys of {} are evicted", names.join(", ")))
+    }
+
     /// The names under which `client` may appear in the list of limited clients: the value itself,
     /// and its redacted form for each limit that is keyed by a header.
     fn listed_names(&self, client: &str) -> Vec<String> {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
+use socket2::{Domain, Socket, Type};
+
 use crate::base::{DrainWatch, Draining, ListenAddr};
 use crate::net::socket_registry::{Registration, SocketRegistry};
 use crate::net::{TcpOptions, has_address, port_in_use_hint};
@@ -65,6 +67,22 @@ impl Listeners {
             sockets.push((address, group, registration));
         }
         Ok(PendingListeners { sockets, addresses })
+    }
+
+    /// Checks that [`Listeners::bind`] would succeed, without affecting the open listeners.
+    pub(super) fn check_bindable(
+        &self,
+        registry: &SocketRegistry,
+        addresses: impl Iterator<Item = SocketAddr>,
+        tcp: &TcpOptions,
+    ) -> Result<(), ListenError> {
+        let (overlapping, separate): (Vec<SocketAddr>, Vec<SocketAddr>) = addresses
+            .filter(|address| !self.open.contains_key(&ListenAddr(*address)))
+            .partition(|address| self.open.keys().any(|open| open.overlaps(ListenAddr(*address))));
+        for address in overlapping {
+            bind_without_listening(address).map_err(|error| ListenError { address, error })?;
+        }
+        self.bind(registry, separate, 1, tcp).map(drop)
     }
 
     /// Closes the listeners that `pending` no longer needs. Connections in their accept queues are
@@ -157,6 +175,19 @@ impl ControlListener {
     fn new((listener, registration): (TcpListener, Registration)) -> Self {
         ControlListener { listener, registration }
     }
+}
+
+/// Finds the conflicts that a listener would have, but takes no connections from overlapping ones.
+fn bind_without_listening(address: SocketAddr) -> io::Result<()> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(true)?;
+    // This option also applies to IPv6 sockets.
+    socket.set_freebind_v4(true)?;
+    socket.bind(&address.into())
 }
 
 fn bind_error_hint(error: &io::Error, address: &SocketAddr) -> String {

@@ -10,6 +10,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 use crate::base::text::escape_controls;
 use crate::config::{LogFormat, LogPlan};
+use crate::net::line_writer::LineWriter;
 
 /// A handle to the installed logger. Dropping it briefly waits for pending lines to be written.
 pub(crate) struct LogHandle {
@@ -20,7 +21,8 @@ pub(crate) struct LogHandle {
 /// Installs the global subscriber, unless one is already installed.
 pub(crate) fn init(plan: &LogPlan) -> LogHandle {
     let (filter, handle) = reload::Layer::new(build_filter(&plan.level));
-    let (stderr, writer) = tracing_appender::non_blocking(EscapingWriter(io::stderr()));
+    let output = EscapingWriter(LineWriter::new(io::stderr()));
+    let (stderr, writer) = tracing_appender::non_blocking(output);
     let lines = fmt::layer().with_writer(stderr);
     let layer = match plan.format {
         LogFormat::Text => lines.with_ansi(false).with_filter(filter).boxed(),

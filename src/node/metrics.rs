@@ -5,13 +5,14 @@ mod certificates;
 use super::instance::Node;
 use crate::base::metrics::Sink;
 use crate::base::time;
+use crate::base::version::version;
 use crate::cluster::Cluster;
 
 impl Node {
     /// Reports the metrics of the node and of all modules that it runs.
     pub(super) fn collect_metrics(&self, out: &mut dyn Sink) {
         let help = "Version of the binary. The value is always 1.";
-        out.gauge("tidegate_build_info", help, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        out.gauge("tidegate_build_info", help, &[("version", version())], 1.0);
         let uptime = (time::now() - self.started).as_secs_f64();
         out.gauge("tidegate_uptime_seconds", "Time since the node started.", &[], uptime);
         out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.check_ready().is_ok());

@@ -18,6 +18,7 @@ mod boot;
 mod build;
 mod cache;
 mod cache_explain;
+mod carryover;
 mod changes;
 mod cluster_events;
 mod commands;
@@ -53,6 +54,7 @@ mod running_config;
 mod service_manager;
 mod shared_config;
 mod startup_wait;
+mod state_owner;
 mod tickets;
 mod upgrade;
 

@@ -4,6 +4,7 @@
 //! reload of its rule: unchanged state is kept, new backends are health-checked, and open
 //! connections are unaffected. It waits for any reload in progress.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -125,9 +126,9 @@ impl Node {
 
     /// The plan from which pools are built: the configuration file with the operator's backend
     /// removals and weight changes applied.
-    fn plan_for_build(&self) -> Plan {
-        let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| backend_overrides::plan_for_build(&plan, store, now))
+    fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+        self.overrides
+            .with_store(|store| backend_overrides::plan_for_build(plan, store, time::now()))
     }
 
     /// Updates the added and drained backends of each pool in `snapshot`.
@@ -191,22 +192,24 @@ impl Node {
 
     /// Whether the active pools differ from the plan with the overrides applied.
     fn backends_changed(&self) -> bool {
-        let running = self.plan_for_build();
-        let snapshot = self.snapshot.current();
-        running.rules.iter().any(|desired| {
-            let current = snapshot.rule(&desired.name);
+        let (plan, snapshot) = (self.plan(), self.snapshot.current());
+        let rules = build::rules_by_name(&snapshot);
+        self.plan_for_build(&plan).rules.iter().any(|desired| {
+            let current = rules.get(&desired.name);
             current.is_some_and(|current| !backend_overrides::same_backends(&current.plan, desired))
         })
     }
 
     /// Rebuilds the pools whose backends differ from the plan with the overrides applied. The
     /// caller must hold the `listeners` lock.
-    fn rebuild_pools(&self) {
+    pub(super) fn rebuild_pools(&self) {
         if !self.backends_changed() {
             return;
         }
         let previous = self.snapshot.current();
-        let next = match build::build_snapshot(&self.plan_for_build(), &previous, &self.rule_deps) {
+        let file_plan = self.plan();
+        let plan = self.plan_for_build(&file_plan);
+        let next = match build::build_snapshot(&plan, &previous, &self.rule_deps) {
             Ok(next) => next,
             // Only opening the access log could fail, and it is already open.
             Err(error) => {

@@ -51,8 +51,7 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let totals = node.traffic_totals();
         node.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
         let snapshot = node.snapshot.current();
-        let pools: Vec<_> =
-            snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule)).collect();
+        let pools = snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule));
         node.traffic.lock().backends.record(pools);
         node.current_problems();
     }
@@ -351,6 +350,11 @@ fn problem_causes(node: &Node) -> Vec<ProblemCause> {
             "TidegateClonedNode",
         ),
         ("has a problem with a floating IP", node.floating_ips.error(), "first-whatever-it-is"),
+        (
+            "a rate limit has more keys than `max_keys`",
+            node.full_limit_tables(),
+            "TidegateLimitTableFull",
+        ),
         ("the key file was rejected", keys, "TidegateGossipDropped"),
         (
             "cannot write the cluster state",

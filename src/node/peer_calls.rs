@@ -49,7 +49,13 @@ pub(super) enum PeerQuery {
     /// The clients that the node's limits reject, for one rule or all rules.
     LimitedClients { rule: Option<String> },
     /// The tokens that these buckets have used. With `reset`, they are refilled afterward.
-    KeyUsage { buckets: Vec<BucketId>, reset: bool },
+    KeyUsage {
+        buckets: Vec<BucketId>,
+        reset: bool,
+        /// Identifies a reset that is to be logged. Older nodes neither send nor read this field.
+        #[serde(default)]
+        reset_id: Option<u64>,
+    },
     /// The state of a URL in the node's caches.
     ExplainCache(ExplainQuery),
     /// A request to list or close open connections.
@@ -119,8 +125,8 @@ impl Node {
             PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
-            PeerQuery::KeyUsage { buckets, reset } => {
-                to_json(&self.local_key_usage(&buckets, reset).await?)
+            PeerQuery::KeyUsage { buckets, reset, reset_id } => {
+                to_json(&self.local_key_usage(&buckets, reset, reset_id).await?)
             }
             PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),
             PeerQuery::MoveFloatingIp { address, node } => {

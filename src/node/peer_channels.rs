@@ -47,6 +47,8 @@ impl Node {
     }
 
     fn peer_channels(&self) -> impl Iterator<Item = &Arc<Channel>> {
-        self.shared_config.iter().map(|shared| &shared.channel).chain(&self.acme.deps.channel)
+        let owner = self.state_owner.as_ref().and_then(|owner| owner.channel.as_ref());
+        let shared = self.shared_config.iter().map(|shared| &shared.channel);
+        shared.chain(&self.acme.deps.channel).chain(owner)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::base::RuleName;
 use crate::http::groups::any_group_available;
 use crate::proxy::Rule;
+use crate::proxy::http_plan::RoutePlan;
 use crate::upstream::{BackendState, BackendStatus, Pool};
 
 /// The pools of one route, or a single pool.
@@ -19,17 +20,23 @@ pub(super) struct PoolGroup<'a> {
 impl<'a> PoolGroup<'a> {
     /// The pool groups of `rule`, of its routes and of its auth services.
     pub(super) fn for_rule(rule: &'a Rule) -> impl Iterator<Item = PoolGroup<'a>> {
-        let single_pool =
-            |pool: &'a Arc<Pool>| PoolGroup { name: &pool.plan().rule, pools: vec![(1, pool)] };
         let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
         let routes = rule.http.iter().flat_map(|http| http.routes());
-        let route_groups = plans.zip(routes).filter_map(|(plan, route)| {
-            let weights = plan.action.groups().iter().map(|group| group.weight);
-            let pools = &route.parts.pools;
-            let name = &pools.first()?.plan().rule;
-            Some(PoolGroup { name, pools: weights.zip(pools).collect() })
-        });
-        once(single_pool(&rule.pool)).chain(route_groups).chain(rule.authorities().map(single_pool))
+        let route_groups =
+            plans.zip(routes).filter_map(|(plan, route)| Self::for_route(plan, &route.parts.pools));
+        once(Self::single(&rule.pool))
+            .chain(route_groups)
+            .chain(rule.authorities().map(Self::single))
+    }
+
+    /// The group of a route's `pools`, or `None` if the route does not forward.
+    pub(super) fn for_route(plan: &RoutePlan, pools: &'a [Arc<Pool>]) -> Option<Self> {
+        let weights = plan.action.groups().iter().map(|group| group.weight);
+        Some(PoolGroup { name: &pools.first()?.plan().rule, pools: weights.zip(pools).collect() })
+    }
+
+    pub(super) fn single(pool: &'a Arc<Pool>) -> Self {
+        PoolGroup { name: &pool.plan().rule, pools: vec![(1, pool)] }
     }
 
     /// Whether clients can reach a backend that is up and has a positive weight. Only backends for
@@ -40,9 +47,14 @@ impl<'a> PoolGroup<'a> {
     ) -> bool {
         let usable_count = |pool: &Pool| {
             let mut backends = pool.snapshot().backends;
-            backends.retain(|backend| backend.state == BackendState::Up && backend.weight > 0);
+            backends.retain(is_usable);
             backends.iter().filter(|backend| include(pool, backend)).count()
         };
         any_group_available(self.pools.iter().map(|(weight, pool)| (*weight, usable_count(pool))))
     }
+}
+
+/// Whether `backend` is up and has a positive weight.
+pub(super) fn is_usable(backend: &BackendStatus) -> bool {
+    backend.state == BackendState::Up && backend.weight > 0
 }

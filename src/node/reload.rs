@@ -80,6 +80,11 @@ impl Node {
             }
             return self.apply_loaded(plan, &warnings, path).await;
         };
+        if shared.would_lose_rules(&plan) {
+            let reason = "the file has no rules, and this node has no shared configuration yet; \
+                          keep the rules in the file until `tidegate apply` has succeeded";
+            return self.reject_reload(&reason);
+        }
         let outcome = match shared.with_active_rules(&plan) {
             Ok(combined) => self.apply_loaded(combined, &warnings, path).await,
             Err(errors) => self.reject_reload(&errors),

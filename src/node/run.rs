@@ -18,7 +18,8 @@ use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
 use crate::cluster::transport::keyring;
 use crate::config::{self, FileFingerprints, FileSetWatcher, FileWatcher, Plan, SourcePath};
-use crate::net::{connections_for, raise_descriptor_limit};
+use crate::net::line_writer::LineWriter;
+use crate::net::{connections_for, raise_descriptor_limit, release_free_memory};
 
 /// Runs a node with the configuration at `path`. Each accepted configuration is saved in the
 /// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
@@ -163,8 +164,9 @@ pub(crate) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Prints a startup error to stderr and returns exit code 1.
 pub(crate) fn print_failure(reason: &dyn std::fmt::Display) -> ExitCode {
+    let lines = format!("tidegate: {reason}\n");
     // Fails only when stderr is closed; the exit code still reports the failure.
-    let _ = writeln!(std::io::stderr(), "tidegate: {reason}");
+    let _ = LineWriter::new(std::io::stderr()).write_all(lines.as_bytes());
     ExitCode::FAILURE
 }
 
@@ -354,6 +356,7 @@ async fn serve(
     files.watch_since(node.rejected_files());
     let mut token = TokenWatcher::default();
     token.update_path(&running);
+    drop(running);
     let mut retry = RetrySchedule::default();
     save_last_good(config.last_good.as_ref(), &node, &mut retry);
     if config.watcher.is_none() {
@@ -363,10 +366,12 @@ async fn serve(
         "log rotation",
         reopen_log_on_signal(rotation_signals, Arc::downgrade(&node)),
     );
+    service_manager::notify_ready(&node);
     let _watchdog =
         spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(&node)));
-    service_manager::notify_ready(&node);
     loop {
+        // Loading a large configuration takes more memory than running it.
+        release_free_memory();
         let event = tokio::select! {
             name = reload_signals.recv() => RunEvent::Reload(name),
             () = node.reload_requested() => RunEvent::Reload("`tidegate reload`"),
@@ -414,6 +419,8 @@ async fn serve(
             RunEvent::KeysChanged => drop(node.reload_keys()),
             RunEvent::RetrySave => {}
             RunEvent::Upgrade(request) => {
+                // The new process reads the revision from disk.
+                node.repair_shared_config().await;
                 let mut stop_reason = None;
                 let stop = async {
                     stop_reason = Some(tokio::select! {
@@ -422,7 +429,13 @@ async fn serve(
                     });
                 };
                 if let Some(retired) = Box::pin(node.upgrade(request, &binary, stop)).await {
-                    retired.drain(async || _ = stop_signals.recv().await).await;
+                    let reload_signal = async || {
+                        tokio::select! {
+                            _ = reload_signals.recv() => {}
+                            () = node.reload_requested() => {}
+                        }
+                    };
+                    retired.drain(async || _ = stop_signals.recv().await, reload_signal).await;
                     return ExitCode::SUCCESS;
                 }
                 if let Some(why) = stop_reason {

@@ -79,8 +79,9 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
     let watchdog = watchdog::timeout();
     let interval = watchdog::interval(watchdog);
     let keep_alive = if watchdog.is_some() { "WATCHDOG=1\n" } else { "" };
+    // The first keep-alive is sent immediately, because the next upgrade may be less than one
+    // interval away.
     loop {
-        sleep(interval).await;
         let Some(node) = node.upgrade().filter(|_| *IS_MAIN_PROCESS.lock()) else { return };
         match node.unresponsive_threads(interval).await {
             None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
@@ -89,6 +90,8 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
                 "threads are unresponsive; the watchdog will restart the node if this persists"
             ),
         }
+        drop(node);
+        sleep(interval).await;
     }
 }
 

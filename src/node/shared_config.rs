@@ -5,19 +5,29 @@
 //! admin API ─▶ apply ── peers ──▶ participant ─┐
 //!                                              ├─▶ Replica ─▶ activation ─▶ running plan
 //! timer, startup ─▶ sync ── peers ─────────────┘
+//!
+//! apply, voters ─▶ proposer ── peers ──▶ voting ─▶ Acceptor ─▶ decided revision ─▶ Replica
 //! ```
 //!
-//! All writes to `state_dir` and all activations happen under `Node::reload_lock`.
+//! All activations, and all writes to `state_dir` except votes, happen under `Node::reload_lock`.
 
 mod activation;
 mod apply;
+mod availability;
 mod participant;
 mod peers;
+mod proposer;
+mod repair;
 mod report;
+mod request_scope;
+mod services;
 mod startup;
 mod state;
 mod sync;
 mod view;
+mod voters;
+mod voting;
 
 pub(super) use state::SharedConfig;
 pub use state::SharedConfigError;
+pub(super) use state::{REVISION_MARKER, stored_revisions};

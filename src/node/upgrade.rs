@@ -5,7 +5,7 @@
 //!     starts the binary ──────────────────▶
 //!     Hello ──────────────────────────────▶
 //!     Prepare: sockets, lock, tickets ────▶    loads the configuration, runs health checks
-//!     suspends gossip
+//!     suspends commands and gossip
 //!     TakeOver: overrides, usage, counts ─▶    resumes gossip
 //!     sends MAINPID=
 //!     Commit ─────────────────────────────▶    starts accepting
@@ -17,6 +17,7 @@
 //! the new process is the *current* process, and every process that it has replaced is *old*.
 
 mod accounting;
+mod command_gate;
 mod connection_counts;
 pub(super) mod context;
 mod delegate;
@@ -28,8 +29,13 @@ mod metrics;
 mod monitor;
 mod old_process;
 mod old_processes;
+mod permit_requests;
+mod permits;
+mod preconditions;
+mod process_tree;
 mod protocol;
 mod retired;
+mod rules;
 mod state;
 mod successor;
 mod supervisor;
@@ -45,6 +51,7 @@ pub(super) use self::launch::{Role, run_launcher};
 pub(super) use self::takeover::Takeover;
 use super::instance::Node;
 use crate::admin::api_types::Upgraded;
+use crate::admin::node_api::{ChangeKind, ChangePermit, HANDED_OVER};
 
 impl Node {
     /// Whether this process is starting as the successor of a running one. Until it has taken over,
@@ -62,6 +69,18 @@ impl Node {
     /// Whether an upgrade of this process has been requested and has not failed.
     pub(super) fn is_upgrading(&self) -> bool {
         self.upgrade.in_progress.load(SeqCst)
+    }
+
+    /// Admits a change from the admin API. No handover starts until the permit is dropped.
+    ///
+    /// # Errors
+    /// The change would have no effect on the process that runs the node.
+    pub(super) async fn admit_change(&self, kind: ChangeKind) -> Result<ChangePermit, String> {
+        let guard = self.upgrade.gate.enter(kind).await?;
+        match self.is_superseded() {
+            true => Err(HANDED_OVER.to_owned()),
+            false => Ok(Box::new(guard)),
+        }
     }
 
     /// Requests an upgrade from the loop that runs the node, and waits for the result.

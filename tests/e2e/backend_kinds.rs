@@ -74,7 +74,7 @@ fn gunicorn_on_a_unix_socket_serves_http_and_tcp_rules_across_a_restart() {
 
 /// Starts dnsmasq with these records of `_web._tcp.app.test`, given as `target,port,priority,weight`.
 /// It includes the address of `a.app.test` in its responses, but not that of the alias `b.app.test`.
-fn start_dnsmasq(records: &[String]) -> Server {
+pub(crate) fn start_dnsmasq(records: &[String]) -> Server {
     let mut command = Command::new("dnsmasq");
     command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
     command.args(["--no-resolv", "--no-hosts", "--local=/test/", "--log-facility=-"]);

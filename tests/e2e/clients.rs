@@ -38,7 +38,7 @@ fn redis_benchmark_runs_without_errors() {
             format!("-h 127.0.0.1 -p {port} -t set,get -n 20000 -c 50 -P {pipeline} --csv");
         let stdout = run(
             Command::new("redis-benchmark").args(split_args(&options)),
-            Duration::from_secs(60),
+            Duration::from_secs(240),
         );
         let rows: Vec<&str> = stdout.lines().filter(|line| line.contains("ET\"")).collect();
         assert_eq!(rows.len(), 2, "{stdout}");

@@ -88,9 +88,6 @@ fn valid_config_exits_0_and_usage_error_exits_2() {
         let output = run_tidegate(&["check", "--config", file.to_str().unwrap()]);
         assert_eq!(output.status.code(), Some(0), "{name}: {}", combined_output(&output));
     }
-    let example = crate::harness::repo_root().join("deploy/vm/lb.yaml");
-    let output = run_tidegate(&["check", "--config", example.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(0), "{}", combined_output(&output));
     for invalid_args in [&["fly"][..], &["run", "--no-such"], &["members", "--format", "poem"]] {
         assert_eq!(run_tidegate(invalid_args).status.code(), Some(2), "{invalid_args:?}");
     }

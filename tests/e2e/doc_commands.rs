@@ -1,4 +1,4 @@
-//! Runs the commands in README.md and docs/ in page order, and requires them to succeed. Commands
+//! Runs the commands in README.md and the manual in page order, and requires them to succeed. Commands
 //! are `sh` blocks and the text after `$` in `console` blocks.
 //!
 //! They run on a host with a small cluster at the documented addresses: three nodes on 10.0.0.1 to
@@ -38,11 +38,13 @@ const REQUIREMENTS: [Requirement; 4] = [
 const NAMESPACE: &str = "tge2e-pages";
 const NODES: [&str; 3] = ["lb1", "lb2", "lb3"];
 /// Requirements of a block that this test cannot meet.
-const SKIPPED_REQUIREMENTS: [&str; 2] = [
+const SKIPPED_REQUIREMENTS: [&str; 3] = [
     // The installed package, with its unit and user. service.rs runs these blocks.
     "installed",
     // A clone of the repository, and minutes to build it.
     "clone",
+    // Three empty hosts and a CA, as in production.md.
+    "production",
 ];
 
 /// The host and everything that runs on it, removed on drop.
@@ -52,6 +54,8 @@ struct Site {
     host: Host,
     /// `/etc/tidegate`.
     etc: TempDir,
+    /// `/var/lib/tidegate`. No node uses it, so that its files do not change while a block reads them.
+    state: TempDir,
     /// The first directory in `PATH`.
     bin: TempDir,
 }
@@ -96,7 +100,7 @@ impl Site {
             )
         };
         let nodes: Vec<Node> = NODES.into_iter().zip(1..).map(node).collect();
-        let site = Site { nodes, _backends: backends, host, etc, bin };
+        let site = Site { nodes, _backends: backends, host, etc, state: temp_dir(), bin };
         for node in &site.nodes {
             node.wait_ready();
         }
@@ -114,6 +118,7 @@ impl Site {
         let file = path_string(&self.nodes[0].config_path());
         let block = block.replace("/etc/tidegate/lb.yaml", &file);
         let block = block.replace("/etc/tidegate", &path_string(self.etc.path()));
+        let block = block.replace("/var/lib/tidegate", &path_string(self.state.path()));
         let path = std::env::var("PATH").unwrap_or_default();
         let mut shell = Command::new("bash");
         shell.args(["-euo", "pipefail", "-c", &block]).current_dir(work_dir);
@@ -183,11 +188,9 @@ fn all_documented_commands_succeed() {
     let site = Site::start();
     let mut pages = manual_pages();
     pages.push(repo_root().join("README.md"));
-    // This page needs several terminals, and is covered by tests/node/tls_modes.rs.
-    pages.retain(|page| !page.ends_with("tls.md"));
     let (mut count, mut failures) = (0, Vec::new());
     for page in pages {
-        let name = page.file_name().unwrap().to_string_lossy();
+        let name = page.strip_prefix(repo_root()).unwrap().display();
         // The blocks of a page run in sequence in one directory.
         let work_dir = temp_dir();
         'blocks: for (line, annotations, block) in command_blocks(&page) {

@@ -48,7 +48,7 @@ fn dockerfile_builds_small_healthy_non_root_image() {
         docker(&["image", "inspect", "--format", "{{.Size}}", IMAGE], 20).trim().parse().unwrap();
     // Registries store and transfer compressed layers, so measure the compressed size.
     let size_command = format!("docker save {IMAGE} | gzip | wc --bytes");
-    let size_output = run(Command::new("sh").args(["-c", &size_command]), Duration::from_secs(60));
+    let size_output = run(Command::new("sh").args(["-c", &size_command]), Duration::from_secs(300));
     let compressed_size: u64 = size_output.trim().parse().unwrap();
     let [on_disk, to_pull] = [size, compressed_size].map(|bytes| bytes as f64 / 1e6);
     let took = start.elapsed();

@@ -1,7 +1,7 @@
 //! End-to-end tests with real processes on loopback, in containers and in network namespaces.
 //!
 //! ```text
-//! cargo test --test e2e -- --ignored --test-threads 256
+//! cargo test --test e2e -- --include-ignored --test-threads 256
 //! ```
 //!
 //! The harness limits how many tests run in parallel (`harness/schedule.rs`). The large thread
@@ -25,10 +25,9 @@ mod dashboard;
 mod databases;
 mod doc_commands;
 mod drain;
+mod faults;
 mod floating_ips;
 mod gossip;
-#[path = "../support/grpc.rs"]
-mod grpc;
 mod harness;
 mod http;
 mod http_peers;
@@ -42,10 +41,6 @@ mod namespace;
 mod netns;
 mod out_of_ports;
 mod overview;
-#[path = "../support/pages.rs"]
-mod pages;
-#[path = "../support/ports.rs"]
-mod ports;
 mod quotas;
 mod rate_limit_service;
 mod reload;
@@ -57,3 +52,5 @@ mod shared_config;
 mod tls;
 mod top;
 mod upgrade;
+
+use tidegate_test_support::{grpc, pages, ports};

@@ -1,5 +1,5 @@
 //! Validates the third-party configurations in docs/migrating.md with their own load balancers.
-//! tests/configuration.rs covers the tidegate configurations.
+//! tests/integration/configuration covers the tidegate configurations.
 
 use std::fs;
 use std::process::Command;

@@ -50,7 +50,9 @@ fn extra_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
 #[test]
 #[ignore = "needs prometheus and curl: run with cargo test --test e2e -- --ignored"]
 fn every_grafana_panel_has_data_from_a_real_cluster() {
-    let Some(_permit) = acquire_permit(&[PROMETHEUS, Requirement::Tool("curl", "curl")]) else {
+    let Some(_permit) =
+        acquire_permit(&[PROMETHEUS, Requirement::Tool("curl", "curl"), Requirement::IdleHost])
+    else {
         return;
     };
     let certs = Certs::generate();

@@ -1,5 +1,5 @@
-//! Follows deploy/vm/README.md with its configuration file and addresses, using network namespaces
-//! as hosts. Each host has one veth link to a bridge. The bridge has its own namespace, because
+//! Seeds, partitions and restarts, with network namespaces as hosts.
+//! Each host has one veth link to a bridge. The bridge has its own namespace, because
 //! Docker's firewall rules may block bridged traffic in the root namespace.
 
 use std::fs;
@@ -104,9 +104,9 @@ fn ip(arguments: &[&str]) {
     run(Command::new("ip").args(arguments), DEFAULT_TIMEOUT);
 }
 
-/// The README's configuration file, with the three node-specific lines filled in.
+/// The configuration in `seed_node.yaml`, with the three node-specific lines filled in.
 fn node_config(name: &str, address: &str, peers: &str) -> String {
-    let text = fs::read_to_string(repo_root().join("deploy/vm/lb.yaml")).unwrap();
+    let text = fs::read_to_string(repo_root().join("tests/e2e/seed_node.yaml")).unwrap();
     let lines = text.lines().map(|line| match line.split_once(':') {
         Some(("  advertise_addr", _)) => format!("  advertise_addr: \"{address}:9090\""),
         Some(("  node_name", _)) => format!("  node_name: {name}"),
@@ -117,7 +117,7 @@ fn node_config(name: &str, address: &str, peers: &str) -> String {
     });
     let config = lines.collect::<Vec<_>>().join("\n") + "\n";
     for value in [name, address, peers] {
-        assert!(config.contains(value), "deploy/vm/lb.yaml has changed: no {value} in\n{config}");
+        assert!(config.contains(value), "seed_node.yaml has changed: no {value} in\n{config}");
     }
     config
 }

@@ -52,7 +52,8 @@ fn nginx_auth_request_enforces_a_cluster_wide_limit() {
     let (backend, front) = (Backend::http("app"), free_loopback_addr());
     let listen = [free_loopback_addr(), free_loopback_addr()];
     let mut nodes = start_cluster(listen);
-    let examples = fenced_blocks(&repo_root().join("docs/rate-limit-service.md"), "nginx");
+    let examples =
+        fenced_blocks(&repo_root().join("docs/reference/rate-limit-service.md"), "nginx");
     let servers = substitute(
         &examples[0].2,
         &[

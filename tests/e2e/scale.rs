@@ -15,10 +15,11 @@ use crate::harness::echo_connection::EchoConnection;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{acquire_permit, binary, free_port, report, run, wait_until};
+use crate::harness::{Requirement, acquire_permit, binary, free_port, report, run, wait_until};
 
 /// Each connection takes two file descriptors, and some hosts allow only 20,000.
 const CONNECTION_COUNT: usize = 8_000;
+const BATCH_SIZE: usize = 500;
 
 /// Measures round trips until `stopped` is set. Returns the median and the maximum.
 fn measure_round_trips(
@@ -38,24 +39,29 @@ fn measure_round_trips(
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn lists_and_kills_thousands_of_connections_while_serving() {
-    let Some(_permit) = acquire_permit(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     tidegate::net::raise_descriptor_limit().unwrap();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let (backend, web) = (Backend::echo("b"), SocketAddr::new(ip, free_port(ip)));
     let rule = |name: &str, listen| {
         let backend = backend.address();
-        format!("  - {{ name: {name}, listen: \"{listen}\", backends: [\"{backend}\"] }}\n")
+        format!(
+            "  - {{ name: {name}, listen: \"{listen}\", backends: [\"{backend}\"], connect_timeout: 30s }}\n"
+        )
     };
     let other = SocketAddr::new(ip, free_port(ip));
     let rules = format!("workers: 1\nrules:\n{}{}", rule("web", web), rule("other", other));
     let node = Node::start(Host::local(), "n", &rules);
-    let idle_connections: Vec<TcpStream> =
-        (0..CONNECTION_COUNT).map(|_| TcpStream::connect(web).unwrap()).collect();
     let mut connection = EchoConnection::open(other).unwrap();
     let list = || node.api_view("connections?limit=10");
-    wait_until("all are connected", DEFAULT_TIMEOUT, || {
-        (list()["total"] == CONNECTION_COUNT + 1).then_some(())
-    });
+    let mut idle_connections = Vec::new();
+    // One burst could overflow the accept queue of a busy node, which loses silent connections.
+    while idle_connections.len() < CONNECTION_COUNT {
+        idle_connections.extend((0..BATCH_SIZE).map(|_| TcpStream::connect(web).unwrap()));
+        wait_until("all are connected", DEFAULT_TIMEOUT, || {
+            (list()["total"] == idle_connections.len() + 1).then_some(())
+        });
+    }
 
     let admin = format!("http://{}", node.admin);
     let (baseline_done, listing_done) = (AtomicBool::new(false), AtomicBool::new(false));

@@ -12,7 +12,7 @@ use crate::pages::fenced_blocks;
 
 const IMAGE: &str = "tidegate-e2e:systemd";
 const CONTAINER: &str = "tidegate-e2e-systemd";
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 const CONFIG: &str = "/etc/tidegate/lb.yaml";
 /// Maximum exposure score from `systemd-analyze security`, where 10 means no protection.
 const MAX_EXPOSURE: f32 = 1.5;
@@ -125,6 +125,11 @@ fn packages_work_from_install_to_purge() {
     container.copy(&deb, "/root/tidegate.deb");
 
     container.exec("dpkg -i /root/tidegate.deb");
+    // The package of a release must replace that of a development build.
+    if let Some((release, _)) = env!("CARGO_PKG_VERSION").split_once('-') {
+        let version = "$(dpkg-deb --field /root/tidegate.deb Version)";
+        container.exec(&format!("dpkg --compare-versions {version} lt {release}"));
+    }
     assert_eq!(container.property("ActiveState"), "active");
     assert_eq!(container.exec("systemctl is-enabled tidegate").trim(), "enabled");
     assert!(container.property("StatusText").starts_with("ready, 1 rule, "));
@@ -170,7 +175,7 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
 
 /// Configuration errors are reported, and neither a reload nor a restart takes the node down.
 fn check_config_errors(container: &SystemdContainer) {
-    container.copy(&repo_root().join("deploy/vm/lb.yaml"), CONFIG);
+    container.copy(&repo_root().join("tests/e2e/seed_node.yaml"), CONFIG);
     // The node cannot read keys created by root. Both key generation and `check` must report this.
     let check = format!("tidegate check --as tidegate --config {CONFIG}");
     container

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instant_acme::{Error, ExternalAccountKey, NewAccount};
+use http::StatusCode;
+use instant_acme::{Error, ExternalAccountKey, Key, NewAccount};
 use parking_lot::Mutex;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use super::certificate::renewal_id;
-use super::error::failed;
+use super::error::{failed, is_unauthorized, status_of};
 use super::http::Client;
 use super::issue::Issuance;
 use crate::acme::order::{
@@ -28,7 +29,6 @@ pub struct Ca(Arc<Shared>);
 
 struct Shared {
     client: Client,
-    resolver: Resolver,
     directory: String,
     account: Account,
     /// The library's handle, which contains the directory, and the time it was fetched.
@@ -67,11 +67,20 @@ impl Ca {
         let session = open_session(&client, &issuer.directory, account).await?;
         Ok(Ca(Arc::new(Shared {
             client,
-            resolver: resolver.clone(),
             directory: issuer.directory.clone(),
             account: account.clone(),
             session: Mutex::new((session, time::now())),
         })))
+    }
+
+    /// The CA's current time in Unix milliseconds, estimated from its latest response.
+    pub fn time(&self) -> Option<u64> {
+        self.0.client.server_time()
+    }
+
+    /// Fetches the directory again if it is old, which also keeps [`Ca::time`] accurate.
+    pub async fn refresh(&self) -> Result<(), Failure> {
+        self.session().await.map(drop)
     }
 
     /// Replaces or removes the account's contact address.
@@ -121,8 +130,30 @@ impl Ca {
         journal: &impl Journal,
     ) -> Result<Issued, Failure> {
         let session = self.session().await?;
-        let issuance = Issuance::new(&session, &self.0.resolver, name, issuer, previous, journal);
-        Box::pin(issuance.run(pending)).await
+        let issuance = Issuance::new(&session, name, issuer, previous, journal);
+        let mut result = Box::pin(issuance.run(pending)).await;
+        if let Err(Failure { kind, retry_after: None, .. }) = &mut result
+            && (self.0.client.take_internal_error() || *kind == FailureKind::Rejected)
+            && Box::pin(self.is_account_invalid(&session)).await
+        {
+            *kind = FailureKind::AccountInvalid;
+        }
+        result
+    }
+
+    /// Finds out whether a failure concerned the account, rather than a name or an order.
+    async fn is_account_invalid(&self, session: &instant_acme::Account) -> bool {
+        // This is the library's only way to send a POST-as-GET to the account URL.
+        let Err(error) = session.order(self.0.account.url.clone()).await else { return false };
+        if status_of(&error) != Some(StatusCode::INTERNAL_SERVER_ERROR) {
+            return is_unauthorized(&error);
+        }
+        // Caddy returns 500 for an unknown account, except in a lookup (RFC 8555, section 7.3.1).
+        let der = || PrivatePkcs8KeyDer::from(self.0.account.key.expose().to_vec());
+        let Ok(key) = Key::from_pkcs8_der(der()) else { return false };
+        let builder = instant_acme::Account::builder_with_http(Box::new(self.0.client.clone()));
+        let lookup = builder.from_key((key, der().into()), self.0.directory.clone()).await;
+        lookup.is_err_and(|e| failed("look up the account", e).kind == FailureKind::AccountInvalid)
     }
 
     async fn session(&self) -> Result<instant_acme::Account, Failure> {
@@ -159,6 +190,12 @@ mod tests {
     struct NoJournal;
 
     impl Journal for NoJournal {
+        async fn publish_txt(&self, _: &str) -> Result<Result<(), String>, Failure> {
+            Ok(Ok(()))
+        }
+
+        async fn remove_txt(&self) {}
+
         async fn save(&self, _: Option<PendingOrder>) -> Result<(), Failure> {
             Ok(())
         }

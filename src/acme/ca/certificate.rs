@@ -8,6 +8,7 @@ use rustls::sign::CertifiedKey;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 
+use super::error::keep_order;
 use crate::acme::order::{Failure, FailureKind};
 use crate::acme::secret::Secret;
 use crate::net::tls::provider;
@@ -40,12 +41,14 @@ pub(super) fn check_chain(chain: &str, key: &Secret) -> Result<(), Failure> {
     };
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| unusable("it is not valid PEM".to_owned()))?;
+        .map_err(|_| keep_order(unusable("it is not valid PEM".to_owned())))?;
     let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
     match CertifiedKey::from_der(certificates, key.into(), provider()) {
         Ok(_) => Ok(()),
         Err(rustls::Error::InconsistentKeys(_)) => Err(unusable("it is for another key".into())),
-        Err(rustls::Error::NoCertificatesPresented) => Err(unusable("the chain is empty".into())),
+        Err(rustls::Error::NoCertificatesPresented) => {
+            Err(keep_order(unusable("the chain is empty".into())))
+        }
         Err(error) => Err(unusable(error.to_string())),
     }
 }

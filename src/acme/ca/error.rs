@@ -19,12 +19,18 @@ const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
 pub(super) struct RequestError {
     /// `None` if no complete response arrived.
     pub(super) status: Option<StatusCode>,
+    /// The ACME problem type without its prefix. Empty if the response has none.
+    problem_type: String,
     pub(super) failure: Failure,
 }
 
 impl RequestError {
     pub(super) fn new(kind: FailureKind, message: String) -> RequestError {
-        RequestError { status: None, failure: Failure::new(kind, message) }
+        RequestError {
+            status: None,
+            problem_type: String::new(),
+            failure: Failure::new(kind, message),
+        }
     }
 
     /// Describes a response that is not 2xx. The body may be a problem document (RFC 8555, section
@@ -35,16 +41,23 @@ impl RequestError {
         body: &[u8],
     ) -> RequestError {
         let problem = parse_problem(body);
+        let problem_type = problem.as_ref().map_or("", short_type).to_owned();
         let kind = match (status.as_u16(), problem.as_ref().map(classify)) {
             (429, _) | (_, Some(FailureKind::RateLimited)) => FailureKind::RateLimited,
             (408 | 500.., _) => FailureKind::Unavailable,
+            // The request may not have reached the CA, and another node may get through.
+            _ if problem_type.is_empty() => FailureKind::Unavailable,
             (_, kind) => kind.unwrap_or(FailureKind::Rejected),
         };
         let message = match problem {
             Some(problem) => format!("the CA returned {}: {}", status.as_u16(), describe(&problem)),
             None => format!("the CA returned {status}"),
         };
-        RequestError { status: Some(status), failure: Failure { kind, message, retry_after } }
+        RequestError {
+            status: Some(status),
+            failure: Failure { kind, message, retry_after, is_error_page: problem_type.is_empty() },
+            problem_type,
+        }
     }
 }
 
@@ -69,10 +82,36 @@ pub(super) fn failed(action: &str, error: Error) -> Failure {
     Failure { message: format!("cannot {action}: {}", failure.message), ..failure }
 }
 
+/// Like [`failed`], for a step of an existing order. Only an ACME problem ends the order, because
+/// any other unusable response may come from a proxy.
+pub(super) fn order_step_failed(action: &str, error: Error) -> Failure {
+    let is_from_ca = request_error(&error).is_some_and(|error| !error.problem_type.is_empty());
+    let failure = failed(action, error);
+    if is_from_ca { failure } else { keep_order(failure) }
+}
+
+/// Makes a rejection temporary, so that the order is resumed.
+pub(super) fn keep_order(failure: Failure) -> Failure {
+    match failure.kind {
+        FailureKind::Rejected => Failure { kind: FailureKind::Unavailable, ..failure },
+        _ => failure,
+    }
+}
+
 /// The HTTP status that caused `error`.
 pub(super) fn status_of(error: &Error) -> Option<StatusCode> {
+    request_error(error)?.status
+}
+
+pub(super) fn is_unauthorized(error: &Error) -> bool {
+    request_error(error).is_some_and(|error| {
+        error.problem_type == "unauthorized" && error.failure.kind == FailureKind::Rejected
+    })
+}
+
+fn request_error(error: &Error) -> Option<&RequestError> {
     let Error::Other(error) = error else { return None };
-    error.downcast_ref::<RequestError>()?.status
+    error.downcast_ref()
 }
 
 pub(super) fn parse_problem(body: &[u8]) -> Option<Problem> {
@@ -101,17 +140,11 @@ fn short_type(problem: &Problem) -> &str {
 }
 
 fn classify(problem: &Problem) -> FailureKind {
-    // A deactivated account has no problem type of its own (RFC 8555, section 7.3.6).
-    let is_deactivated = || {
-        let detail = problem.detail.as_deref().unwrap_or("").to_ascii_lowercase();
-        detail.contains("account") && detail.contains("deactivated")
-    };
     match short_type(problem) {
         "rateLimited" => FailureKind::RateLimited,
         // The library has already retried a bad nonce twice.
         "serverInternal" | "badNonce" => FailureKind::Unavailable,
         "accountDoesNotExist" => FailureKind::AccountInvalid,
-        "unauthorized" if is_deactivated() => FailureKind::AccountInvalid,
         _ => FailureKind::Rejected,
     }
 }
@@ -135,7 +168,7 @@ mod tests {
             (503, "malformed", "", FailureKind::Unavailable),
             (400, "badNonce", "", FailureKind::Unavailable),
             (400, "accountDoesNotExist", "", FailureKind::AccountInvalid),
-            (403, "unauthorized", "Account has been deactivated", FailureKind::AccountInvalid),
+            (403, "unauthorized", "deactivated-account.test is blocked", FailureKind::Rejected),
             (403, "unauthorized", "Account does not own the order", FailureKind::Rejected),
             (409, "alreadyReplaced", "", FailureKind::Rejected),
         ] {
@@ -163,6 +196,7 @@ mod tests {
     #[test]
     fn error_page_is_reported_by_its_status() {
         let error = RequestError::from_response(StatusCode::BAD_GATEWAY, None, b"<html>");
+        assert!(error.failure.is_error_page && !failure(503, "serverInternal", "").is_error_page);
         assert_eq!(error.failure.kind, FailureKind::Unavailable);
         assert_eq!(error.failure.message, "the CA returned 502 Bad Gateway");
     }

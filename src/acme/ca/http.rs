@@ -3,10 +3,11 @@
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::{HOST, RETRY_AFTER, USER_AGENT};
+use http::header::{AGE, DATE, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, request};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -22,7 +23,7 @@ use crate::acme::plan::IssuerPlan;
 use crate::base::text::printable;
 use crate::base::{Endpoint, time};
 use crate::net::Resolver;
-use crate::net::tls::{OriginatePlan, Originator, Trust};
+use crate::net::tls::{HandshakeFault, OriginatePlan, Originator, Trust};
 
 /// Timeout of one request, including the connection setup and the response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,6 +55,9 @@ pub(super) struct Client {
     resolver: Resolver,
     tls: Arc<OriginatePlan>,
     idle: Arc<Mutex<Vec<Connection>>>,
+    /// The latest `Date` from the CA in Unix milliseconds, and when it arrived.
+    date: Arc<Mutex<Option<(u64, Instant)>>>,
+    had_internal_error: Arc<AtomicBool>,
 }
 
 struct Connection {
@@ -66,7 +70,24 @@ impl Client {
     pub(super) fn new(issuer: &IssuerPlan, resolver: &Resolver) -> Client {
         let trust = issuer.ca.clone().map_or(Trust::System, Trust::Roots);
         let tls = Arc::new(OriginatePlan { trust, server_name: None, certificate: None });
-        Client { resolver: resolver.clone(), tls, idle: Arc::default() }
+        Client {
+            resolver: resolver.clone(),
+            tls,
+            idle: Arc::default(),
+            date: Arc::default(),
+            had_internal_error: Arc::default(),
+        }
+    }
+
+    /// The CA's current time in Unix milliseconds, if it has sent `Date`.
+    pub(super) fn server_time(&self) -> Option<u64> {
+        let (date_ms, received) = (*self.date.lock())?;
+        Some(date_ms + (time::now() - received).as_millis() as u64)
+    }
+
+    /// Whether a response has had the status 500 since the last call.
+    pub(super) fn take_internal_error(&self) -> bool {
+        self.had_internal_error.swap(false, Relaxed)
     }
 
     async fn send(
@@ -81,7 +102,14 @@ impl Client {
             unavailable(format!("no response from {server} in {}s", REQUEST_TIMEOUT.as_secs()))
         })??;
         let (mut parts, body) = response.into_parts();
-        let retry_after = parse_retry_after(&parts.headers, time::unix_ms());
+        self.had_internal_error
+            .fetch_or(parts.status == StatusCode::INTERNAL_SERVER_ERROR, Relaxed);
+        let date_ms = parse_date(&parts.headers);
+        // An error may come from a proxy, and a response with `Age` comes from a cache.
+        if parts.status.is_success() && !parts.headers.contains_key(AGE) {
+            *self.date.lock() = date_ms.map(|date_ms| (date_ms, time::now()));
+        }
+        let retry_after = parse_retry_after(&parts.headers, date_ms.unwrap_or_else(time::unix_ms));
         // The library retries with the nonce from this response.
         let has_bad_nonce = parts.status == StatusCode::BAD_REQUEST
             && parse_problem(&body).as_ref().is_some_and(is_bad_nonce);
@@ -162,10 +190,15 @@ impl Client {
     async fn open(&self, server: &Endpoint) -> Result<Connection, RequestError> {
         let stream = connect(&self.resolver, server).await.map_err(unavailable)?;
         let originator = Originator::new(&self.tls, server);
-        let stream = originator
-            .connect_plainly(stream)
-            .await
-            .map_err(|error| unavailable(format!("TLS handshake with {server} failed: {error}")))?;
+        let stream = originator.connect_plainly(stream).await.map_err(|error| {
+            let hint = match error {
+                HandshakeFault::Untrusted(_) => {
+                    "; for a private CA, set `acme.ca` to its root certificate"
+                }
+                _ => "",
+            };
+            unavailable(format!("TLS handshake with {server} failed: {error}{hint}"))
+        })?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| unavailable(format!("cannot connect to {server}: {error}")))?;
@@ -203,6 +236,11 @@ fn to_origin_form(head: &mut request::Parts) -> Result<Endpoint, RequestError> {
     head.headers.insert(HOST, HeaderValue::from_str(authority.as_str()).map_err(|_| invalid())?);
     head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
     server.parse().map_err(|_| invalid())
+}
+
+fn parse_date(headers: &HeaderMap) -> Option<u64> {
+    let date = httpdate::parse_http_date(headers.get(DATE)?.to_str().ok()?).ok()?;
+    time::of_rfc3339(&humantime::format_rfc3339(date).to_string())
 }
 
 /// Parses `Retry-After` as seconds or as an HTTP date (RFC 9110, section 10.2.3).

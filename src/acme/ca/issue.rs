@@ -6,28 +6,25 @@ use http::StatusCode;
 use instant_acme::{Error, Identifier, NewOrder, Order, OrderStatus};
 
 use super::certificate::{check_chain, generate_key, renewal_id, signing_request};
-use super::error::{describe, failed, status_of};
+use super::error::{describe, failed, is_unauthorized, keep_order, order_step_failed, status_of};
 use super::http::with_retry_after;
 use super::poll::{POLL_TIMEOUT, Poll};
+use super::replacement::{is_lost, is_stuck, is_unwanted};
 use super::validate::{Authorization, Offer, authorization, usable_kinds, validate};
-use crate::acme::dns::TxtRecord;
+use crate::acme::certificates::LoadedCertificate;
 use crate::acme::order::{
     Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
 };
 use crate::acme::plan::IssuerPlan;
 use crate::base::text::printable;
 use crate::base::time;
-use crate::net::Resolver;
 
 const CREATE: &str = "create the order";
 const FETCH: &str = "fetch the order";
-/// An older order is replaced instead of resumed, because a CA may never complete it.
-const MAX_ORDER_AGE_MS: u64 = 3_600_000;
 
 /// The state of one call to `Ca::issue`.
 pub(super) struct Issuance<'a, J> {
     account: &'a instant_acme::Account,
-    resolver: &'a Resolver,
     name: &'a str,
     issuer: &'a IssuerPlan,
     previous: Option<&'a Issued>,
@@ -50,7 +47,6 @@ struct Attempt {
 impl<'a, J: Journal> Issuance<'a, J> {
     pub(super) fn new(
         account: &'a instant_acme::Account,
-        resolver: &'a Resolver,
         name: &'a str,
         issuer: &'a IssuerPlan,
         previous: Option<&'a Issued>,
@@ -59,7 +55,6 @@ impl<'a, J: Journal> Issuance<'a, J> {
         let preferred = previous.and_then(|previous| previous.challenge);
         Issuance {
             account,
-            resolver,
             name,
             issuer,
             previous,
@@ -100,9 +95,13 @@ impl<'a, J: Journal> Issuance<'a, J> {
                 Err(failure) => failure,
             };
             if !matches!(failure.kind, FailureKind::Validation | FailureKind::Rejected) {
+                let order = (&attempt.record, attempt.order.state().status);
+                if is_stuck(order, &failure, self.previous_lifetime(), time::unix_ms()) {
+                    self.abandon().await?;
+                }
                 return Err(failure);
             }
-            self.abandon(&attempt.record).await?;
+            self.abandon().await?;
             // Each new order must use up a challenge type, which bounds this loop.
             let can_fall_back =
                 failure.kind == FailureKind::Validation && self.remaining.len() < kinds_before;
@@ -112,25 +111,33 @@ impl<'a, J: Journal> Issuance<'a, J> {
         }
     }
 
-    /// Returns `None` if the order is too old, belongs to another account or profile, or no longer
+    /// Returns `None` if the order is unwanted, belongs to another account or profile, or no longer
     /// exists.
     async fn resume(&mut self, record: PendingOrder) -> Result<Option<Attempt>, Failure> {
-        let is_recent = time::unix_ms().saturating_sub(record.created_ms) < MAX_ORDER_AGE_MS;
-        if is_recent && record.account_url == self.account.id() {
-            match self.account.order(record.url.clone()).await.map_err(|e| failed(FETCH, e)) {
+        if record.account_url == self.account.id() {
+            match self
+                .account
+                .order(record.url.clone())
+                .await
+                .map_err(|e| order_step_failed(FETCH, e))
+            {
                 Ok(mut order) => {
+                    let is_kept =
+                        !is_unwanted(&record) || order.state().status == OrderStatus::Valid;
                     let (wanted, actual) = (&self.issuer.profile, &order.state().profile);
-                    if wanted.is_none() || actual.is_none() || wanted == actual {
+                    if is_kept && (wanted.is_none() || actual.is_none() || wanted == actual) {
                         let started = record.challenge.as_ref().map(|challenge| challenge.kind);
                         self.remaining.sort_by_key(|kind| Some(*kind) != started);
                         return Ok(Some(Attempt { order, record, is_resumed: true }));
                     }
                 }
                 Err(failure) if failure.kind == FailureKind::Rejected => {}
+                // The order stays in the journal unless the CA accepts a new one.
+                Err(failure) if is_lost(&record, &failure) => return Ok(None),
                 Err(failure) => return Err(failure),
             }
         }
-        self.abandon(&record).await?;
+        self.abandon().await?;
         Ok(None)
     }
 
@@ -153,7 +160,7 @@ impl<'a, J: Journal> Issuance<'a, J> {
         }
         let order = match order {
             Some(order) => order,
-            None => self.account.new_order(&request()).await.map_err(|e| failed(CREATE, e))?,
+            None => self.account.new_order(&request()).await.map_err(creation_failed)?,
         };
         let record = PendingOrder {
             url: order.url().to_owned(),
@@ -161,7 +168,10 @@ impl<'a, J: Journal> Issuance<'a, J> {
             created_ms: time::unix_ms(),
             key: generate_key()?,
             challenge: None,
+            failures: 0,
+            is_txt_listed: true,
         };
+        self.journal.save(Some(record.clone())).await?;
         Ok(Attempt { order, record, is_resumed: false })
     }
 
@@ -187,7 +197,7 @@ impl<'a, J: Journal> Issuance<'a, J> {
         if attempt.order.state().status == OrderStatus::Pending {
             self.authorize(attempt).await?;
         }
-        self.remove_txt_record(&attempt.record).await;
+        self.journal.remove_txt().await;
         let Attempt { order, record, .. } = attempt;
         wait_while(order, OrderStatus::Pending).await?;
         if order.state().status == OrderStatus::Ready {
@@ -242,15 +252,20 @@ impl<'a, J: Journal> Issuance<'a, J> {
                 continue;
             };
             let key_authorization = format!("{}.{}", offer.token, self.account.key_thumbprint());
-            let challenge = Some(Challenge { kind, token: offer.token.clone(), key_authorization });
+            let challenge = Some(Challenge {
+                kind,
+                token: offer.token.clone(),
+                key_authorization: key_authorization.clone(),
+            });
             if attempt.record.challenge != challenge {
-                self.remove_txt_record(&attempt.record).await;
+                self.journal.remove_txt().await;
                 attempt.record.challenge = challenge;
             }
-            // Saving first lets a successor remove the TXT record.
             self.journal.save(Some(attempt.record.clone())).await?;
-            let Some(txt) = self.txt_record(&attempt.record) else { return Ok(offer) };
-            match txt.publish().await {
+            if kind != ChallengeKind::Dns01 {
+                return Ok(offer);
+            }
+            match self.journal.publish_txt(&key_authorization).await? {
                 Ok(()) => return Ok(offer),
                 Err(error) => self.give_up_on(kind, &error),
             }
@@ -274,60 +289,51 @@ impl<'a, J: Journal> Issuance<'a, J> {
         }
     }
 
-    async fn abandon(&self, record: &PendingOrder) -> Result<(), Failure> {
-        self.remove_txt_record(record).await;
+    async fn abandon(&self) -> Result<(), Failure> {
+        self.journal.remove_txt().await;
         self.journal.save(None).await
     }
 
-    fn txt_record(&self, record: &PendingOrder) -> Option<TxtRecord<'a>> {
-        let challenge = record.challenge.as_ref().filter(|c| c.kind == ChallengeKind::Dns01)?;
-        let dns = self.issuer.dns.as_ref()?;
-        Some(TxtRecord::new(dns, self.resolver, self.name, &challenge.key_authorization))
+    fn previous_lifetime(&self) -> Option<u64> {
+        let info = LoadedCertificate::parse(self.name, self.previous?).ok()?.info;
+        info.not_after_ms.checked_sub(info.not_before_ms)
     }
+}
 
-    /// A leftover record does no harm, so a failure does not affect the order.
-    async fn remove_txt_record(&self, record: &PendingOrder) {
-        if let Some(txt) = self.txt_record(record)
-            && let Err(error) = txt.remove().await
-        {
-            tracing::warn!(name = self.name, %error, "cannot remove the dns-01 record");
-        }
+/// 401 `unauthorized` is the response to a deactivated account (RFC 8555, section 7.3.6). At later
+/// steps, some CAs also use it for an order that belongs to another account.
+fn creation_failed(error: Error) -> Failure {
+    match is_unauthorized(&error) && status_of(&error) == Some(StatusCode::UNAUTHORIZED) {
+        true => Failure { kind: FailureKind::AccountInvalid, ..failed(CREATE, error) },
+        false => failed(CREATE, error),
     }
 }
 
 /// Returns `Ok` if the order should be sent again without `replaces`. RFC 9773 defines only 409
 /// `alreadyReplaced`, but CAs also use other statuses for a certificate that they do not know.
 fn ignore_if_caused_by_replaces(error: Error) -> Result<(), Failure> {
-    let is_internal_error = status_of(&error) == Some(StatusCode::INTERNAL_SERVER_ERROR);
+    let is_suspect = status_of(&error).is_some_and(|s| matches!(s.as_u16(), 400 | 404 | 409 | 500));
     match failed(CREATE, error) {
         Failure { kind: FailureKind::Rejected, .. } => Ok(()),
-        Failure { retry_after: None, .. } if is_internal_error => Ok(()),
+        Failure { kind: FailureKind::Unavailable, retry_after: None, .. } if is_suspect => Ok(()),
         failure => Err(failure),
     }
 }
 
 async fn finalize(order: &mut Order, csr: &[u8]) -> Result<(), Failure> {
     let Err(error) = order.finalize_csr(csr).await else { return Ok(()) };
-    let failure = failed("finalize the order", error);
+    let failure = order_step_failed("finalize the order", error);
     if !matches!(failure.kind, FailureKind::Rejected | FailureKind::Unavailable)
         || failure.retry_after.is_some()
     {
         return Err(failure);
     }
-    match order.refresh().await.map_err(|error| failed(FETCH, error))?.status {
+    match order.refresh().await.map_err(|error| order_step_failed(FETCH, error))?.status {
         // The CA rejects a second finalization, such as ours after the previous owner's.
         OrderStatus::Processing | OrderStatus::Valid => Ok(()),
         // The retry needs a new order, which counts against the CA's limits.
         OrderStatus::Invalid => Err(Failure { kind: FailureKind::Rejected, ..failure }),
         _ => Err(failure),
-    }
-}
-
-/// Makes a rejection temporary, so that an issued certificate is not discarded with its order.
-fn keep_order(failure: Failure) -> Failure {
-    match failure.kind {
-        FailureKind::Rejected => Failure { kind: FailureKind::Unavailable, ..failure },
-        _ => failure,
     }
 }
 
@@ -342,7 +348,7 @@ async fn wait_while(order: &mut Order, status: OrderStatus) -> Result<(), Failur
         };
         tokio::time::sleep(delay).await;
         let (state, delay) = with_retry_after(order.refresh()).await;
-        state.map_err(|error| failed(FETCH, error))?;
+        state.map_err(|error| order_step_failed(FETCH, error))?;
         retry_after = delay;
     }
     Ok(())

@@ -6,6 +6,7 @@ mod error;
 mod http;
 mod issue;
 mod poll;
+mod replacement;
 mod validate;
 
 pub use account::Ca;

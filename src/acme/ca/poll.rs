@@ -30,7 +30,7 @@ impl Poll {
     ) -> Result<Option<Duration>, Failure> {
         if let Some(delay) = retry_after.filter(|delay| *delay > POLL_TIMEOUT) {
             let message = format!("the CA has postponed the order by {}s", delay.as_secs());
-            return Err(Failure { kind: FailureKind::Unavailable, message, retry_after });
+            return Err(Failure { retry_after, ..Failure::new(FailureKind::Unavailable, message) });
         }
         if self.waited >= POLL_TIMEOUT {
             return Ok(None);

@@ -1,18 +1,22 @@
 //! Selects a challenge of an authorization, and has the CA validate it.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use instant_acme::{
     AuthorizationHandle, AuthorizationState, AuthorizationStatus, ChallengeStatus, ChallengeType,
     Error, Order,
 };
 
-use super::error::{describe, failed, is_bad_nonce};
+use super::error::{describe, is_bad_nonce, order_step_failed};
 use super::http::with_retry_after;
 use super::poll::{POLL_TIMEOUT, Poll};
 use crate::acme::order::{ChallengeKind, Failure, FailureKind};
 
 const FETCH: &str = "fetch the authorization";
+/// Replaces a `Retry-After` beyond the polling timeout for dns-01. The TXT value is removed when the
+/// attempt ends, so the CA must get time to read it first.
+const POSTPONED_DNS_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum length of a token. Let's Encrypt's tokens have 43 characters.
 const MAX_TOKEN: usize = 512;
 
@@ -67,14 +71,20 @@ pub(super) async fn validate(
     let mut handle = first(authorizations.next().await)?;
     let (mut poll, mut retry_after) = (Poll::new(), None);
     let reason = loop {
-        let Some(delay) = poll.next_delay(retry_after)? else {
+        let delay = match poll.next_delay(retry_after) {
+            Err(postponed) if offer.kind == ChallengeKind::Dns01 => {
+                Some(poll.next_delay(Some(POSTPONED_DNS_INTERVAL))?.ok_or(postponed)?)
+            }
+            delay => delay?,
+        };
+        let Some(delay) = delay else {
             let timeout = format!("the CA reported no result in {}s", POLL_TIMEOUT.as_secs());
             break challenge_error(&handle).unwrap_or(timeout);
         };
         tokio::time::sleep(delay).await;
         let (state, delay) = with_retry_after(handle.refresh()).await;
         retry_after = delay;
-        match summarize(state.map_err(|error| failed(FETCH, error))?) {
+        match summarize(state.map_err(|error| order_step_failed(FETCH, error))?) {
             Authorization::Valid => return Ok(Ok(())),
             Authorization::Invalid(reason) => return Ok(Err(reason)),
             Authorization::Pending(offers) => {
@@ -102,7 +112,7 @@ async fn start(order: &mut Order, kind: ChallengeKind) -> Result<Option<String>,
         Ok(()) => Ok(None),
         // Some CAs validate before they respond.
         Err(Error::Api(problem)) if !is_bad_nonce(&problem) => Ok(Some(describe(&problem))),
-        Err(error) => match failed("request validation", error) {
+        Err(error) => match order_step_failed("request validation", error) {
             Failure { kind: FailureKind::Rejected, message, .. } => Ok(Some(message)),
             failure => Err(failure),
         },
@@ -113,7 +123,7 @@ fn first(
     next: Option<Result<AuthorizationHandle<'_>, Error>>,
 ) -> Result<AuthorizationHandle<'_>, Failure> {
     next.unwrap_or(Err(Error::Str("the order has no authorization")))
-        .map_err(|error| failed(FETCH, error))
+        .map_err(|error| order_step_failed(FETCH, error))
 }
 
 fn summarize(state: &AuthorizationState) -> Authorization {

@@ -1,5 +1,6 @@
-//! Publishes dns-01 responses through signed DNS updates (RFC 2136).
+//! Publishes dns-01 responses through signed DNS updates (RFC 2136) or a hook.
 
+mod hook;
 mod primary;
 mod zone;
 
@@ -8,57 +9,79 @@ use base64ct::{Base64UrlUnpadded, Encoding as _};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::{DNSClass, Name, RData, Record};
 
+pub use self::hook::is_executable;
 use self::primary::Primary;
-use super::plan::DnsPlan;
+use super::plan::{DnsProvider, UpdateServer};
+use super::record::TxtValue;
 use crate::net::Resolver;
 
 /// The TTL is short, so that a resolver of the CA does not reuse the record of an earlier order.
 const TTL: u32 = 1;
 
-/// One value of the TXT record set of a name. Other values are never changed, because a wildcard
-/// and its base name share the set. Both operations are idempotent, and their errors are messages
-/// for operators.
-pub(super) struct TxtRecord<'a> {
-    plan: &'a DnsPlan,
-    resolver: &'a Resolver,
-    owner: String,
-    value: String,
-}
-
-impl<'a> TxtRecord<'a> {
-    /// The record that proves control of `name` (RFC 8555, section 8.4).
-    pub(super) fn new(
-        plan: &'a DnsPlan,
-        resolver: &'a Resolver,
-        name: &str,
-        key_authorization: &str,
-    ) -> Self {
-        let owner = format!("_acme-challenge.{}.", name.strip_prefix("*.").unwrap_or(name));
-        let hash = digest(&SHA256, key_authorization.as_bytes());
-        TxtRecord { plan, resolver, owner, value: Base64UrlUnpadded::encode_string(hash.as_ref()) }
+/// Each change affects one value of a TXT record set, because a wildcard and its base name share the
+/// set. Changes are idempotent, and errors are messages for operators.
+impl DnsProvider {
+    /// Identifies the provider on every node, without a secret or a path.
+    pub fn id(&self) -> String {
+        match self {
+            DnsProvider::Server(plan) => format!("{}@{}", plan.key_name, plan.server),
+            DnsProvider::Hook { name, .. } => name.clone(),
+        }
     }
 
-    /// Adds the value, and waits for the secondary servers.
-    pub(super) async fn publish(&self) -> Result<(), String> {
-        Box::pin(self.update(DNSClass::IN, TTL)).await?;
-        tokio::time::sleep(self.plan.propagation_delay).await;
-        Ok(())
+    /// Returns the value that proves control of `name`, and its location (RFC 8555, section 8.4).
+    pub async fn locate(
+        &self,
+        resolver: &Resolver,
+        name: &str,
+        key_authorization: &str,
+    ) -> Result<TxtValue, String> {
+        let start = parse(&format!("_acme-challenge.{}.", name.trim_start_matches("*.")))?;
+        let mut primary = match self {
+            DnsProvider::Server(plan) => Some(Primary::connect(plan, resolver).await?),
+            DnsProvider::Hook { .. } => None,
+        };
+        let owner = Box::pin(zone::follow_aliases(primary.as_mut(), resolver, start)).await?;
+        let hash = digest(&SHA256, key_authorization.as_bytes());
+        let value = Base64UrlUnpadded::encode_string(hash.as_ref());
+        Ok(TxtValue { provider: self.id(), owner: owner.to_ascii(), value })
+    }
+
+    /// Adds the value.
+    pub async fn add(&self, resolver: &Resolver, txt: &TxtValue) -> Result<(), String> {
+        match self {
+            DnsProvider::Server(plan) => {
+                Box::pin(update(plan, resolver, txt, DNSClass::IN, TTL)).await
+            }
+            DnsProvider::Hook { program, .. } => hook::run(program, "present", txt).await,
+        }
     }
 
     /// Removes the value (RFC 2136, section 2.5.4).
-    pub(super) async fn remove(&self) -> Result<(), String> {
-        Box::pin(self.update(DNSClass::NONE, 0)).await
+    pub async fn remove(&self, resolver: &Resolver, txt: &TxtValue) -> Result<(), String> {
+        match self {
+            DnsProvider::Server(plan) => {
+                Box::pin(update(plan, resolver, txt, DNSClass::NONE, 0)).await
+            }
+            DnsProvider::Hook { program, .. } => hook::run(program, "cleanup", txt).await,
+        }
     }
+}
 
-    async fn update(&self, class: DNSClass, ttl: u32) -> Result<(), String> {
-        let owner = Name::from_ascii(&self.owner)
-            .map_err(|error| format!("`{}` is not a valid DNS name: {error}", self.owner))?;
-        let mut primary = Primary::connect(self.plan, self.resolver).await?;
-        let owner = zone::follow_aliases(&mut primary, self.resolver, owner).await?;
-        let zone = zone::find_zone(&mut primary, &owner).await?;
-        let data = RData::TXT(TXT::new(vec![self.value.clone()]));
-        let mut record = Record::from_rdata(owner, ttl, data);
-        record.dns_class = class;
-        primary.update(zone, record).await
-    }
+async fn update(
+    plan: &UpdateServer,
+    resolver: &Resolver,
+    txt: &TxtValue,
+    class: DNSClass,
+    ttl: u32,
+) -> Result<(), String> {
+    let (owner, mut primary) = (parse(&txt.owner)?, Primary::connect(plan, resolver).await?);
+    let zone = zone::find_zone(&mut primary, &owner).await?;
+    let mut record = Record::from_rdata(owner, ttl, RData::TXT(TXT::new(vec![txt.value.clone()])));
+    record.dns_class = class;
+    primary.update(zone, record).await
+}
+
+fn parse(name: &str) -> Result<Name, String> {
+    Name::from_ascii(name).map_err(|error| format!("`{name}` is not a valid DNS name: {error}"))
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::acme::connect::connect;
-use crate::acme::plan::{DnsPlan, TsigAlgorithm};
+use crate::acme::plan::{TsigAlgorithm, UpdateServer};
 use crate::base::{Endpoint, time};
 use crate::net::Resolver;
 
@@ -21,24 +21,51 @@ const FUDGE: u16 = 300;
 
 /// A connection to the configured DNS server.
 pub(super) struct Primary<'a> {
-    plan: &'a DnsPlan,
+    plan: &'a UpdateServer,
     resolver: &'a Resolver,
     stream: TcpStream,
+    /// Why the server has rejected a signed query.
+    pub(super) key_error: Option<String>,
 }
 
 impl<'a> Primary<'a> {
-    pub(super) async fn connect(plan: &'a DnsPlan, resolver: &'a Resolver) -> Result<Self, String> {
-        Ok(Primary { plan, resolver, stream: connect(resolver, &plan.server).await? })
+    pub(super) async fn connect(
+        plan: &'a UpdateServer,
+        resolver: &'a Resolver,
+    ) -> Result<Self, String> {
+        Ok(Primary {
+            plan,
+            resolver,
+            stream: connect(resolver, &plan.server).await?,
+            key_error: None,
+        })
     }
 
     pub(super) fn server(&self) -> &Endpoint {
         &self.plan.server
     }
 
-    /// Sends an unsigned query without recursion.
+    /// Sends a query without recursion. It is signed, because the key may select the view that the
+    /// update will change. A server that accepts the key only for updates gets unsigned queries.
     pub(super) async fn query(&mut self, name: &Name, kind: RecordType) -> Result<Message, String> {
         let mut request = Message::new(rand::random(), MessageType::Query, OpCode::Query);
         request.add_query(Query::query(name.clone(), kind));
+        if self.key_error.is_none() {
+            let mut signed = request.clone();
+            signed
+                .finalize(&signer(self.plan)?, time::unix_ms() / 1000)
+                .map_err(|error| format!("cannot sign the DNS query: {error}"))?;
+            let (response, _) = self.exchange(&signed).await?;
+            let is_accepted = match response.metadata.response_code {
+                ResponseCode::NoError | ResponseCode::NXDomain => true,
+                ResponseCode::NotAuth => false,
+                _ => response.signature().is_some(),
+            };
+            if is_accepted {
+                return Ok(response);
+            }
+            self.key_error = rejection(&response, &self.plan.key_name);
+        }
         Ok(self.exchange(&request).await?.0)
     }
 
@@ -97,7 +124,7 @@ async fn round_trip(stream: &mut TcpStream, request: &[u8]) -> io::Result<Vec<u8
     timeout(RESPONSE_TIMEOUT, exchange).await?
 }
 
-fn signer(plan: &DnsPlan) -> Result<TSigner, String> {
+fn signer(plan: &UpdateServer) -> Result<TSigner, String> {
     let algorithm = match plan.algorithm {
         TsigAlgorithm::HmacSha256 => tsig::TsigAlgorithm::HmacSha256,
         TsigAlgorithm::HmacSha384 => tsig::TsigAlgorithm::HmacSha384,
@@ -149,12 +176,11 @@ mod tests {
     async fn update(code: ResponseCode, secret: Option<&'static [u8]>) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let plan = move |secret: &[u8]| DnsPlan {
+        let plan = move |secret: &[u8]| UpdateServer {
             server: address.into(),
             key_name: "acme".into(),
             key: Secret::new(secret.to_vec()),
             algorithm: TsigAlgorithm::HmacSha512,
-            propagation_delay: Duration::ZERO,
         };
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();

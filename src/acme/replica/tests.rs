@@ -34,7 +34,7 @@ fn edit(
 }
 
 fn due(replica: &Replica, now_ms: u64) -> Vec<(Task, RecordId)> {
-    let with_task = |id| (replica.next_task(id, now_ms).unwrap().0, id);
+    let with_task = |(id, _)| (replica.next_task(id, now_ms).unwrap().0, id);
     replica.agenda(now_ms).due.into_iter().map(with_task).collect()
 }
 
@@ -66,7 +66,7 @@ fn names_wait_for_one_account_and_report_its_failure() {
     assert_eq!(due(&replica, 1), [(Task::Register, account_id())]);
     fail(&mut replica, account_id(), 1);
     assert_eq!(due(&replica, 2), []);
-    let statuses = replica.statuses();
+    let statuses = replica.statuses(0);
     assert_eq!(statuses.len(), 2);
     assert!(statuses.iter().all(|status| status.failure.as_ref().unwrap().message == "NXDOMAIN"));
 }
@@ -94,7 +94,7 @@ fn certificate_is_checked_then_renewed_and_kept_when_renewal_fails() {
     assert_eq!(due(&replica, 61 * DAY_MS), [(Task::Order, id("a.test"))]);
     fail(&mut replica, id("a.test"), 61 * DAY_MS);
     assert_eq!(due(&replica, 61 * DAY_MS), []);
-    let status = replica.statuses().remove(0);
+    let status = replica.statuses(0).remove(0);
     assert_eq!(status.certificate.unwrap().not_after_ms, 91 * DAY_MS);
     assert_eq!(status.failure.unwrap().count, 1);
 }
@@ -118,43 +118,72 @@ fn replicas_converge_in_any_order_of_delivery() {
         for record in &records {
             replica.merge(record.clone()).unwrap();
         }
-        assert_eq!((replica.digest(), replica.statuses()), (right.digest(), right.statuses()));
+        assert_eq!((replica.digest(), replica.statuses(0)), (right.digest(), right.statuses(0)));
     }
 }
 
 #[test]
 fn record_with_a_certificate_for_another_name_changes_nothing() {
     let mut replica = registered(&["a.test"]);
-    let (mut record, before) = (issue(&mut replica, "a.test", 1), replica.statuses());
+    let (mut record, before) = (issue(&mut replica, "a.test", 1), replica.statuses(0));
     record.set_certificate(obtained("b.test", 2, 92), 2 * DAY_MS);
     assert!(replica.merge(record).is_err());
-    assert_eq!(replica.statuses(), before);
+    assert_eq!(replica.statuses(0), before);
+}
+
+fn from_other_ca(directory: &str, last_day: u64, now_ms: u64) -> Record {
+    let record = Record::new(RecordKey::certificate(directory, "a.test"));
+    record.edited(1, now_ms, |record| record.set_certificate(obtained("a.test", 0, last_day), 1))
 }
 
 #[test]
-fn certificate_from_another_directory_is_served_while_a_new_one_is_ordered() {
-    let mut other = Record::new(RecordKey::certificate("https://old.test", "a.test"));
-    other.set_certificate(obtained("a.test", 0, 30), 0);
-    let mut replica = registered(&["a.test"]);
-    let expiry = |replica: &Replica| Some(replica.get(id("a.test"))?.served()?.info.not_after_ms);
-    replica.offer_interim(id("a.test"), &other, 31 * DAY_MS);
-    assert_eq!(expiry(&replica), None);
-    replica.offer_interim(id("a.test"), &other, DAY_MS);
-    assert_eq!(expiry(&replica), Some(30 * DAY_MS));
+fn spare_certificate_is_served_while_the_configured_one_is_missing_or_expired() {
+    let (mut replica, spare) = (registered(&["a.test"]), from_other_ca("https://old.test", 200, 1));
+    let expiry = |replica: &Replica, day| {
+        replica.statuses(day * DAY_MS).remove(0).certificate.unwrap().not_after_ms / DAY_MS
+    };
+    replica.merge(spare.clone()).unwrap();
+    replica.merge(from_other_ca(crate::acme::LETSENCRYPT_STAGING, 300, 2)).unwrap();
+    replica.observe(2);
+    replica.expire(DAY_MS);
+    assert_eq!(expiry(&replica, 1), 200);
     assert_eq!(due(&replica, DAY_MS), [(Task::Order, id("a.test"))]);
     issue(&mut replica, "a.test", 1);
-    assert_eq!(expiry(&replica), Some(91 * DAY_MS));
+    assert_eq!([expiry(&replica, 2), expiry(&replica, 92)], [91, 200]);
+
+    let index = [(spare.key.id(), spare.version())];
+    let missing = |name| registered(&[name]).missing_spares(&index, &replica.directories());
+    assert_eq!([missing("a.test"), missing("b.test")], [vec![spare.key.id()], vec![]]);
+    issue(&mut replica, "a.test", 201);
+    replica.expire(201 * DAY_MS);
+    assert!(replica.get(spare.key.id()).is_none());
 }
 
 #[test]
-fn repeated_failures_reach_every_node() {
+fn every_node_gets_a_turn_before_a_failed_one_gets_another() {
     let mut replica = registered(&["a.test"]);
-    let owners: HashSet<u64> = (1..30)
-        .map(|now_ms| {
-            fail(&mut replica, id("a.test"), now_ms);
-            let entry = replica.get(id("a.test")).unwrap();
-            (1..=3).max_by_key(|node| entry.score(NodeId(*node))).unwrap()
-        })
-        .collect();
-    assert_eq!(owners.len(), 3);
+    let owners = [1, 2, 3, 4, 5, 6].map(|now_ms| {
+        let entry = replica.get(id("a.test")).unwrap();
+        let owner = (1..=3).map(NodeId).max_by_key(|node| entry.rank(*node)).unwrap();
+        edit(&mut replica, id("a.test"), now_ms, |record| record.demote(owner));
+        owner
+    });
+    assert_eq!(HashSet::from(owners).len(), 3);
+    assert_eq!(owners[..3], owners[3..]);
+}
+
+#[test]
+fn times_from_a_fast_clock_delay_nothing_for_long_and_order_nothing_early() {
+    let mut replica = registered(&["a.test", "new.test"]);
+    issue(&mut replica, "a.test", 1);
+    let renewal = Renewal { renew_at_ms: None, check_at_ms: 400 * DAY_MS };
+    edit(&mut replica, id("a.test"), 400 * DAY_MS, |record| record.renewal = Some(renewal));
+    for name in ["a.test", "new.test"] {
+        fail(&mut replica, id(name), 400 * DAY_MS);
+    }
+    replica.observe(2 * DAY_MS);
+    assert_eq!(due(&replica, 2 * DAY_MS + 1000), []);
+    assert_eq!(due(&replica, 2 * DAY_MS + HOUR_MS), [(Task::Order, id("new.test"))]);
+    assert!(due(&replica, 3 * DAY_MS).contains(&(Task::CheckRenewal, id("a.test"))));
+    assert!(due(&replica, 61 * DAY_MS).contains(&(Task::Order, id("a.test"))));
 }

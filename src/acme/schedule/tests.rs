@@ -28,7 +28,7 @@ fn delay(backoff: &Backoff) -> u64 {
 
 #[test]
 fn renewal_follows_the_ca_within_bounds_or_else_the_lifetime() {
-    let time = |renew_at| renewal_time(&record(renew_at), NINETY_DAYS);
+    let time = |renew_at| renewal_time(&record(renew_at), NINETY_DAYS, 0);
     assert_eq!(time(None), (60 * DAY, RenewalSource::Lifetime));
     assert_eq!(time(Some(70 * DAY)), (70 * DAY, RenewalSource::Ca));
     assert_eq!(time(Some(100 * DAY)).0, 81 * DAY);
@@ -131,7 +131,7 @@ fn outage_does_not_shorten_later_validation_delays() {
 fn certificates_that_are_always_due_are_renewed_less_and_less_often() {
     let (mut record, mut renewals) = (record(Some(0)), 0);
     while record.generation < 7 * DAY {
-        let (now_ms, _) = renewal_time(&record, NINETY_DAYS);
+        let (now_ms, _) = renewal_time(&record, NINETY_DAYS, record.generation);
         record.early_renewals = count_early_renewals(&record, Some(NINETY_DAYS), now_ms);
         (record.generation, renewals) = (now_ms, renewals + 1);
     }
@@ -149,4 +149,30 @@ fn pause_of_a_directory_grows_with_the_number_of_limited_names() {
     assert_eq!(pauses, [10 * SECOND, 40 * SECOND, 15 * MINUTE]);
     assert_eq!(directory_pause(&limited(3), 1000), Some(3 * SECOND));
     assert_eq!(directory_pause(&Failure::new(FailureKind::Validation, "no"), 1000), None);
+}
+
+#[test]
+fn time_of_issuance_neither_outlasts_the_certificate_nor_causes_a_loop() {
+    let day = |obtained: u64, now: u64| {
+        let record = Record { generation: obtained * DAY, ..record(None) };
+        renewal_time(&record, NINETY_DAYS, now * DAY).0 / DAY
+    };
+    assert_eq!(day(365, 1), 60, "the clock was ahead");
+    assert_eq!(day(75, 75), 85, "the certificate was due on arrival");
+    assert_eq!(day(365, 365), 367, "the certificate had expired on arrival");
+}
+
+#[test]
+fn error_page_delays_peers_only_after_they_have_failed_too() {
+    let retry_after = Some(Duration::from_millis(DAY));
+    for kind in [FailureKind::Unavailable, FailureKind::RateLimited] {
+        for (is_error_page, have_all_peers_failed, expected) in
+            [(true, false, 2 * SECOND), (true, true, HOUR), (false, false, DAY)]
+        {
+            let failure = Failure { retry_after, is_error_page, ..Failure::new(kind, "") };
+            let shared = cluster_failure(&failure, have_all_peers_failed, Some(NINETY_DAYS));
+            let delay = delay(&failures(&shared, Some(NINETY_DAYS), 1)[0]);
+            assert!((expected..2 * expected).contains(&delay), "{failure:?}: {delay}");
+        }
+    }
 }

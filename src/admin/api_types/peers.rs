@@ -32,6 +32,9 @@ pub struct AbsentPeerLink {
     /// Whether the connection was accepted but the node did not respond.
     #[serde(default)]
     pub hangs: bool,
+    /// Whether no address of its entry in `cluster.peers` belongs to a member.
+    #[serde(default)]
+    pub required: bool,
 }
 
 /// Connectivity to an active peer.

@@ -55,6 +55,12 @@ pub struct Status {
     /// Rules and routes without an available backend.
     #[serde(default)]
     pub unserved: Vec<UnservedRule>,
+    /// Problems with floating IPs; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floating_ip_problems: Vec<String>,
+    /// A message that names the rate limits with more keys than `max_keys`, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_limit_tables: Option<String>,
     /// Processes that were replaced by an upgrade and are still draining, oldest first.
     #[serde(default)]
     pub old_processes: Vec<DrainingProcess>,

@@ -13,7 +13,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::{Client, ClientError};
+use super::{Client, ClientError, ErrorBody};
+use crate::admin::node_api::HANDED_OVER;
 use crate::base::{Endpoint, Host};
 use crate::net::Resolver;
 use crate::net::tls::{HandshakeFault, OriginatePlan, Originator};
@@ -27,14 +28,26 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Client {
-    /// Sends a request and returns the status and body of the response.
+    /// Sends a request and returns the status and body of the response. If the node was upgraded
+    /// meanwhile, the request is sent again, to the new process.
     pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
         body: Option<&serde_json::Value>,
     ) -> Result<(StatusCode, String), ClientError> {
-        tokio::time::timeout(self.timeout, self.exchange(method, path, body))
+        let was_upgraded = |text: &str| {
+            serde_json::from_str(text).is_ok_and(|ErrorBody { error, .. }| error == HANDED_OVER)
+        };
+        let send = async {
+            loop {
+                let (status, text) = self.exchange(method.clone(), path, body).await?;
+                if status != StatusCode::CONFLICT || !was_upgraded(&text) {
+                    return Ok((status, text));
+                }
+            }
+        };
+        tokio::time::timeout(self.timeout, send)
             .await
             .unwrap_or_else(|_| Err(ClientError::TimedOut(self.target.clone(), self.timeout)))
     }

@@ -75,9 +75,9 @@ function createView(row) {
   const body = h("div", { class: "detail-body" });
   const view = { body, totals: h("dl", { class: "totals" }), charts: createCharts(row), cards: h("div", { class: "cards" }), note: h("p", { class: "quiet" }) };
   body.append(view.totals, h("div", { class: "charts" }, ...view.charts.map((one) => one.element)));
-  view.routes = titledTable(body, "Routes", "Routes of this rule", routeColumns, (r) => r.route, "docs/http");
-  view.backends = titledTable(body, "Backends", "Backends in use", poolBackendColumns, (b) => `${b.rule}\n${b.address}`, "docs/metrics");
-  view.limits = titledTable(body, "Rate limits", "Rate limits that apply", limitColumns, limitKey, "docs/limits");
+  view.routes = titledTable(body, "Routes", "Routes of this rule", routeColumns, (r) => r.route, "docs/routing");
+  view.backends = titledTable(body, "Backends", "Backends in use", poolBackendColumns, (b) => `${b.rule}\n${b.address}`, "docs/reference-dashboard");
+  view.limits = titledTable(body, "Rate limits", "Rate limits that apply", limitColumns, limitKey, "docs/rate-limiting");
   body.append(h("div", {}, h("h3", {}, "Settings"), view.note, view.cards));
   return view;
 }

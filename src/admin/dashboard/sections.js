@@ -65,7 +65,7 @@ const bansTable = table(section("bans"), "Clients banned on all nodes", [
     cell: (td, b) => void actions.button(td, "unban", b.client, "Remove the ban", () => actions.unban(b.client)) },
 ], (b) => b.client);
 
-const acmeTable = table(section("certificates"), "ACME certificates, problems first", acmeColumns, (c) => c.name, "docs/acme");
+const acmeTable = table(section("certificates"), "ACME certificates, problems first", acmeColumns, (c) => c.name, "docs/tls#automatic-certificates-acme");
 const acmeOmitted = section("certificates").appendChild(h("p", { class: "quiet", hidden: true }));
 const filesTable = table(section("certificates"), "TLS files, earliest expiry first", fileColumns, (c) => `${c.file}\n${c.serial}\n${c.name}`);
 

@@ -55,8 +55,8 @@ pub(super) fn sections(markdown: &str) -> Vec<Section> {
     sections
 }
 
-/// Renders a page as HTML.
-pub(super) fn render(markdown: &str) -> String {
+/// Renders a page as HTML. Its relative links start from `directory`, a path below `docs/`.
+pub(super) fn render(markdown: &str, directory: &str) -> String {
     let mut anchors = sections(markdown).into_iter().map(|section| section.anchor);
     let mut table = TableRewriter::default();
     let mut keep_link = false;
@@ -64,7 +64,7 @@ pub(super) fn render(markdown: &str) -> String {
         match &mut event {
             Event::Start(Tag::Heading { id, .. }) => *id = anchors.next().map(Into::into),
             Event::Start(Tag::Link { dest_url, .. }) => {
-                let target = link_target(dest_url);
+                let target = link_target(dest_url, directory);
                 keep_link = target.is_some();
                 *dest_url = target?.into();
             }
@@ -104,12 +104,19 @@ fn anchor(heading: &str) -> String {
 
 /// Maps a Markdown link to its URL in the manual. Returns `None` for a file that exists only in the
 /// repository. Such a link becomes plain text.
-fn link_target(url: &str) -> Option<String> {
+fn link_target(url: &str, directory: &str) -> Option<String> {
     let (file, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
-    match file {
-        "README.md" => Some(format!("./{fragment}")),
-        _ if file.is_empty() || file.starts_with("https://") => Some(url.to_owned()),
-        _ => Some(format!("{}{fragment}", pages::find(file.strip_suffix(".md")?)?.name)),
+    if file.is_empty() || file.starts_with("https://") {
+        return Some(url.to_owned());
+    }
+    let path = match (directory, file.strip_prefix("../")) {
+        ("", _) => file.to_owned(),
+        (_, Some(in_parent)) => in_parent.to_owned(),
+        (_, None) => format!("{directory}/{file}"),
+    };
+    match path.strip_suffix(".md")? {
+        "README" => Some(format!("./{fragment}")),
+        path => Some(pages::find_by_path(path)?.name() + fragment),
     }
 }
 

@@ -1,12 +1,12 @@
 //! The table of contents and the sidebar, both built from `docs/README.md`.
 
 use super::markdown::{Section, escape};
-use super::pages;
+use super::pages::{self, Document};
 
-/// A line of the form `- [Title](name.md): summary`.
+/// A line of the form `- [Title](path.md): summary`.
 pub(super) struct Entry {
     pub(super) title: &'static str,
-    pub(super) name: &'static str,
+    pub(super) path: &'static str,
 }
 
 /// The Markdown of the table of contents, without the groups that have no built-in page.
@@ -17,14 +17,15 @@ pub(super) fn contents() -> String {
     introduction.into_iter().chain(groups).collect::<Vec<_>>().join("\n## ")
 }
 
-/// Links to all pages. The `current` page, given by name and sections, also lists its headings.
-pub(super) fn sidebar(current: Option<(&str, &[Section])>) -> String {
+/// Links to all pages. The `current` page, given with its sections, also lists its headings.
+pub(super) fn sidebar(current: Option<(&Document, &[Section])>) -> String {
     let mut html = String::new();
     for (group, entries) in groups() {
         let items: String = entries
             .into_iter()
-            .filter(is_built_in)
-            .map(|entry| sidebar_item(&entry, current))
+            .filter_map(|entry| {
+                Some(sidebar_item(pages::find_by_path(entry.path)?, entry.title, current))
+            })
             .collect();
         if !items.is_empty() {
             html += &format!("<h2>{}</h2><ul>{items}</ul>", escape(group));
@@ -42,17 +43,21 @@ pub(super) fn groups() -> impl Iterator<Item = (&'static str, Vec<Entry>)> {
 fn entries(group: &'static str) -> impl Iterator<Item = Entry> {
     group.lines().filter_map(|line| {
         let (title, rest) = line.strip_prefix("- [")?.split_once("](")?;
-        Some(Entry { title, name: rest.split_once(".md)")?.0 })
+        Some(Entry { title, path: rest.split_once(".md)")?.0 })
     })
 }
 
 fn is_built_in(entry: &Entry) -> bool {
-    pages::find(entry.name).is_some()
+    pages::find_by_path(entry.path).is_some()
 }
 
-fn sidebar_item(entry: &Entry, current: Option<(&str, &[Section])>) -> String {
-    let (name, title) = (entry.name, escape(entry.title));
-    let Some((_, sections)) = current.filter(|(current, _)| *current == name) else {
+fn sidebar_item(
+    document: &Document,
+    title: &str,
+    current: Option<(&Document, &[Section])>,
+) -> String {
+    let (name, title) = (document.name(), escape(title));
+    let Some((_, sections)) = current.filter(|(current, _)| current.path == document.path) else {
         return format!("<li><a href=\"{name}\">{title}</a></li>");
     };
     let link = |section: &Section| {

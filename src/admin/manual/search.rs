@@ -8,6 +8,8 @@ use super::pages;
 const MAX_QUERY_BYTES: usize = 200;
 const MAX_TERMS: usize = 8;
 const MAX_RESULTS: usize = 30;
+/// A guide explains a topic and links to its reference, so it is the better first result.
+const GUIDE_WEIGHT: usize = 2;
 /// Bytes of an excerpt before and after the start of the first match.
 const EXCERPT_BYTES: (usize, usize) = (70, 170);
 
@@ -54,11 +56,12 @@ pub(super) fn search(query: &str) -> Vec<Hit> {
         let page = sections.first().map(|first| first.heading.clone()).unwrap_or_default();
         for section in sections {
             let Some(score) = score(&page, &section, &terms) else { continue };
+            let score = if document.is_guide() { GUIDE_WEIGHT * score } else { score };
             let title = match section.level {
                 1 => section.heading,
                 _ => format!("{page} › {}", section.heading),
             };
-            let url = format!("{}#{}", document.name, section.anchor);
+            let url = format!("{}#{}", document.name(), section.anchor);
             hits.push(Hit { url, title, text: section.text, score });
         }
     }

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
@@ -10,10 +10,18 @@ fn render_page(name: &str, query: Option<&str>) -> String {
 /// Whether `page` or `page#anchor` names a page and one of its headings.
 fn url_exists(url: &str) -> bool {
     let (name, anchor) = url.split_once('#').unwrap_or((url, ""));
-    pages::find(name).is_some_and(|document| {
-        anchor.is_empty()
-            || markdown::sections(document.text).iter().any(|section| section.anchor == anchor)
-    })
+    let Some(Page::Document(document) | Page::Replaced(_, document)) =
+        Page::find(&format!("/docs/{name}"))
+    else {
+        return false;
+    };
+    anchor.is_empty()
+        || markdown::sections(document.text).iter().any(|section| section.anchor == anchor)
+}
+
+/// Counts like `wc -w`, so code and table syntax count too.
+fn word_count(text: &str) -> usize {
+    text.split_whitespace().count()
 }
 
 #[test]
@@ -21,6 +29,7 @@ fn headings_get_unique_anchors_and_links_stay_in_the_manual() {
     let html = markdown::render(
         "## Is it *up*, `now`?\n\n[a](operations.md#b) [c](../deploy/x) [d](#e) [i](README.md) ![f](g.png)\n\n\
          ## Is it up now\n",
+        "",
     );
     for expected in [
         "<h2 id=\"is-it-up-now\">",
@@ -32,9 +41,23 @@ fn headings_get_unique_anchors_and_links_stay_in_the_manual() {
 }
 
 #[test]
+fn links_resolve_from_the_directory_of_their_page() {
+    let links = "[a](tls.md#b) [c](../tls.md) [d](reference/tls.md) [e](../README.md) [f](../internals/http.md)";
+    assert_eq!(
+        markdown::render(links, "reference"),
+        "<p><a href=\"reference-tls#b\">a</a> <a href=\"tls\">c</a> d <a href=\"./\">e</a> f</p>\n"
+    );
+    assert_eq!(
+        markdown::render(links, ""),
+        "<p><a href=\"tls#b\">a</a> c <a href=\"reference-tls\">d</a> e f</p>\n"
+    );
+}
+
+#[test]
 fn table_cells_are_labeled_and_only_long_code_may_wrap() {
     let html = markdown::render(
         "| Key | \"Use\" |\n|-|-|\n| `idle_timeout` | `tidegate_access_log<dropped_total` |\n",
+        "",
     );
     for expected in [
         "<td data-label=\"Key\"><code>idle_timeout</code></td>",
@@ -48,15 +71,15 @@ fn table_cells_are_labeled_and_only_long_code_may_wrap() {
 fn every_operator_page_is_served_and_listed() {
     let groups = navigation::groups().filter(|(group, _)| *group != "Development");
     let listed: BTreeSet<_> =
-        groups.flat_map(|(_, entries)| entries).map(|entry| entry.name).collect();
-    let served: BTreeSet<_> = pages::ALL.iter().map(|document| document.name).collect();
+        groups.flat_map(|(_, entries)| entries).map(|entry| entry.path).collect();
+    let served: BTreeSet<_> = pages::ALL.iter().map(|document| document.path).collect();
     assert_eq!(listed, served, "docs/README.md and pages.rs differ");
     let contents = render_page("", None);
     assert!(!contents.contains("Development"));
-    for name in served {
+    for name in pages::ALL.iter().map(pages::Document::name) {
         // Once in the table of contents and once in the sidebar.
         assert!(contents.matches(&format!("href=\"{name}\"")).count() >= 2, "{name}");
-        let page = render_page(name, None);
+        let page = render_page(&name, None);
         assert!(page.contains("<h1 id="), "{name}");
         assert!(page.contains(&format!("href=\"{name}\" aria-current")), "{name}");
     }
@@ -65,30 +88,61 @@ fn every_operator_page_is_served_and_listed() {
 
 #[test]
 fn contents_lists_every_docs_page() {
-    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap() {
-        let name = file.unwrap().file_name().into_string().unwrap();
-        if name.ends_with(".md") && name != "README.md" {
-            assert!(pages::CONTENTS.contains(&format!("]({name})")), "docs/README.md lacks {name}");
+    for directory in ["", "reference/"] {
+        for file in
+            std::fs::read_dir(format!("{}/docs/{directory}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+        {
+            let path = format!("{directory}{}", file.unwrap().file_name().display());
+            if path.ends_with(".md") && path != "README.md" {
+                assert!(
+                    pages::CONTENTS.contains(&format!("]({path})")),
+                    "docs/README.md lacks {path}"
+                );
+            }
         }
     }
 }
 
-/// Every anchor of a released manual must still exist, or have a notice that links to its new
-/// location.
+/// To stay within a budget, remove repetition, or move a mechanism to `docs/internals/`.
+#[test]
+fn readme_and_manual_stay_within_their_word_budgets() {
+    let readme = word_count(include_str!("../../../README.md"));
+    assert!(readme <= 600, "README.md has {readme} words");
+    let words = |document: &pages::Document| word_count(document.text);
+    let guides: usize = pages::ALL.iter().filter(|document| document.is_guide()).map(words).sum();
+    assert!(guides <= 25_000, "the guides have {guides} words");
+    let total = word_count(pages::CONTENTS) + pages::ALL.iter().map(words).sum::<usize>();
+    assert!(total <= 60_000, "the guides and the reference have {total} words");
+}
+
+/// Every page and anchor of a released manual must still exist, or lead to its new location.
 #[test]
 fn released_urls_resolve() {
     let mut broken = Vec::new();
-    for (url, target) in moved::released_anchors() {
-        if !url_exists(target.unwrap_or(url)) || target.is_some() && url_exists(url) {
+    let mut rendered = BTreeMap::new();
+    for (url, target) in moved::released_urls() {
+        let is_valid = match (url.split_once('#'), target) {
+            (_, None) => url_exists(url),
+            (None, Some(target)) => pages::find_by_name(url).is_none() && url_exists(target),
+            (Some((name, anchor)), Some(target)) => {
+                let page = rendered.entry(name).or_insert_with(|| render_page(name, None));
+                let notice = format!("<p class=\"moved\" id=\"{anchor}\">");
+                !url_exists(url) && url_exists(target) && page.contains(&notice)
+            }
+        };
+        if !is_valid {
             broken.push((url, target));
-        }
-        let (name, anchor) = url.split_once('#').unwrap();
-        if target.is_some() {
-            assert!(render_page(name, None).contains(&format!(" id=\"{anchor}\"")), "{url}");
         }
     }
     assert!(broken.is_empty(), "update released_anchors.txt: {broken:?}");
-    assert!(moved::released_anchors().count() > 100);
+    assert!(moved::released_urls().count() > 600);
+}
+
+#[test]
+fn url_of_a_removed_page_serves_its_replacement() {
+    let page = render_page("metrics", None);
+    assert!(page.contains("<h2 id=\"connection-reasons\">"));
+    assert!(page.contains("href=\"reference-metrics\" aria-current"));
 }
 
 #[test]
@@ -105,12 +159,25 @@ fn dashboard_help_links_resolve() {
 fn search_ranks_topic_page_in_top_three() {
     for (query, page) in [
         ("sticky session", "load-balancing#"),
-        ("Graceful", "reloads#"),
+        ("Graceful", "upgrades#"),
         ("basic auth", "authentication#"),
         ("troubleshooting", "troubleshooting#"),
         ("CA", "tls#"),
         ("circuit breaker", "retries#"),
-        ("`first_byte_timeout`", "timeouts#"),
+        ("`first_byte_timeout`", "retries#"),
+        ("upstream", "load-balancing#"),
+        ("whitelist", "authentication#ip-allow-and-deny-lists"),
+        ("CIDR", "authentication#ip-allow-and-deny-lists"),
+        ("maintenance page", "operations#maintenance-page"),
+        ("zero downtime", "upgrades#"),
+        ("high availability", "failures#"),
+        ("connection pool", "load-balancing#connection-pooling"),
+        ("canary", "routing#"),
+        ("503", "troubleshooting#"),
+        ("502 bad gateway", "troubleshooting#"),
+        ("maintenance mode", "operations#maintenance-page"),
+        ("split_clients", "reference-equivalents#"),
+        ("max_handshakes", "reference-tcp#"),
     ] {
         let urls: Vec<_> = search::search(query).into_iter().take(3).map(|hit| hit.url).collect();
         assert!(urls.iter().any(|url| url.starts_with(page)), "{query}: {urls:?}");

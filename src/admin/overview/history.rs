@@ -5,6 +5,7 @@ pub mod cache;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Add as _;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -135,12 +136,13 @@ pub struct TimeSeries {
 #[derive(Debug, Default)]
 pub struct TrafficHistory {
     step: u64,
-    series: HashMap<SeriesKey, SeriesState>,
+    /// Series that started in the same step share their state until they have traffic.
+    series: HashMap<SeriesKey, Arc<SeriesState>>,
     /// Recent traffic per backend.
     pub backends: BackendHistory,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct SeriesState {
     previous: TrafficCounters,
     points: TimeSeries,
@@ -161,13 +163,12 @@ impl TrafficHistory {
         let is_first_step = self.step == 0;
         self.step = step;
         let mut previous_series = std::mem::take(&mut self.series);
-        for (key, totals) in samples.into_iter().take(MAX_SERIES) {
-            let series = previous_series.remove(&key);
+        let advance = |series: Option<Arc<SeriesState>>, totals: TrafficCounters| {
             // The first sample is only a baseline, because it covers an unknown period.
             let is_baseline = series.is_none() && is_first_step;
             // Pad a new series, so that all series have the same length.
             let missed_steps = if series.is_none() { MAX_STEPS as u64 } else { missed_steps };
-            let mut series = series.unwrap_or_default();
+            let mut series = series.map(Arc::unwrap_or_clone).unwrap_or_default();
             let previous = std::mem::replace(&mut series.previous, totals.clone());
             let increase = if is_baseline {
                 TrafficCounters::default()
@@ -183,7 +184,19 @@ impl TrafficHistory {
             series.points.push(series.recent.back(), &latencies);
             let is_failing = series.is_failing();
             series.failing_since = series.failing_since.or(Some(step)).filter(|_| is_failing);
-            self.series.insert(key, series);
+            Arc::new(series)
+        };
+        // The next state of unused series, by the address of their previous state.
+        let mut unused = HashMap::new();
+        for (key, totals) in samples.into_iter().take(MAX_SERIES) {
+            let series = previous_series.remove(&key);
+            let next = if is_default(&totals) {
+                let shared = unused.entry(series.as_ref().map(Arc::as_ptr));
+                Arc::clone(shared.or_insert_with(|| advance(series, totals)))
+            } else {
+                advance(series, totals)
+            };
+            self.series.insert(key, next);
         }
     }
 
@@ -332,8 +345,9 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 fn push_bounded(points: &mut VecDeque<Option<f32>>, point: Option<f32>) {
+    points.drain(..points.len().saturating_sub(MAX_STEPS - 1));
+    points.reserve_exact(MAX_STEPS - points.len());
     points.push_back(point);
-    points.drain(..points.len().saturating_sub(MAX_STEPS));
 }
 
 /// Merges `other`, which ends at step `other_end`, into `local`, which ends at step `local_end`.
@@ -559,5 +573,18 @@ mod tests {
             [100.0, 200.0, 300.0, 20.0],
             "percentiles use the maximum, not the sum"
         );
+    }
+
+    #[test]
+    fn unused_series_share_their_points_until_they_have_traffic() {
+        let keys = ["a", "b"].map(|rule| SeriesKey { rule: rule.into(), route: None, limit: None });
+        let mut history = TrafficHistory::default();
+        for (step, count) in [(1, 0), (2, 0), (3, 6)] {
+            let totals = [0, count].map(|count| TrafficCounters { count, ..Default::default() });
+            history.record(step, keys.clone().into_iter().zip(totals));
+            let [a, b] = keys.each_ref().map(|key| &history.series[key]);
+            assert_eq!(Arc::ptr_eq(a, b), count == 0);
+            assert_eq!((a.current_rates().rate, b.current_rates().rate), (0.0, count as f64 / 6.0));
+        }
     }
 }

@@ -4,6 +4,7 @@ use hyper::Method;
 
 use crate::admin::commands::CommandKind;
 use crate::admin::key_usage::{self, KeyAction};
+use crate::admin::node_api::ChangeKind;
 use crate::admin::views::View;
 use crate::admin::{assets, connections, manual, purge, shared_config, upgrade};
 
@@ -112,6 +113,15 @@ impl Route {
                 | Route::Apply
                 | Route::Rollback
         )
+    }
+
+    /// The kind of change, for a route that must not overlap with the handover of an upgrade.
+    pub(super) fn change_kind(self) -> Option<ChangeKind> {
+        match self {
+            Route::Upgrade => None,
+            Route::Apply | Route::Rollback => Some(ChangeKind::SharedConfig),
+            _ => self.is_mutating().then_some(ChangeKind::Command),
+        }
     }
 
     /// Showing a key changes nothing, but uses POST to keep the key out of the URL.

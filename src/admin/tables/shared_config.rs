@@ -68,7 +68,11 @@ pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
     }
     let table =
         if table.rows.is_empty() { "no revisions\n".to_owned() } else { table.render(width) };
-    format!("{table}running rules: {}\n", history.status)
+    let voters = match &history.status.voters[..] {
+        [] => String::new(),
+        names => truncate(&format!("voting members: {}", names.join(", ")), usize::MAX) + "\n",
+    };
+    format!("{table}running rules: {}\n{voters}", history.status)
 }
 
 fn describe(difference: &Difference) -> String {

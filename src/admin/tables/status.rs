@@ -79,6 +79,12 @@ pub fn render_status(view: &Status) -> String {
     for UnservedRule { rule, why } in &view.unserved {
         lines.add("NO BACKEND", &format!("available for {rule} ({why})"));
     }
+    for problem in &view.floating_ip_problems {
+        lines.add("FLOATING IP", problem);
+    }
+    if let Some(problem) = &view.full_limit_tables {
+        lines.add("RATE LIMITS", &format!("more keys than `max_keys`: {problem}"));
+    }
     if let Some(errors) = &view.certificates_fault {
         lines.add("files", "some failed to load, so their previous versions stay in use:");
         for error in errors.lines() {

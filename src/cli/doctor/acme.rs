@@ -66,14 +66,31 @@ pub(super) fn check(facts: &Facts) -> CheckResult {
     let status = facts.node.as_ref().ok().and_then(|node| node.status.acme.as_ref());
     let problems = status.iter().flat_map(|status| &status.problems);
     let mut findings: Vec<Finding> = problems.map(node_finding).collect();
-    if status.is_some() && findings.is_empty() && facts.config().is_none() {
-        return Err("the names are read from a valid file; specify one with `--config`".to_owned());
-    }
     let no_ports = BTreeSet::new();
     let bound_ports = facts.config().map_or(&no_ports, |config| &config.ports);
     findings.extend(facts.acme.names.findings(bound_ports, facts.node.is_ok()));
     findings.extend(facts.acme.findings.iter().cloned());
     Ok(findings)
+}
+
+/// Explains why the probes have not covered the node's names, if they have not.
+pub(super) fn skipped_probes(facts: &Facts) -> Option<String> {
+    let (status, config) = (facts.node.as_ref().ok().map(|node| &node.status), facts.config());
+    let running = status.map(|status| status.acme.as_ref().map_or(0, |acme| acme.names));
+    let is_shared = match status {
+        Some(status) => status.shared_config.is_some(),
+        None => config.is_some_and(|config| config.has_shared_rules),
+    };
+    let reason = match (running, config.map(|config| config.acme.names.len())) {
+        (Some(0), _) => return None,
+        _ if is_shared => "the names and CAs of shared rules are not probed",
+        (_, None) => "probing the names and CAs needs a valid file; specify one with `--config`",
+        (Some(running), Some(probed)) if running != probed => {
+            "the node has other names than the probed file; specify its file with `--config`"
+        }
+        _ => return None,
+    };
+    Some(reason.to_owned())
 }
 
 fn node_finding(problem: &AcmeProblem) -> Finding {

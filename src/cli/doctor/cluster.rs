@@ -53,11 +53,11 @@ pub(super) fn check_members(facts: &Facts) -> CheckResult {
         findings.push(diagnose_absent_peer(&summary, &member.address, link, node));
     }
     // A seed hostname may resolve to more addresses than there are nodes. Report an address only if
-    // it shows signs of life or this node has no peers.
+    // it shows signs of life, its entry leads to no member, or this node has no peers.
     let alone = node.status.gossip.as_ref().is_some_and(|gossip| gossip.alone.is_some());
     let non_members = absent.iter().filter(|link| !link.failed);
-    for link in
-        non_members.filter(|link| alone || has_recent_datagrams(link) || link.fault.is_none())
+    for link in non_members
+        .filter(|link| alone || link.required || has_recent_datagrams(link) || link.fault.is_none())
     {
         let summary = format!("{} is listed in `cluster.peers` but is not a member", link.address);
         findings.push(diagnose_absent_peer(&summary, &link.address, Some(link), node));

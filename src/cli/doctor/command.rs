@@ -11,11 +11,12 @@ use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client};
 use crate::cli::console::{CliError, block_on, failed, print};
 
 /// Configuration files to try, in order, if `--config` is absent.
-const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
+pub(in crate::cli) const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct DoctorArgs {
-    /// Check this configuration file [default: lb.yaml, or /etc/tidegate/lb.yaml]
+    /// Check this configuration file [default: lb.yaml if it exists, otherwise
+    /// /etc/tidegate/lb.yaml]
     #[arg(short, long, visible_short_alias = 'f', value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]

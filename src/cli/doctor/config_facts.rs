@@ -46,6 +46,8 @@ pub struct ConfigFacts {
     pub floating_ip_problems: Vec<IpProblem>,
     /// The ACME names and their CAs.
     pub acme: Box<AcmePlan>,
+    /// `cluster.shared_config`.
+    pub has_shared_rules: bool,
 }
 
 /// Free space on the file system of a directory.
@@ -100,6 +102,7 @@ impl ConfigFacts {
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
             acme: Box::new(plan.acme.clone()),
+            has_shared_rules: plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config),
             backends: literal.collect(),
             gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
             plaintext_label: plaintext.map(|cluster| cluster.label.clone()),

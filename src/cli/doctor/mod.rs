@@ -130,6 +130,7 @@ const CHECKS: &[Check] = &[
     ("ready", running::check_readiness),
     ("certificates", running::check_certificates),
     ("acme", acme::check),
+    ("rate_limits", running::check_rate_limits),
     ("open_files", resources::check_open_files),
     ("memory", resources::check_memory),
     ("swap", resources::check_swap),
@@ -190,6 +191,11 @@ pub fn run_checks(facts: &Facts) -> Report {
             }
             Err(why) => report.skipped.push(SkippedCheck { check, why }),
         }
+    }
+    // This check can have findings from the node although its probes did not run.
+    if let Some(why) = acme::skipped_probes(facts) {
+        report.fine.retain(|check| *check != "acme");
+        report.skipped.push(SkippedCheck { check: "acme", why });
     }
     report.ok = report.findings.is_empty();
     report

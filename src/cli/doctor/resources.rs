@@ -187,6 +187,9 @@ pub(super) fn check_disk(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
+    if findings.is_empty() && facts.config().is_none() {
+        return Err("no valid configuration".to_owned());
+    }
     Ok(findings)
 }
 

@@ -67,6 +67,20 @@ pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
     Ok(findings)
 }
 
+/// Reports rate limits whose table of keys is full.
+pub(super) fn check_rate_limits(facts: &Facts) -> CheckResult {
+    let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
+    let findings = status.full_limit_tables.iter().map(|problem| Finding {
+        measured: problem.clone(),
+        needed: "fewer keys than `max_keys`".to_owned(),
+        why: "evicted keys can regain their quota. Raise `max_keys`, or add a limit by client"
+            .to_owned(),
+        command: "tidegate limits".to_owned(),
+        ..Finding::default()
+    });
+    Ok(findings.collect())
+}
+
 /// Reports expiring or invalid certificates. Uses the running node's status if available, and
 /// otherwise the configuration file.
 pub(super) fn check_certificates(facts: &Facts) -> CheckResult {

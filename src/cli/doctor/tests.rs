@@ -283,6 +283,11 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "tidegate certificates",
         ),
         (
+            |f| node_mut(f).status.full_limit_tables = Some("keys are evicted".to_owned()),
+            "rate_limits",
+            "tidegate limits",
+        ),
+        (
             |f| node_mut(f).status.certificates_fault = Some("a.key is gone".to_owned()),
             "certificates",
             "tidegate status",
@@ -439,6 +444,7 @@ fn absent_peer_is_diagnosed_from_probe_results() {
                 rejected: rejected.map(str::to_owned),
                 refused: fault == refused,
                 hangs: command == restart_command,
+                required: false,
             };
             node_mut(&mut facts).peers.as_mut().unwrap().absent = vec![link];
             if failed {
@@ -472,6 +478,19 @@ fn absent_peer_is_diagnosed_from_probe_results() {
 }
 
 #[test]
+fn configured_peer_that_never_joined_is_reported() {
+    let mut facts = healthy_facts();
+    node_mut(&mut facts).peers.as_mut().unwrap().absent = vec![AbsentPeerLink {
+        address: "10.0.0.3:9090".to_owned(),
+        fault: Some("connection refused".to_owned()),
+        required: true,
+        ..AbsentPeerLink::default()
+    }];
+    let text = run_checks(&facts).to_text();
+    assert!(text.contains("10.0.0.3:9090 is listed in"), "{text}");
+}
+
+#[test]
 fn host_and_file_are_checked_without_a_node() {
     let mut facts = healthy_facts();
     facts.node = Err("no node answers".to_owned());
@@ -486,8 +505,7 @@ fn host_and_file_are_checked_without_a_node() {
     let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.to_text();
-    let skipped =
-        "skipped: ready, gossip, members, config drift, peers, peer clocks (no node answers)\n";
+    let skipped = "skipped: ready, rate limits, gossip, members, config drift, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
     // The summary must not claim that an unreachable node is healthy.
     (facts.process, config_mut(&mut facts).expiring) = (healthy_facts().process, Vec::new());
@@ -496,6 +514,22 @@ fn host_and_file_are_checked_without_a_node() {
             .to_text()
             .ends_with("\nno problems found, but some checks were skipped\n")
     );
+}
+
+#[test]
+fn acme_names_that_were_not_probed_are_reported_next_to_their_problems() {
+    use crate::admin::certificates::tests::{describe, placeholder};
+    let mut facts = healthy_facts();
+    let certificates = describe(vec![placeholder("a.test")], 0);
+    node_mut(&mut facts).status.acme = crate::admin::certificates::acme_status(&certificates);
+    let text = |facts: &Facts| run_checks(facts).to_text();
+    assert!(text(&facts).contains("skipped: acme (the node has other names"));
+    let without_file = text(&Facts { file: ConfigFileState::Missing, ..facts.clone() });
+    assert!(without_file.contains("a.test") && without_file.contains("skipped: acme (probing"));
+    assert!(without_file.contains("disk (no valid configuration)"), "{without_file}");
+    facts.node = Err("no node".to_owned());
+    config_mut(&mut facts).has_shared_rules = true;
+    assert!(text(&facts).contains("shared rules") && !run_checks(&facts).fine.contains(&"acme"));
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! Arguments and output of `tidegate init`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::{Endpoint, EndpointError};
-use crate::cli::init::{self, InitOptions};
+use crate::cli::init::{self, Contents, InitOptions};
 use crate::config::STANDARD_INPUT;
 use clap::Args;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use futures_util::future::join_all;
+use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -22,22 +25,33 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct InitArgs {
-    /// Write the configuration to this file, or to standard output with `-`
-    #[arg(value_name = "FILE", default_value = "lb.yaml")]
+    /// Write the configuration to this file, or to standard output with `-` [default: lb.yaml, or
+    /// rules.yaml with --rules-only]
+    #[arg(
+        value_name = "FILE",
+        value_parser = PathBufValueParser::new().try_map(reject_address),
+        default_value = "lb.yaml",
+        hide_default_value = true,
+        default_value_if("rules_only", "true", "rules.yaml")
+    )]
     file: PathBuf,
-    /// Accept clients on this address [default: 0.0.0.0:8080, or 0.0.0.0:443 with --domain]
+    /// Accept clients on this address [default: 0.0.0.0:8080, or port 443 with --domain; also IPv6
+    /// with --domain or an IPv6 floating IP]
     #[arg(long, value_name = "ADDRESS", value_parser = parse_listen_address)]
     listen: Option<SocketAddr>,
     /// Serve this name over HTTPS with a certificate from Let's Encrypt, and redirect port 80 to it.
     /// May be repeated
-    #[arg(long = "domain", value_name = "NAME")]
+    #[arg(long = "domain", value_name = "NAME", value_delimiter = ',')]
     domains: Vec<String>,
-    /// Register this contact address with Let's Encrypt
+    /// Register this contact address with the CA
     #[arg(long, value_name = "ADDRESS", requires = "domains")]
     email: Option<String>,
+    /// Order certificates from this CA: `letsencrypt-staging`, or the URL of an ACME directory
+    #[arg(long, value_name = "URL", requires = "domains")]
+    acme_directory: Option<String>,
     /// Proxy to this backend. May be repeated. Without a backend, the node serves a placeholder
     /// response
-    #[arg(long = "backend", value_name = "HOST:PORT")]
+    #[arg(long = "backend", value_name = "HOST:PORT", value_delimiter = ',')]
     backends: Vec<Endpoint>,
     /// Proxy HTTP instead of TCP, which enables routing by host and path, request rate limits and
     /// retries
@@ -46,10 +60,21 @@ pub(in crate::cli) struct InitArgs {
     /// Configure the first node of a new cluster
     #[arg(long)]
     cluster: bool,
-    /// Join the cluster through this member (default port 9090). May be repeated. If the cluster
-    /// uses shared configuration, the node gets its rules from there. Otherwise, rules are not copied
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_member)]
+    /// Join the cluster through this member (default port 9090). May be repeated or comma-separated.
+    /// The node gets its rules from the cluster only if the cluster uses shared configuration
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_member, value_delimiter = ',')]
     join: Vec<Endpoint>,
+    /// Configure a cluster node that gets its rules from `tidegate apply`, and create its admin
+    /// token. Requires gossip keys
+    #[arg(long)]
+    shared_config: bool,
+    /// Write only the rules, for `tidegate apply`
+    #[arg(long, conflicts_with_all =
+        ["cluster", "join", "shared_config", "floating_ips", "node_name", "keys"])]
+    rules_only: bool,
+    /// Share this address between the nodes, with failover. May be repeated. Requires gossip keys
+    #[arg(long = "floating-ip", value_name = "ADDRESS", value_delimiter = ',')]
+    floating_ips: Vec<IpAddr>,
     /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
@@ -60,6 +85,18 @@ pub(in crate::cli) struct InitArgs {
     /// Overwrite an existing file and keep a backup of it
     #[arg(long)]
     force: bool,
+}
+
+/// Catches `--backend A B`, which would otherwise write a file named B.
+fn reject_address(file: PathBuf) -> Result<PathBuf, &'static str> {
+    let text = file.to_string_lossy();
+    if text.parse::<IpAddr>().is_ok() || text.parse::<Endpoint>().is_ok() {
+        return Err(
+            "this is an address rather than a file name; separate the values of an option \
+                    with commas, or start the file name with `./`",
+        );
+    }
+    Ok(file)
 }
 
 /// Parses an address and port. A bare port means all IPv4 addresses.
@@ -90,88 +127,144 @@ fn parse_member(text: &str) -> Result<Endpoint, String> {
 /// Runs `tidegate init`: writes or prints the configuration, then checks that the `--join`
 /// members are reachable.
 pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
-    let InitArgs {
-        file,
-        listen,
-        domains,
-        email,
-        backends,
-        http,
-        cluster,
-        join,
-        node_name,
-        keys,
-        force,
-    } = args.clone();
-    let cluster = cluster || !join.is_empty();
-    if let (false, Some(option)) =
-        (cluster, node_name.as_ref().map(|_| "--node-name").or(keys.as_ref().map(|_| "--keys")))
-    {
-        let message =
-            format!("`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`");
-        return Err(CliError::Usage(message));
-    }
-    let default_port = if domains.is_empty() { 8080 } else { 443 };
-    let mut options = InitOptions {
-        file,
-        listen: listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], default_port))),
-        domains,
-        email,
-        backends,
-        http,
-        cluster,
-        join,
-        node_name,
-        keys,
-        shared_config: false,
-        force,
-    };
-    options.shared_config = block_on(uses_shared_config(&options))?;
-    if options.shared_config && (http || !options.backends.is_empty()) {
-        print_note(format_args!(
-            "warning: the cluster provides the rules, so `--backend` and `--http` are ignored"
-        ));
-    }
-    if options.shared_config && !options.domains.is_empty() {
-        print_note(format_args!(
-            "warning: the cluster provides the rules, so `--domain` is ignored; add the name with \
-             `tidegate apply`"
-        ));
-        options.domains.clear();
+    let mut options = to_options(args.clone())?;
+    if options.contents == Contents::NodeAndRules && block_on(uses_shared_config(&options))? {
+        options.contents = Contents::JoiningNode;
+        if options.http || !options.backends.is_empty() {
+            print_note(format_args!(
+                "warning: the cluster provides the rules, so `--backend` and `--http` are ignored"
+            ));
+        }
+        if !options.domains.is_empty() {
+            print_note(format_args!(
+                "warning: the cluster provides the rules, so `--domain` is ignored; add the name \
+                 with `tidegate apply`"
+            ));
+            options.domains.clear();
+        }
     }
     if options.file == Path::new(STANDARD_INPUT) {
-        // The output is valid input for `run -c -`.
+        // The output is valid input for `run -c -` or `apply -`.
         let (text, warnings) = init::render_for_stdout(&options).map_err(failed)?;
         warnings.iter().for_each(|warning| print_note(format_args!("{warning}")));
         print(&text)?;
     } else {
         print(&init::init(&options).map_err(failed)?)?;
     }
-    block_on(warn_unreachable(&options.join))
+    block_on(warn_unreachable(&options))
+}
+
+/// Rejects options that would have no effect, and fills in the defaults.
+fn to_options(args: InitArgs) -> Result<InitOptions, CliError> {
+    let first_given = |options: &[(&'static str, bool)]| {
+        options.iter().find_map(|(name, is_given)| is_given.then_some(*name))
+    };
+    let cluster = args.cluster || args.shared_config || !args.join.is_empty();
+    let cluster_option = first_given(&[
+        ("--node-name", args.node_name.is_some()),
+        ("--keys", args.keys.is_some()),
+        ("--floating-ip", !args.floating_ips.is_empty()),
+    ]);
+    if let (false, Some(option)) = (cluster, cluster_option) {
+        return Err(CliError::Usage(format!(
+            "`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`"
+        )));
+    }
+    let rule_option = first_given(&[
+        ("--listen", args.listen.is_some()),
+        ("--domain", !args.domains.is_empty()),
+        ("--backend", !args.backends.is_empty()),
+        ("--http", args.http),
+    ]);
+    if let (true, Some(option)) = (args.shared_config, rule_option) {
+        return Err(CliError::Usage(format!(
+            "`{option}` configures a rule, but a file for `--shared-config` has no rules; write \
+             them separately with `tidegate init --rules-only`"
+        )));
+    }
+    let is_https = !args.domains.is_empty();
+    // A CA prefers the AAAA record of a name.
+    let needs_ipv6 = is_https || args.floating_ips.iter().any(IpAddr::is_ipv6);
+    Ok(InitOptions {
+        file: args.file,
+        contents: match (args.shared_config, args.rules_only) {
+            (true, _) => Contents::Node,
+            (false, true) => Contents::Rules,
+            (false, false) => Contents::NodeAndRules,
+        },
+        listen: args
+            .listen
+            .unwrap_or_else(|| default_listen_address(is_https, needs_ipv6 && has_ipv6())),
+        domains: args.domains,
+        email: args.email,
+        acme_directory: args.acme_directory,
+        backends: args.backends,
+        http: args.http,
+        cluster,
+        join: args.join,
+        node_name: args.node_name,
+        keys: args.keys,
+        floating_ips: args.floating_ips,
+        force: args.force,
+    })
+}
+
+fn default_listen_address(is_https: bool, is_dual_stack: bool) -> SocketAddr {
+    let port = if is_https { 443 } else { 8080 };
+    match is_dual_stack {
+        true => (Ipv6Addr::UNSPECIFIED, port).into(),
+        false => (Ipv4Addr::UNSPECIFIED, port).into(),
+    }
+}
+
+/// Whether the kernel provides IPv6 sockets. A listener on `[::]` needs nothing more: it accepts
+/// IPv4 clients even if the host has no IPv6 address.
+fn has_ipv6() -> bool {
+    Socket::new(Domain::IPV6, Type::STREAM, None).is_ok()
 }
 
 /// Warns about unreachable members, because a node would retry a mistyped address forever.
-async fn warn_unreachable(members: &[Endpoint]) {
-    let probes = join_all(members.iter().map(async |member| {
-        timeout(CONNECT_TIMEOUT, probe(member))
-            .await
-            .unwrap_or_else(|_| Err("timed out".to_owned()))
+async fn warn_unreachable(options: &InitOptions) {
+    let probes = join_all(options.join.iter().map(async |member| {
+        timeout(CONNECT_TIMEOUT, probe(member)).await.unwrap_or(Err(ProbeError::TimedOut))
     }));
-    for (member, result) in members.iter().zip(probes.await) {
-        if let Err(error) = result {
-            print_note(format_args!("warning: cluster member {member} is unreachable: {error}"));
+    for (member, result) in options.join.iter().zip(probes.await) {
+        match result {
+            Ok(()) => {}
+            // The nodes of a new cluster list each other before any of them has started.
+            Err(ProbeError::Connect(error))
+                if options.contents == Contents::Node
+                    && error.kind() == io::ErrorKind::ConnectionRefused =>
+            {
+                print_note(format_args!("note: cluster member {member} is not running yet"));
+            }
+            Err(error) => {
+                print_note(format_args!(
+                    "warning: cluster member {member} is unreachable: {error}"
+                ));
+            }
         }
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("{0}")]
+    Resolve(String),
+    #[error("cannot connect ({0})")]
+    Connect(io::Error),
+    #[error("timed out")]
+    TimedOut,
+}
+
 /// Checks that a cluster member is reachable by connecting to its state sync listener, which
 /// uses TCP on the gossip port by default.
-async fn probe(member: &Endpoint) -> Result<(), String> {
-    let mut last_error = "the name resolves to no address".to_owned();
-    for address in resolve(member).await? {
+async fn probe(member: &Endpoint) -> Result<(), ProbeError> {
+    let mut last_error = ProbeError::Resolve("the name resolves to no address".to_owned());
+    for address in resolve(member).await.map_err(ProbeError::Resolve)? {
         match TcpStream::connect(address).await {
             Ok(_) => return Ok(()),
-            Err(error) => last_error = format!("cannot connect ({error})"),
+            Err(error) => last_error = ProbeError::Connect(error),
         }
     }
     Err(last_error)
@@ -179,7 +272,31 @@ async fn probe(member: &Endpoint) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Command, FromArgMatches as _};
+
     use super::*;
+
+    fn parse(line: &str) -> Result<InitArgs, clap::Error> {
+        let command = InitArgs::augment_args(Command::new("init").no_binary_name(true));
+        InitArgs::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)
+    }
+
+    #[test]
+    fn second_address_of_an_option_is_not_a_file_name() {
+        for line in ["--backend a:80 b:80", "--join 10.0.0.1 10.0.0.2"] {
+            assert!(parse(line).unwrap_err().to_string().contains("with commas"), "{line}");
+        }
+        let args = parse("--backend a:80,b:80 --domain a.test,b.test ./b:80").unwrap();
+        assert_eq!((args.backends.len(), args.domains.len()), (2, 2));
+    }
+
+    #[test]
+    fn default_listener_follows_the_protocol_and_the_ip_versions() {
+        assert_eq!(default_listen_address(true, true).to_string(), "[::]:443");
+        assert_eq!(default_listen_address(true, false).to_string(), "0.0.0.0:443");
+        assert_eq!(default_listen_address(false, false).to_string(), "0.0.0.0:8080");
+        assert_eq!(default_listen_address(false, true).to_string(), "[::]:8080");
+    }
 
     #[test]
     fn short_address_forms_get_defaults() {

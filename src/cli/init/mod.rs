@@ -5,6 +5,7 @@
 pub(super) mod command;
 mod discovery;
 mod text;
+mod token;
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::chown;
@@ -12,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::user::{User, find_user};
-use crate::base::Endpoint;
 use crate::base::file::may_be_replaced;
 use crate::base::whole_file::{Access, replace};
+use crate::base::{Endpoint, Host};
 use crate::cluster::is_public;
 use crate::cluster::transport::keyring::file as keys_file;
 use crate::config;
@@ -28,20 +29,37 @@ const KEYS_FILE_NAME: &str = "cluster.keys";
 /// Maximum number of backups per file.
 const MAX_BACKUPS: u32 = 1000;
 
-const ACME_NOTE: &str = "point the DNS records of each name to this host, and open ports 80 and 443; \
-    starting the node orders the certificates and accepts the Let's Encrypt Subscriber Agreement";
+const FLOATING_IP_NOTE: &str = "a floating IP requires CAP_NET_ADMIN and CAP_NET_RAW; under systemd, \
+    install the drop-in floating-ips.conf";
+
+/// The parts of a configuration that the file contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// A node with its own rules.
+    NodeAndRules,
+    /// A node with shared configuration, and with the admin token that `tidegate apply` requires.
+    Node,
+    /// A node that joins a cluster in which shared configuration was detected. It has no token.
+    JoiningNode,
+    /// Rules for `tidegate apply`.
+    Rules,
+}
 
 /// The options of `tidegate init`.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
     /// The output file.
     pub file: PathBuf,
+    /// The parts to write.
+    pub contents: Contents,
     /// The rule's listen address.
     pub listen: SocketAddr,
-    /// The names to serve over HTTPS, with certificates from Let's Encrypt.
+    /// The names to serve over HTTPS, with ACME certificates.
     pub domains: Vec<String>,
     /// The contact address of the ACME account.
     pub email: Option<String>,
+    /// The CA, if it is not Let's Encrypt.
+    pub acme_directory: Option<String>,
     /// The rule's backends. Without any, it serves a placeholder response.
     pub backends: Vec<Endpoint>,
     /// Whether the rule proxies HTTP.
@@ -54,8 +72,8 @@ pub struct InitOptions {
     pub node_name: Option<String>,
     /// A key file to copy, instead of an existing `cluster.keys` next to the output file.
     pub keys: Option<PathBuf>,
-    /// Whether the cluster provides the rules, so that the file has none.
-    pub shared_config: bool,
+    /// The addresses that move between the nodes.
+    pub floating_ips: Vec<IpAddr>,
     /// Replace an existing file and keep a backup.
     pub force: bool,
 }
@@ -84,12 +102,17 @@ pub enum InitError {
          with `tidegate keys generate`), or join through a private address"
     )]
     PublicPeer(IpAddr),
-    /// A cluster node has domains, and there are no keys.
+    /// An option of a cluster node is unsafe without keys, and there are none.
     #[error(
-        "`--domain` requires cluster keys, because nodes send private keys to each other; create \
-         them once for all nodes with `tidegate keys generate`, and pass the file with `--keys FILE`"
+        "`{option}` requires cluster keys, because {reason}; create them once for all nodes with \
+         `tidegate keys generate`, and pass the file with `--keys FILE`"
     )]
-    DomainWithoutKeys,
+    KeysRequired {
+        /// The command-line option.
+        option: &'static str,
+        /// The risk that the keys prevent.
+        reason: &'static str,
+    },
     /// The generated configuration is invalid.
     #[error("these options produce an invalid configuration:\n{0}")]
     InvalidConfig(config::ConfigErrors),
@@ -100,7 +123,7 @@ pub enum InitError {
 struct Location {
     /// The state directory, if one is known to exist.
     state_dir: Option<&'static str>,
-    /// The user that must own the key file, or `None` for the current user.
+    /// The user that must own the key and token files, or `None` for the current user.
     key_owner: Option<User>,
 }
 
@@ -114,6 +137,10 @@ impl Location {
             }
             false => Location::default(),
         }
+    }
+
+    fn owner_ids(&self) -> Option<(u32, u32)> {
+        self.key_owner.as_ref().map(|user| (user.uid, user.gid))
     }
 }
 
@@ -135,8 +162,8 @@ pub fn render_for_stdout(options: &InitOptions) -> Result<(String, Vec<String>),
     Ok((text, warnings))
 }
 
-/// Renders and validates the configuration, with the key file at its current path. Returns the
-/// text, that path and the warnings.
+/// Renders and validates the configuration, with the key file at its current path and with the
+/// token only if it exists. Returns the text, the key file's path and the warnings.
 fn render_validated(
     options: &InitOptions,
     location: &Location,
@@ -146,38 +173,100 @@ fn render_validated(
     if let (None, Some(public)) = (&keys, options.join.iter().find_map(public_address)) {
         return Err(InitError::PublicPeer(public));
     }
-    if options.cluster && keys.is_none() && !options.domains.is_empty() {
-        return Err(InitError::DomainWithoutKeys);
+    if options.cluster && keys.is_none() {
+        check_keys_are_optional(options)?;
     }
     let name = options.file.display().to_string();
-    let text = text::render(options, location.state_dir, keys.as_deref());
-    let loaded = config::parse(&text, &name, dir).map_err(InitError::InvalidConfig)?;
+    let has_token = options.contents == Contents::Node && dir.join(token::FILE_NAME).exists();
+    let paths = text::Paths {
+        state_dir: location.state_dir,
+        keys: keys.as_deref(),
+        token: has_token.then_some(token::FILE_NAME),
+    };
+    let text = text::render(options, paths);
+    // ACME requires a state directory, which each node provides for applied rules.
+    let node_settings = if options.contents == Contents::Rules { "state_dir: state\n" } else { "" };
+    let loaded = config::parse(&format!("{text}{node_settings}"), &name, dir)
+        .map_err(InitError::InvalidConfig)?;
     let warnings = loaded
         .warnings
         .iter()
         .map(|warning| format!("warning: {}", warning.format_with_file(&name)));
-    let rules_note = (!options.join.is_empty()).then(|| rules_note(options));
-    Ok((text, keys, warnings.chain(rules_note).collect()))
+    Ok((text, keys, warnings.chain(loop_warning(options)).chain(rules_note(options)).collect()))
+}
+
+/// Warns about a local backend on a port that the generated rules occupy. Validation accepts this
+/// for a host name or for another rule's listener, which can be intended in a handwritten file.
+fn loop_warning(options: &InitOptions) -> Option<String> {
+    let is_local = |host: &Host| match host {
+        Host::Ip(ip) => ip.is_loopback(),
+        Host::Name(name) => name.eq_ignore_ascii_case("localhost"),
+    };
+    let is_occupied = |port: u16| {
+        options.listen.ip().is_unspecified()
+            && (port == options.listen.port() || port == 80 && !options.domains.is_empty())
+    };
+    let mut backends = options.backends.iter();
+    let backend = backends.find(|backend| is_local(&backend.host) && is_occupied(backend.port))?;
+    Some(format!(
+        "warning: tidegate itself listens on {backend}, which would cause a loop; move the backend \
+         to another port"
+    ))
+}
+
+/// Fails if a cluster node with these options needs keys.
+fn check_keys_are_optional(options: &InitOptions) -> Result<(), InitError> {
+    let private_keys = "nodes send private keys to each other";
+    let (option, reason) = if options.contents == Contents::Node {
+        ("--shared-config", private_keys)
+    } else if !options.domains.is_empty() {
+        ("--domain", private_keys)
+    } else if !options.floating_ips.is_empty() {
+        ("--floating-ip", "a forged heartbeat could move the address")
+    } else {
+        return Ok(());
+    };
+    Err(InitError::KeysRequired { option, reason })
 }
 
 /// Explains where the rules of a joining node come from. Without shared configuration, they must be
 /// copied by hand, and the node reports ready either way.
-fn rules_note(options: &InitOptions) -> String {
-    if options.shared_config {
-        return "the cluster uses shared configuration: this node fetches its rules when it starts"
-            .to_owned();
+fn rules_note(options: &InitOptions) -> Option<String> {
+    if options.contents == Contents::JoiningNode {
+        let note =
+            "the cluster uses shared configuration: this node fetches its rules when it starts";
+        return Some(note.to_owned());
+    }
+    if options.contents != Contents::NodeAndRules || options.join.is_empty() {
+        return None;
     }
     let until_then = match options.backends.is_empty() {
         true => "; until then, it returns a placeholder 200 for every path",
         false => "",
     };
-    format!(
+    Some(format!(
         "warning: rules are not copied from the cluster. Copy the rules and other shared settings \
          from an existing node's file before you send traffic to this node{until_then}"
+    ))
+}
+
+/// Explains what the CA requires, and which step accepts its terms.
+fn acme_note(options: &InitOptions) -> String {
+    let terms = match options.acme_directory {
+        Some(_) => "the CA's terms of service",
+        None => "the Let's Encrypt Subscriber Agreement",
+    };
+    let (target, step) = match options.contents {
+        Contents::Rules => ("the cluster", "applying the rules"),
+        _ => ("this host", "starting the node"),
+    };
+    format!(
+        "point the DNS records of each name to {target}, and open ports 80 and 443; {step} \
+         orders the certificates and accepts {terms}"
     )
 }
 
-/// Validates and writes the configuration and its key file. Returns the text to print.
+/// Validates and writes the configuration, its key file and its token. Returns the text to print.
 fn write_config(options: &InitOptions, location: &Location) -> Result<String, InitError> {
     let file = &options.file;
     let dir = Some(config::base_dir(file)).filter(|dir| !dir.as_os_str().is_empty());
@@ -204,19 +293,31 @@ fn write_config(options: &InitOptions, location: &Location) -> Result<String, In
     if let Some(keys) = &keys {
         output.extend(copy_keys(keys, dir, location)?);
     }
-    let text =
-        text::render(options, location.state_dir, keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)));
+    let has_token = options.contents == Contents::Node;
+    if has_token {
+        output.push(prepare_token(dir, location)?);
+    }
+    let paths = text::Paths {
+        state_dir: location.state_dir,
+        keys: keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)),
+        token: has_token.then_some(token::FILE_NAME),
+    };
+    let text = text::render(options, paths);
     let backup = if exists { Some(back_up(file)?) } else { None };
     let write_error = |error| InitError::Write(file.clone(), error);
     replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(write_error)?;
     output.insert(0, format!("wrote {name}"));
     output.extend(backup.map(|backup| format!("saved the previous file as {}", backup.display())));
     if !options.domains.is_empty() {
-        output.push(ACME_NOTE.to_owned());
+        output.push(acme_note(options));
     }
-    output.push(match location.state_dir {
-        Some(_) => "start the node with: systemctl restart tidegate".to_owned(),
-        None => format!("start the node with: tidegate run {name}"),
+    if !options.floating_ips.is_empty() {
+        output.push(FLOATING_IP_NOTE.to_owned());
+    }
+    output.push(match (options.contents, location.state_dir) {
+        (Contents::Rules, _) => format!("activate the rules with: tidegate apply {name}"),
+        (_, Some(_)) => "start the node with: systemctl restart tidegate".to_owned(),
+        (_, None) => format!("start the node with: tidegate run {name}"),
     });
     Ok(output.join("\n") + "\n")
 }
@@ -238,7 +339,7 @@ fn find_keys_file(options: &InitOptions, dir: &Path) -> Result<Option<PathBuf>, 
 fn copy_keys(source: &Path, dir: &Path, location: &Location) -> Result<Option<String>, InitError> {
     let destination = dir.join(KEYS_FILE_NAME);
     let write_error = |error| InitError::Write(destination.clone(), error);
-    let owner = location.key_owner.as_ref().map(|user| (user.uid, user.gid));
+    let owner = location.owner_ids();
     let is_same_file = fs::canonicalize(source).ok() == fs::canonicalize(&destination).ok();
     if is_same_file {
         // The service user may not be able to read a file that root created.
@@ -252,6 +353,16 @@ fn copy_keys(source: &Path, dir: &Path, location: &Location) -> Result<Option<St
     replace(&destination, &contents, Access { owner, ..Access::PRIVATE }).map_err(write_error)?;
     let backup = backup.map(|backup| format!("; saved the previous keys as {}", backup.display()));
     Ok(Some(format!("copied the keys to {}{}", destination.display(), backup.unwrap_or_default())))
+}
+
+/// Creates the admin token in `dir`, unless it exists. Returns the line to print.
+fn prepare_token(dir: &Path, location: &Location) -> Result<String, InitError> {
+    let path = dir.join(token::FILE_NAME);
+    match token::ensure(&path, location.owner_ids()) {
+        Ok(true) => Ok(format!("created the admin token {}", path.display())),
+        Ok(false) => Ok(format!("kept the admin token {}", path.display())),
+        Err(error) => Err(InitError::Write(path, error)),
+    }
 }
 
 fn public_address(peer: &Endpoint) -> Option<IpAddr> {

@@ -2,20 +2,23 @@ use std::os::unix::fs::MetadataExt as _;
 
 use super::*;
 use crate::cli::keys;
+use crate::config::bundle::Bundle;
 
 fn options(dir: &Path) -> InitOptions {
     InitOptions {
         file: dir.join("lb.yaml"),
+        contents: Contents::NodeAndRules,
         listen: ([127, 0, 0, 1], 8080).into(),
         domains: Vec::new(),
         email: None,
+        acme_directory: None,
         backends: Vec::new(),
         http: false,
         cluster: false,
         join: Vec::new(),
         node_name: None,
         keys: None,
-        shared_config: false,
+        floating_ips: Vec::new(),
         force: false,
     }
 }
@@ -193,7 +196,7 @@ fn domain_combines_with_cluster_options_and_the_package_layout() {
         cluster: true,
         ..options(dir.path())
     };
-    assert!(matches!(init(&options), Err(InitError::DomainWithoutKeys)));
+    assert!(matches!(init(&options), Err(InitError::KeysRequired { option: "--domain", .. })));
     keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
     let location = Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: None };
     let output = write_config(&options, &location).unwrap();
@@ -220,4 +223,140 @@ fn invalid_domain_is_explained_and_nothing_is_written() {
         assert!(error.contains(expected), "{error}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn acme_directory_selects_the_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let with_directory = |directory: &str| InitOptions {
+        domains: vec!["example.com".to_owned()],
+        acme_directory: Some(directory.to_owned()),
+        ..options(dir.path())
+    };
+    let error = init(&with_directory("http://ca.test/dir")).unwrap_err().to_string();
+    assert!(error.contains("tls.acme.directory"), "{error}");
+
+    let options = with_directory("https://ca.test/dir");
+    let output = init(&options).unwrap();
+    assert!(output.contains("the CA's terms") && !output.contains("Let's Encrypt"), "{output}");
+    let plan = config::load(&options.file).unwrap().plan;
+    assert_eq!(plan.acme.names["example.com"].directory, "https://ca.test/dir");
+}
+
+#[test]
+fn shared_config_node_gets_a_private_token_and_keeps_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = InitOptions {
+        contents: Contents::Node,
+        cluster: true,
+        join: endpoints(&["10.0.0.1:9090"]),
+        force: true,
+        ..options(dir.path())
+    };
+    let error = init(&options).unwrap_err().to_string();
+    assert!(error.starts_with("`--shared-config` requires cluster keys"), "{error}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+
+    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
+    let output = init(&options).unwrap();
+    assert!(output.contains("created the admin token") && !output.contains("warning"), "{output}");
+    let token_file = dir.path().join(token::FILE_NAME);
+    assert_eq!(fs::metadata(&token_file).unwrap().mode() & 0o777, 0o600);
+    let load_token = || config::load(&options.file).unwrap().plan.admin.token.unwrap();
+    let first_token = load_token();
+    assert!(first_token.len() == 64 && !output.contains(&first_token), "{output}");
+
+    assert!(init(&options).unwrap().contains("kept the admin token"));
+    assert_eq!(load_token(), first_token);
+    fs::write(&token_file, "").unwrap();
+    assert!(init(&options).unwrap_err().to_string().contains("token is empty"));
+    fs::remove_file(&token_file).unwrap();
+    init(&options).unwrap();
+    assert_ne!(load_token(), first_token);
+}
+
+#[test]
+fn floating_ips_require_keys_and_combine_with_every_kind_of_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let floating_ips: Vec<IpAddr> =
+        ["10.0.0.100", "fd00::100"].map(|ip| ip.parse().unwrap()).into();
+    let options = InitOptions { cluster: true, floating_ips, force: true, ..options(dir.path()) };
+    let error = init(&options).unwrap_err().to_string();
+    assert!(error.starts_with("`--floating-ip` requires cluster keys"), "{error}");
+
+    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
+    for contents in [Contents::NodeAndRules, Contents::Node, Contents::JoiningNode] {
+        let output = init(&InitOptions { contents, ..options.clone() }).unwrap();
+        assert!(output.contains("floating-ips.conf"), "{output}");
+        let plan = config::load(&options.file).unwrap().plan;
+        let addresses: Vec<_> = plan.floating_ips.iter().map(|ip| ip.address).collect();
+        assert_eq!(addresses, options.floating_ips);
+    }
+}
+
+#[test]
+fn rules_only_file_can_be_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut combinations = option_combinations(dir.path());
+    combinations.retain(|options| !options.cluster);
+    for options in combinations {
+        let options = InitOptions { contents: Contents::Rules, ..options };
+        let output = init(&options).unwrap();
+        assert!(output.contains("activate the rules with: tidegate apply "), "{output}");
+        if let Err(errors) = Bundle::build(&options.file) {
+            panic!("{errors}");
+        }
+    }
+}
+
+/// The example for virtual machines must keep the secure defaults of `init`.
+#[test]
+fn vm_example_has_the_settings_that_init_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
+    let node = InitOptions {
+        contents: Contents::Node,
+        cluster: true,
+        join: endpoints(&["10.0.0.1:9090", "10.0.0.2:9090", "10.0.0.3:9090"]),
+        node_name: Some("lb1".to_owned()),
+        floating_ips: vec![[10, 0, 0, 100].into()],
+        ..options(dir.path())
+    };
+    let rules = InitOptions {
+        file: dir.path().join("rules.yaml"),
+        contents: Contents::Rules,
+        listen: "[::]:443".parse().unwrap(),
+        domains: vec!["example.com".to_owned()],
+        backends: endpoints(&["10.0.0.11:8080", "10.0.0.12:8080"]),
+        ..options(dir.path())
+    };
+    let location = Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: None };
+    let settings = |file: &Path| -> serde_json::Value {
+        serde_yaml::from_str(&fs::read_to_string(file).unwrap()).unwrap()
+    };
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/vm");
+    for options in [node, rules] {
+        write_config(&options, &location).unwrap();
+        let example = examples.join(options.file.file_name().unwrap());
+        assert_eq!(settings(&example), settings(&options.file));
+    }
+}
+
+#[test]
+fn local_backend_on_an_occupied_port_gets_a_warning() {
+    for (backend, warns) in [
+        ("127.0.0.1:80", true),
+        ("localhost:443", true),
+        ("localhost:81", false),
+        ("app:80", false),
+    ] {
+        let options = InitOptions {
+            listen: ([0, 0, 0, 0], 443).into(),
+            domains: vec!["example.com".to_owned()],
+            backends: endpoints(&[backend]),
+            ..options(Path::new("."))
+        };
+        let (_, warnings) = render_for_stdout(&options).unwrap();
+        assert_eq!(warnings.iter().any(|text| text.contains("cause a loop")), warns, "{backend}");
+    }
 }

@@ -1,10 +1,10 @@
 //! Renders the starter configuration. Every commented-out setting is valid when uncommented.
 
 use std::fmt::Write as _;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use super::InitOptions;
+use super::{Contents, InitOptions};
 
 /// The state directory outside the package's layout, for settings that require one.
 const DEFAULT_STATE_DIR: &str = "./state";
@@ -16,10 +16,15 @@ const HEADER: &str = "\
 
 const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
 
-const SHARED_RULES: &str = "\
-# The rules come from the cluster; change them with `tidegate apply`. To run that command through
-# this node, set `admin.token_file`.
+const RULES_HEADER: &str = "\
+# The rules of a cluster. Preview a change with `tidegate apply --dry-run FILE`, and activate it on
+# every node with `tidegate apply FILE`.
 ";
+
+const SHARED_RULES: &str =
+    "# The rules come from the cluster; change them with `tidegate apply`.\n";
+
+const NO_TOKEN_NOTE: &str = "# To run that command through this node, set `admin.token_file`.\n";
 
 // A line continuation would strip the indentation of the first line.
 
@@ -44,56 +49,82 @@ const HTTP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, i
     # compression: {}
 ";
 
+const STAGING_EXAMPLE: &str = "        # directory: letsencrypt-staging   # for testing: higher rate limits, but untrusted certificates\n";
+
 const NO_CLUSTER_NOTE: &str = "
 # To share rate limits, health status and bans between nodes, run `tidegate init --cluster` on the
 # first node and `tidegate init --join ADDRESS` on each of the others.
 ";
 
-/// Renders the file for `options`. `state_dir` and `keys` are written as given.
-pub(super) fn render(
-    options: &InitOptions,
-    state_dir: Option<&str>,
-    keys: Option<&Path>,
-) -> String {
-    if options.shared_config {
-        let mut text = format!("{HEADER}\n{SHARED_RULES}");
-        add_cluster(&mut text, options, state_dir.or(Some(DEFAULT_STATE_DIR)), keys);
-        return text + "  shared_config: true\n";
+/// The paths that the file refers to, which are written as given.
+#[derive(Clone, Copy)]
+pub(super) struct Paths<'a> {
+    pub(super) state_dir: Option<&'a str>,
+    pub(super) keys: Option<&'a Path>,
+    pub(super) token: Option<&'a str>,
+}
+
+/// Renders the file for `options`.
+pub(super) fn render(options: &InitOptions, paths: Paths<'_>) -> String {
+    let required_state_dir = paths.state_dir.unwrap_or(DEFAULT_STATE_DIR);
+    let header = if options.contents == Contents::Rules { RULES_HEADER } else { HEADER };
+    let mut text = format!("{header}\n");
+    match options.contents {
+        Contents::Rules => add_rules(&mut text, options),
+        Contents::Node | Contents::JoiningNode => {
+            text += SHARED_RULES;
+            match paths.token {
+                Some(file) => _ = writeln!(text, "\nadmin:\n  token_file: {}", yaml_quote(file)),
+                None => text += NO_TOKEN_NOTE,
+            }
+            add_cluster(&mut text, options, Some(required_state_dir), paths.keys);
+            text += "  shared_config: true\n";
+        }
+        Contents::NodeAndRules => {
+            if !options.domains.is_empty() {
+                let dir = yaml_quote(required_state_dir);
+                let _ =
+                    writeln!(text, "state_dir: {dir}   # stores the certificates and their keys\n");
+            }
+            add_rules(&mut text, options);
+            if options.cluster {
+                add_cluster(&mut text, options, paths.state_dir, paths.keys);
+            } else {
+                text += NO_CLUSTER_NOTE;
+            }
+        }
     }
+    add_floating_ips(&mut text, &options.floating_ips);
+    text
+}
+
+/// Appends the `rules:` section.
+fn add_rules(text: &mut String, options: &InitOptions) {
     let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
     let is_https = !options.domains.is_empty();
     let is_http = options.http || is_https || options.backends.is_empty();
-    let mut text = format!("{HEADER}\n");
-    if is_https {
-        let dir = yaml_quote(state_dir.unwrap_or(DEFAULT_STATE_DIR));
-        let _ = writeln!(text, "state_dir: {dir}   # stores the certificates and their keys\n");
-    }
     let listen = yaml_quote(&options.listen.to_string());
-    let _ = writeln!(text, "{note}rules:\n  - name: web\n    listen: {listen}");
+    let is_dual_stack = options.listen.ip() == Ipv6Addr::UNSPECIFIED;
+    let comment = if is_dual_stack { "   # IPv6 and IPv4" } else { "" };
+    let _ = writeln!(text, "{note}rules:\n  - name: web\n    listen: {listen}{comment}");
     if is_https {
-        add_acme(&mut text, options);
+        add_acme(text, options);
     }
     if options.backends.is_empty() {
-        text += PLACEHOLDER_ROUTE;
+        *text += PLACEHOLDER_ROUTE;
     } else {
         if is_http {
-            text += "    protocol: http\n";
+            *text += "    protocol: http\n";
         }
-        text += "    backends:\n";
+        *text += "    backends:\n";
         for backend in &options.backends {
             let _ = writeln!(text, "      - {}", yaml_quote(&backend.to_string()));
         }
     }
-    text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
+    *text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
     if is_https {
-        add_redirect(&mut text, options.listen);
+        add_redirect(text, options.listen);
     }
-    if options.cluster {
-        add_cluster(&mut text, options, state_dir, keys);
-    } else {
-        text += NO_CLUSTER_NOTE;
-    }
-    text
 }
 
 /// Appends the `tls:` section of an HTTPS site.
@@ -107,7 +138,10 @@ fn add_acme(text: &mut String, options: &InitOptions) {
     if options.domains.iter().any(|name| name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()) {
         *text += "        profile: shortlived                # required for IP addresses\n";
     }
-    *text += "        # directory: letsencrypt-staging   # for testing: higher rate limits, but untrusted certificates\n";
+    match &options.acme_directory {
+        Some(directory) => _ = writeln!(text, "        directory: {}", yaml_quote(directory)),
+        None => *text += STAGING_EXAMPLE,
+    }
 }
 
 /// Appends a rule that redirects port 80 to the HTTPS listener at `https`.
@@ -170,6 +204,16 @@ fn add_cluster(
             *text += "  # Gossip is unencrypted. To encrypt it, run `tidegate keys generate` and copy the file to every node.\n  \
                       # keys_file: cluster.keys\n";
         }
+    }
+}
+
+/// Appends the `floating_ips:` section, if there are any addresses.
+fn add_floating_ips(text: &mut String, addresses: &[IpAddr]) {
+    if !addresses.is_empty() {
+        *text += "\nfloating_ips:   # keep this section the same on every node\n";
+    }
+    for address in addresses {
+        let _ = writeln!(text, "  - address: \"{address}\"");
     }
 }
 

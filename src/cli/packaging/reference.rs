@@ -1,15 +1,18 @@
-//! Generates `docs/cli.md` from the clap definitions, and checks that the file is current.
+//! Generates `docs/reference/cli.md` from the clap definitions, and checks that the file is current.
+
+use std::collections::HashMap;
 
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::EXTRA_SECTIONS;
 use crate::cli::Cli;
 
-const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
+const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/cli.md");
 const REGENERATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test --lib cli_reference";
-/// An option that at least this many commands share is described once, under "Common options".
-const COMMON_OPTION_THRESHOLD: usize = 12;
-const OPTIONS_TABLE_HEADER: &str = "| Option | Description |\n| --- | --- |\n";
+/// The options for reaching a node, their heading, and a command that has all of them.
+const ADMIN_OPTIONS: [&str; 3] = ["admin", "admin-ca", "token-file"];
+const ADMIN_SECTION: &str = "Common options";
+const ADMIN_COMMAND: &str = "members";
 
 #[test]
 fn cli_reference_is_current() {
@@ -18,7 +21,7 @@ fn cli_reference_is_current() {
         std::fs::write(PAGE_PATH, &generated).unwrap();
     }
     let current = std::fs::read_to_string(PAGE_PATH).unwrap();
-    assert!(current == generated, "docs/cli.md is stale; run `{REGENERATE_COMMAND}`");
+    assert!(current == generated, "docs/reference/cli.md is stale; run `{REGENERATE_COMMAND}`");
 }
 
 #[test]
@@ -29,45 +32,51 @@ fn nested_commands_are_listed_and_hidden_ones_are_not() {
 }
 
 #[test]
+fn shared_options_are_described_once_and_listed_for_each_command() {
+    let page = render_page();
+    for description in ["Connect to the admin API at", "Run for this long before measuring"] {
+        assert_eq!(page.matches(description).count(), 1, "{description}");
+    }
+    let section = |name: &str| {
+        let (_, rest) = page.split_once(&format!("# tidegate {name}\n")).unwrap();
+        rest.split("\n#").next().unwrap()
+    };
+    let sink = section("bench sink");
+    assert!(sink.contains("`--warmup`") && sink.contains("(#tidegate-bench-http)"), "{sink}");
+    assert!(section("leave").contains("- [Common options](#common-options) apply."));
+    // `health` needs no token.
+    assert!(section("health").contains("- `--admin`, `--admin-ca`: See [Common options]"));
+}
+
+#[test]
 fn help_text_is_escaped_for_markdown() {
     assert_eq!(markdown_sentence("a <b> *c* `<d>|`\ne"), r"a \<b> \*c\* `<d>|` e.");
     assert_eq!(markdown_sentence("A [env: B] [default: c]"), "A. Environment: B. Default: c.");
 }
 
-/// Renders the Markdown of `docs/cli.md`.
+/// Renders the Markdown of `docs/reference/cli.md`.
 fn render_page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
-    let commands = flatten(&root);
-    let rows: Vec<String> =
-        commands.iter().flat_map(|command| visible_arguments(command)).map(render_row).collect();
-    let mut common: Vec<&String> = Vec::new();
-    for row in &rows {
-        if !common.contains(&row)
-            && rows.iter().filter(|other| *other == row).count() >= COMMON_OPTION_THRESHOLD
-        {
-            common.push(row);
-        }
-    }
-
     let mut page = format!(
         "# Command line\n\n\
-         This page lists every command and option. `tidegate COMMAND --help` prints the same text.\n\n\
-         <!-- Generated from the help texts in src/cli. To update it, run: {REGENERATE_COMMAND} -->\n\n\
-         | Command | Description |\n| --- | --- |\n"
+         This page lists every command and option. `tidegate COMMAND --help` also shows examples.\n\n\
+         <!-- Generated from the help texts in src/cli. To update it, run: {REGENERATE_COMMAND} -->\n"
     );
-    for command in visible_subcommands(&root) {
-        let about =
-            markdown_sentence(&command.get_about().map(ToString::to_string).unwrap_or_default());
-        let summary = about.split_inclusive(". ").next().unwrap_or_default().trim_end();
-        page += &format!("| [`{0}`](#tidegate-{0}) | {summary} |\n", command.get_name());
-    }
-    page +=
-        "\n## Common options\n\nEach command below lists which of these options it accepts.\n\n";
-    page += OPTIONS_TABLE_HEADER;
-    page.extend(common.iter().map(|row| row.as_str()));
-    for command in commands {
-        page += &render_section(command, &common);
+    let links: Vec<_> =
+        visible_subcommands(&root).filter_map(Command::get_bin_name).map(link).collect();
+    page += &format!("\nCommands: {}.\n", links.join(", "));
+
+    let members = root.find_subcommand(ADMIN_COMMAND).unwrap();
+    let admin_options: Vec<_> =
+        visible_arguments(members).filter(|option| is_admin_option(option)).collect();
+    assert_eq!(admin_options.len(), ADMIN_OPTIONS.len());
+    page += "\n## Common options\n\nCommands that contact a node accept these options.\n\n";
+    page.extend(admin_options.into_iter().map(render_item));
+
+    let mut first_uses = HashMap::new();
+    for command in flatten(&root) {
+        page += &render_section(command, &mut first_uses);
     }
     for (title, entries) in EXTRA_SECTIONS {
         let title = format!("{}{}", &title[..1], title[1..].to_lowercase());
@@ -79,35 +88,60 @@ fn render_page() -> String {
     page
 }
 
-/// Renders the Markdown section of one command. `common` has the table rows of the options that
-/// are described once under "Common options".
-fn render_section(command: &Command, common: &[&String]) -> String {
+/// Renders the section of one command. `first_uses` maps each option that has been described to the
+/// command in whose section it appears, so that later commands can refer to it.
+fn render_section<'a>(command: &'a Command, first_uses: &mut HashMap<String, &'a str>) -> String {
     let name = command.get_bin_name().unwrap_or(command.get_name());
     let level = if name.split(' ').count() > 2 { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about());
     let about = markdown_sentence(&about.map(ToString::to_string).unwrap_or_default());
-    let usage = command.clone().render_usage().to_string();
-    let usage: Vec<_> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
-    let mut text = format!("\n{level} {name}\n\n{about}\n\n```text\n{}\n```\n", usage.join("\n"));
-    let (shared, specific): (Vec<_>, Vec<_>) =
-        visible_arguments(command).partition(|argument| common.contains(&&render_row(argument)));
-    if !specific.is_empty() {
-        text += &format!("\n{OPTIONS_TABLE_HEADER}");
-        text.extend(specific.into_iter().map(render_row));
+    let mut text = format!("\n{level} {name}\n\n{}{about}\n", render_usage(command));
+
+    let has_admin_options =
+        visible_arguments(command).filter(|option| is_admin_option(option)).count()
+            == ADMIN_OPTIONS.len();
+    let mut items = String::new();
+    let mut repeated: Vec<(&str, Vec<String>)> = Vec::new();
+    for argument in visible_arguments(command) {
+        let item = render_item(argument);
+        let first_use = match is_admin_option(argument) {
+            true if has_admin_options => continue,
+            true => ADMIN_SECTION,
+            false => *first_uses.entry(item.clone()).or_insert(name),
+        };
+        let label =
+            argument.get_long().map_or(format!("`{argument}`"), |long| format!("`--{long}`"));
+        match repeated.iter_mut().find(|(section, _)| *section == first_use) {
+            Some((_, labels)) => labels.push(label),
+            None if first_use == name => items += &item,
+            None => repeated.push((first_use, vec![label])),
+        }
     }
-    if !shared.is_empty() {
-        let names = shared.iter().filter_map(|option| option.get_long());
-        let names: Vec<_> = names.map(|name| format!("`--{name}`")).collect();
-        text += &format!("\n[Common options](#common-options): {}.\n", names.join(", "));
+    for (section, labels) in repeated {
+        items += &format!("- {}: See {}.\n", labels.join(", "), link(section));
     }
-    if let Some(after_help) = command.get_after_long_help().or(command.get_after_help()) {
-        text += &format!("\n```text\n{}\n```\n", after_help.to_string().trim_end());
+    if has_admin_options {
+        items += &format!("- {} apply.\n", link(ADMIN_SECTION));
+    }
+    if !items.is_empty() {
+        text += &format!("\n{items}");
     }
     text
 }
 
-/// Renders one option as a Markdown table row, with its names, help, values and default.
-fn render_row(argument: &Arg) -> String {
+/// Renders the usage line of a command that has positional or required arguments.
+fn render_usage(command: &Command) -> String {
+    if !visible_arguments(command).any(|option| option.is_positional() || option.is_required_set())
+    {
+        return String::new();
+    }
+    let usage = command.clone().render_usage().to_string();
+    let usage = usage.trim_start_matches("Usage:").lines().next().unwrap_or_default();
+    format!("`{}`\n\n", usage.trim().replace(" [OPTIONS]", ""))
+}
+
+/// Renders one option as a list item, with its names, help, values and default.
+fn render_item(argument: &Arg) -> String {
     let shorts = argument.get_short_and_visible_aliases().unwrap_or_default();
     let aliases = argument.get_visible_aliases().unwrap_or_default();
     let mut names: Vec<_> = shorts.iter().map(|short| format!("`-{short}`")).collect();
@@ -123,6 +157,7 @@ fn render_row(argument: &Arg) -> String {
             format!("`{}`{help}", value.get_name())
         });
         let defaults = argument.get_default_values().iter();
+        let defaults = defaults.filter(|_| !argument.is_hide_default_value_set());
         let defaults = defaults.map(|value| format!("`{}`", value.display()));
         for (label, list) in
             [("Values", values.collect::<Vec<_>>()), ("Default", defaults.collect())]
@@ -132,9 +167,17 @@ fn render_row(argument: &Arg) -> String {
             }
         }
     }
-    let [names, description] =
-        [names.join(", "), parts.join(" ")].map(|cell| cell.replace('|', r"\|"));
-    format!("| {names} | {description} |\n")
+    format!("- {}: {}\n", names.join(", "), parts.join(" "))
+}
+
+/// A link to the section with this heading.
+fn link(heading: &str) -> String {
+    let anchor = heading.to_lowercase().replace(' ', "-");
+    format!("[{}](#{anchor})", heading.trim_start_matches("tidegate "))
+}
+
+fn is_admin_option(argument: &Arg) -> bool {
+    argument.get_long().is_some_and(|long| ADMIN_OPTIONS.contains(&long))
 }
 
 /// Turns help text into one line of Markdown that ends with a period.

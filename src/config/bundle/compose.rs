@@ -23,19 +23,21 @@ impl Plan {
         let bundle_errors = |errors| ConfigErrors::new(&rules.name, errors);
         let (tree, names) = documents::parse(&rules.texts).map_err(bundle_errors)?;
         let errors = node_setting_errors(&tree, &names);
+        drop(tree);
         if !errors.is_empty() {
             return Err(bundle_errors(errors));
         }
         let PlanSource { name, dir, .. } = &self.written;
         let source = self.written.source.with_shared_rules(rules);
         let (tree, files) = source.expand(|_, _| {}).map_err(bundle_errors)?;
-        let mut draft = Draft::check(&tree, files, name);
+        let mut draft = Draft::check(tree, files, name);
         source.redact(&mut draft);
         let mut loaded = draft?.into_loaded(name, dir, &FileCopies::new(), Some(rules))?;
         if loaded.plan.rules.is_empty() {
             return Err(bundle_errors(vec![file_error("has no rules", "add at least one rule")]));
         }
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
+        rules.refer_to_originals(&mut loaded.warnings);
         let Plan {
             rules,
             filters,

@@ -72,6 +72,18 @@ impl FileDir {
         Ok(SharedRules { name, texts, variables, files, missing_dir })
     }
 
+    /// Writes the files of `bundle` that are missing or damaged, and returns whether there were any.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be written.
+    pub fn restore(&self, bundle: Bundle) -> io::Result<bool> {
+        let is_intact = bundle.files.iter().all(|(path, contents)| {
+            has_contents(&self.dir.join(self.file_name(path, &contents.0)), &contents.0)
+        });
+        if is_intact { Ok(false) } else { self.extract(bundle, Extraction::Write).map(|_| true) }
+    }
+
     /// Deletes all files that `keep` does not use. A failure only wastes space, and is ignored.
     pub fn prune(&self, keep: Option<&SharedRules>) {
         let keep: HashSet<_> = keep.iter().flat_map(|rules| rules.files.values()).collect();

@@ -254,3 +254,21 @@ fn acme_rules_carry_their_ca_and_use_the_state_dir_of_the_node() {
     let error = build(&format!("{rules}\nstate_dir: a"), &ca.pem(), &[]).err().unwrap();
     assert!(error.contains("`state_dir` cannot be applied to the cluster"), "{error}");
 }
+
+#[test]
+fn rules_can_name_a_dns_hook_but_not_declare_one() {
+    let rules = "rules: [{ listen: 443, backends: [\"b:1\"], tls: { acme: { domains: [a.test], \
+                 directory: \"https://127.0.0.1:14000/dir\", dns: { hook: api } } } }]";
+    let error = TestNode::new().load(&build(rules, "", &[]).unwrap()).err().unwrap();
+    assert!(error.contains("is not declared in `dns_hooks`"), "{error}");
+    let error = build(&format!("{rules}\ndns_hooks: {{ api: /bin/true }}"), "", &[]).err().unwrap();
+    assert!(error.contains("`dns_hooks` cannot be applied to the cluster"), "{error}");
+}
+
+#[test]
+fn cluster_cache_is_checked_against_the_settings_of_each_node() {
+    let rules = format!("{PAGE_RULES}    cache: {{ scope: cluster }}\n");
+    let bundle = build(&rules, "busy", &[]).unwrap();
+    let error = TestNode::new().load(&bundle).err().unwrap();
+    assert!(error.contains("cache_addr"), "{error}");
+}

@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
 use serde_json::Value;
 
 use crate::base::RuleName;
-use crate::config::file::{File, Yaml};
+use crate::config::file::{File, Items, Mapping, Route, Yaml, to_json};
 use crate::config::plan::Plan;
 use crate::config::schema::Kind;
 use crate::config::schema::walk::{for_each_text, join};
@@ -71,8 +70,7 @@ type Files = BTreeMap<String, (PathBuf, Option<ContentHash>)>;
 
 /// One side of a comparison.
 pub(in crate::config) struct ParsedConfig {
-    file: File,
-    /// The values of `file` as they were written, without defaults.
+    /// The values as they were written, without defaults.
     written: Yaml,
     /// By rule index; `None` for files outside the rules.
     files: HashMap<Option<usize>, Files>,
@@ -91,43 +89,22 @@ impl ParsedConfig {
                 files.entry(rule).or_default().insert(field.to_owned(), file);
             }
         });
-        Some(ParsedConfig { file: File::from_checked(&checked).ok()?, written: checked, files })
+        Some(ParsedConfig { written: checked, files })
     }
 
     /// The settings outside `rules:` as JSON, in the form that `mode` compares.
     fn global_settings(&self, mode: CompareMode) -> Value {
-        let mut settings = match mode {
+        let written = Yaml::Mapping(without_key(&self.written, "rules"));
+        match mode {
             CompareMode::FilesOnly => Value::Null,
-            CompareMode::Canonical => to_json(&self.file.without_rules()),
-            CompareMode::Written => to_json(&self.written),
-        };
-        if let Some(settings) = settings.as_object_mut() {
-            settings.remove("rules");
+            CompareMode::Canonical => to_json(&File::from_checked(&written).ok()),
+            CompareMode::Written => to_json(&written),
         }
-        settings
     }
 
     /// The rule at `index` as it appears in the file, without defaults.
     fn written_rule(&self, index: usize) -> &Yaml {
         &self.written["rules"][index]
-    }
-
-    /// The settings of the rule at `index` as JSON, in the form that `mode` compares.
-    fn rule_settings(&self, index: usize, mode: CompareMode) -> Value {
-        match mode {
-            CompareMode::FilesOnly => Value::Null,
-            CompareMode::Written => to_json(self.written_rule(index)),
-            CompareMode::Canonical => {
-                let mut settings = to_json(&self.file.rules.get(index));
-                // The default of `slow_start` depends on `balance`, so writing `0s` is a change.
-                if let Some(settings) = settings.as_object_mut()
-                    && self.written_rule(index).get("slow_start").is_none()
-                {
-                    settings.remove("slow_start");
-                }
-                settings
-            }
-        }
     }
 }
 
@@ -150,11 +127,12 @@ pub(in crate::config) fn compare(
     diff.global.sort_by_key(|path| File::KEYS.iter().position(|key| key.name == first_key(path)));
     for &(name, old_index, new_index) in rules {
         let mut paths = Vec::new();
-        if old.written_rule(old_index) != new.written_rule(new_index) {
-            let (old, new) =
-                (old.rule_settings(old_index, mode), new.rule_settings(new_index, mode));
-            collect_changed_values(&old, &new, "", &mut paths);
-        }
+        collect_rule_changes(
+            old.written_rule(old_index),
+            new.written_rule(new_index),
+            mode,
+            &mut paths,
+        );
         collect_changed_files(
             old.files.get(&Some(old_index)),
             new.files.get(&Some(new_index)),
@@ -177,9 +155,59 @@ pub fn first_key(path: &str) -> &str {
     path.split(['.', '[']).next().unwrap_or(path)
 }
 
+/// Appends the paths at which two written rules differ. Only edited routes are expanded with their
+/// defaults, because a rule can have thousands of routes.
+fn collect_rule_changes(old: &Yaml, new: &Yaml, mode: CompareMode, paths: &mut Vec<String>) {
+    if mode == CompareMode::FilesOnly || old == new {
+        return;
+    }
+    if mode == CompareMode::Written {
+        return collect_changed_values(&to_json(old), &to_json(new), "", paths);
+    }
+    let [before, after] =
+        [old, new].map(|rule| rule["routes"].as_sequence().map_or(&[][..], Vec::as_slice));
+    let mut edited = Vec::new();
+    if before.len() == after.len() {
+        edited.extend((0..after.len()).filter(|i| before[*i] != after[*i]));
+    } else {
+        paths.push("routes".to_owned());
+    }
+    let [(old, old_routes), (new, new_routes)] =
+        [old, new].map(|rule| canonical_rule(rule, &edited).unwrap_or_default());
+    collect_changed_values(&old, &new, "", paths);
+    for (i, (old, new)) in edited.iter().zip(old_routes.iter().zip(&new_routes)) {
+        collect_changed_values(&to_json(old), &to_json(new), &format!("routes[{i}]"), paths);
+    }
+}
+
+/// The canonical settings of a `written` rule without its routes, and the routes at `route_indexes`.
+fn canonical_rule(written: &Yaml, route_indexes: &[usize]) -> Option<(Value, Items<Route>)> {
+    let mut rule = without_key(written, "routes");
+    rule.insert(
+        "routes".into(),
+        route_indexes.iter().map(|i| written["routes"][*i].clone()).collect(),
+    );
+    let file = Mapping::from_iter([("rules".into(), Yaml::Sequence(vec![Yaml::Mapping(rule)]))]);
+    let mut rule = File::from_checked(&Yaml::Mapping(file)).ok()?.rules.pop()??;
+    let routes = std::mem::take(&mut rule.routes);
+    let mut settings = to_json(&rule);
+    // The default of `slow_start` depends on `balance`, so writing `0s` is a change.
+    if written.get("slow_start").is_none() {
+        settings["slow_start"] = Value::Null;
+    }
+    Some((settings, routes))
+}
+
+fn without_key(section: &Yaml, omitted: &str) -> Mapping {
+    let entries = section.as_mapping().into_iter().flatten();
+    let kept = entries.filter(|(key, _)| key.as_str() != Some(omitted));
+    kept.map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
 /// Appends the most specific paths at which the values differ. A missing key equals null.
 fn collect_changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>) {
     match (old, new) {
+        _ if old == new => {}
         (Value::Object(before), Value::Object(after)) => {
             for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
                 collect_changed_values(&old[key], &new[key], &join(path, key), paths);
@@ -190,8 +218,7 @@ fn collect_changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<
                 collect_changed_values(old, new, &format!("{path}[{i}]"), paths);
             }
         }
-        _ if old != new => paths.push(path.to_owned()),
-        _ => {}
+        _ => paths.push(path.to_owned()),
     }
 }
 
@@ -215,9 +242,4 @@ fn split_rule(field: &str) -> (Option<usize>, &str) {
         Some((index, rest)) => (index.parse().ok(), rest),
         None => (None, field),
     }
-}
-
-fn to_json(value: &impl Serialize) -> Value {
-    // Configurations contain only values that JSON can represent.
-    serde_json::to_value(value).unwrap_or(Value::Null)
 }

@@ -70,8 +70,8 @@ fn show_with(
         secrets: Secrets::new(unexpanded, reveal_secrets),
         overrides,
     };
-    let canonical = File::fill_defaults(checked.clone())?;
-    let defaults = File::fill_defaults(walk::without_values(&checked))?;
+    let canonical = File::fill_defaults(&checked)?;
+    let defaults = File::fill_defaults(&walk::without_values(&checked))?;
     let mode = if options.changed { Mode::Changed } else { Mode::Full };
     let mut root = walk.root_node(&checked, (&canonical, &defaults), mode);
     if let Some(name) = &options.rule {

@@ -43,6 +43,21 @@ fn line(yaml: &str, key: &str) -> String {
 }
 
 #[test]
+fn routes_get_their_defaults_one_at_a_time() {
+    let text = "rules:
+  - listen: 127.0.0.1:8001
+    protocol: http
+    routes:
+      - match: { host: a.test }
+        backends: [{ address: '127.0.0.1:1', weight: 1 }, { address: '127.0.0.1:2', weight: 7 }]
+";
+    assert_eq!(line(&effective_yaml(text, true), "weight"), "weight: 7 # line 6");
+    let (tree, files) = plan(text).written.source.expand(|_, _| {}).unwrap();
+    let (checked, ..) = schema_check::check(&tree, File::KEYS, files);
+    assert!(File::fill_defaults(&checked).unwrap()["rules"][0]["routes"][0].is_null());
+}
+
+#[test]
 fn annotates_each_value_with_its_origin() {
     let yaml = effective_yaml(
         "rules:

@@ -1,6 +1,7 @@
 //! Builds the effective configuration from a checked file, listing keys in schema order with the
 //! origin of each.
 
+use std::borrow::Cow;
 use std::path::{Path, absolute};
 
 use super::defaults::{ShownDefault, shown_default};
@@ -94,20 +95,19 @@ impl Walker<'_> {
             } else {
                 format!("{section_field}.{}", key.name)
             };
-            let value_in = |filled: &Yaml| filled.get(key.name).cloned().unwrap_or_default();
             let default = match shown_default(key.name, section_field, written, self.plan) {
-                ShownDefault::Default => value_in(default),
-                ShownDefault::Value(value) => value,
+                ShownDefault::Default => Cow::Borrowed(&default[key.name]),
+                ShownDefault::Value(value) => Cow::Owned(value),
                 ShownDefault::Derived(value) if mode == Mode::Full => {
                     entries
                         .push((key.name.to_owned(), Node::from_default(Content::Derived(value))));
                     continue;
                 }
-                ShownDefault::Derived(_) | ShownDefault::Nothing => Yaml::Null,
+                ShownDefault::Derived(_) | ShownDefault::Nothing => Cow::Owned(Yaml::Null),
             };
             let node = match written.get(key.name) {
                 Some(value) => {
-                    self.explicit_node(kind, value, (&value_in(canonical), &default), &field, mode)
+                    self.explicit_node(kind, value, (&canonical[key.name], &*default), &field, mode)
                 }
                 None if mode == Mode::Full => self.default_node(kind, &default, &field),
                 None => None,
@@ -159,15 +159,17 @@ impl Walker<'_> {
                 Yaml::Sequence(items),
             ) => {
                 let is_bare_item = items.len() == 1 && !self.positions.has(&format!("{field}[0]"));
+                let is_route_list = field.starts_with("rules")
+                    && field.split_once('.').is_some_and(|(_, key)| key == "routes");
                 let node = |(i, value): (usize, &Yaml)| {
-                    let item_in = |list: &Yaml| match list {
-                        Yaml::Sequence(list) => list.get(i).cloned().unwrap_or_default(),
-                        // A single item is not serialized as a list.
-                        single => single.clone(),
-                    };
                     let item_field =
                         if is_bare_item { field.to_owned() } else { format!("{field}[{i}]") };
-                    let filled = (&item_in(canonical), &item_in(default));
+                    let route = is_route_list
+                        .then(|| [value, &without_values(value)].map(File::fill_route_defaults));
+                    let filled = match &route {
+                        Some([canonical, default]) => (canonical, default),
+                        None => (item_at(canonical, i), item_at(default, i)),
+                    };
                     self.item_node(item, value, filled, &item_field, mode)
                 };
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
@@ -324,4 +326,9 @@ impl Walker<'_> {
         let path = self.dir.join(text);
         absolute(&path).unwrap_or(path).display().to_string()
     }
+}
+
+/// The item of `list` at `index`, or null. A single item is not serialized as a list.
+fn item_at(list: &Yaml, index: usize) -> &Yaml {
+    if list.is_sequence() { &list[index] } else { list }
 }

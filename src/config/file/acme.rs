@@ -1,10 +1,17 @@
 //! The `tls.acme:` section.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::base::Endpoint;
 use crate::config::schema::acme::{
-    base64_key, directory, domain, email, identifier, key_name, normalize_domain, propagation_delay,
+    base64_key, directory, domain, email, hook_name, identifier, key_name, normalize_domain,
+    propagation_delay,
 };
+
+/// The top-level `dns_hooks:`.
+pub(super) type DnsHooks = BTreeMap<String, Option<PathBuf>>;
+pub(super) const DNS_HOOKS: Kind = Kind::Map(hook_name, &PATH);
 
 section! {
     struct Acme {
@@ -29,10 +36,11 @@ section! {
 
 section! {
     struct AcmeDns {
-        server: Option<Scalar<Endpoint>> => required(Text(any::<Endpoint>));
-        key_name: Option<String> => required(Text(key_name));
-        key: Option<String> => required(Kind::Secret(base64_key));
+        server: Option<Scalar<Endpoint>> => required_unless(Text(any::<Endpoint>), "hook");
+        key_name: Option<String> => required_unless(Text(key_name), "hook");
+        key: Option<String> => required_unless(Kind::Secret(base64_key), "hook");
         algorithm: KeyAlgorithm = KeyAlgorithm::Sha256 => optional(KeyAlgorithm::KIND);
+        hook: Option<String> => optional(Text(hook_name)), omit_if "Option::is_none";
         propagation_delay: Scalar<Duration> = seconds(10) => optional(Text(propagation_delay));
     }
 }

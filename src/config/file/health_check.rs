@@ -46,6 +46,13 @@ keywords! {
         None = "none",
     }
     aliases { "mariadb" => "mysql", "postgres" => "postgresql", "pgsql" => "postgresql" }
+    mistakes {
+        "https" => "write `type: http`, and set `health_check.tls`",
+        "grpcs" => "write `type: grpc`, and set `health_check.tls`",
+        "rediss" => "write `type: redis`, and set `health_check.tls`",
+        "ssl" => "write `type: tcp`, and set `health_check.tls`",
+        "tls" => "write `type: tcp`, and set `health_check.tls`",
+    }
 }
 
 keywords! { enum OnDown { Keep = "keep", Reset = "reset" } }

@@ -60,11 +60,12 @@ macro_rules! first {
 }
 
 /// Declares an enum whose values are keywords, and `KIND`, its schema. Aliases are the keywords of
-/// other load balancers.
+/// other load balancers. Mistakes are rejected with their own hint.
 macro_rules! keywords {
     (
         enum $enum:ident { $($variant:ident = $word:literal),* $(,)? }
         $(aliases { $($alias:literal => $target:literal),* $(,)? })?
+        $(mistakes { $($mistake:literal => $hint:literal),* $(,)? })?
     ) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, ::serde::Deserialize, ::serde::Serialize)]
         pub(in crate::config) enum $enum {
@@ -72,8 +73,11 @@ macro_rules! keywords {
         }
 
         impl $enum {
-            pub(super) const KIND: Kind =
-                Kind::Words(&[$(Word::Name($word),)* $($(Word::Alias($alias, $target),)*)?]);
+            pub(super) const KIND: Kind = Kind::Words(&[
+                $(Word::Name($word),)*
+                $($(Word::Alias($alias, $target),)*)?
+                $($(Word::Mistake($mistake, $hint),)*)?
+            ]);
         }
     };
 }

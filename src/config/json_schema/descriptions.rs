@@ -1,10 +1,35 @@
-//! Descriptions of keys, taken from the tables of `docs/reference.md` so that they are written once.
+//! Descriptions of keys, taken from the tables of `docs/reference/` so that they are written once.
 
 use std::collections::HashMap;
 
 use pulldown_cmark::{Event, Parser};
 
-const REFERENCE_PAGE: &str = include_str!("../../../docs/reference.md");
+macro_rules! reference_pages {
+    ($($name:literal,)*) => {
+        &[$(include_str!(concat!("../../../docs/reference/", $name, ".md"))),*]
+    };
+}
+
+/// The pages that describe configuration sections. A section has a `##` heading with its key in
+/// backticks, optionally an introduction, and a table of its keys.
+const REFERENCE_PAGES: &[&str] = reference_pages![
+    "acme",
+    "auth",
+    "backends",
+    "cache",
+    "client-ip",
+    "cluster",
+    "concurrency",
+    "floating-ips",
+    "health-checks",
+    "http",
+    "node",
+    "rate-limits",
+    "retries",
+    "routes",
+    "tcp",
+    "tls",
+];
 const TOP_LEVEL: &str = "Top-level keys";
 /// The sections that describe the keys of a rule, which routes share.
 const RULE_SECTIONS: [&str; 2] = ["rules", "Headers, rewrites and error pages"];
@@ -40,6 +65,7 @@ impl Scope {
 /// The sections of the reference by heading.
 pub(super) struct Reference(HashMap<&'static str, Section>);
 
+#[derive(Default)]
 struct Section {
     /// The paragraph below the heading, if any.
     introduction: Option<String>,
@@ -48,15 +74,31 @@ struct Section {
 }
 
 impl Reference {
-    /// Parses the embedded `docs/reference.md` into sections with their key descriptions.
+    /// Parses the embedded pages into sections with their key descriptions. The rows under a heading
+    /// such as `tls.acme` join the section `tls`, with the prefix `acme.`.
     pub(super) fn load() -> Reference {
-        let section = |text: &'static str| {
-            let (heading, body) = text.split_once("\n\n")?;
-            let first = body.split("\n\n").next().filter(|first| !first.starts_with('|'));
-            let rows = body.lines().filter_map(parse_row).flatten().collect();
-            Some((heading.trim_matches('`'), Section { introduction: first.map(plain_text), rows }))
-        };
-        Reference(REFERENCE_PAGE.split("\n## ").skip(1).filter_map(section).collect())
+        let mut sections: HashMap<_, Section> = HashMap::new();
+        let parts = REFERENCE_PAGES.iter().flat_map(|page| page.split("\n## ").skip(1));
+        for (heading, body) in parts.filter_map(|part| part.split_once("\n\n")) {
+            let is_key = heading.starts_with('`');
+            if !is_key && heading != TOP_LEVEL && !RULE_SECTIONS.contains(&heading) {
+                continue;
+            }
+            let path = heading.trim_matches('`');
+            let (name, prefix) = match path.split_once('.') {
+                Some((name, key)) => (name, format!("{key}.")),
+                None => (path, String::new()),
+            };
+            let section = sections.entry(name).or_default();
+            if prefix.is_empty() {
+                let first = body.split("\n\n").next().filter(|first| !first.starts_with('|'));
+                section.introduction = first.map(plain_text);
+            }
+            let table = body.split("\n\n").find(|block| block.starts_with("| Key |"));
+            let rows = table.unwrap_or_default().lines().filter_map(parse_row).flatten();
+            section.rows.extend(rows.map(|(key, text)| (format!("{prefix}{key}"), text)));
+        }
+        Reference(sections)
     }
 
     /// The scope of the keys inside `key`.

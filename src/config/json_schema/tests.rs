@@ -57,7 +57,7 @@ fn reference_describes_every_key() {
             missing.push(path.join("."));
         }
     });
-    assert!(missing.is_empty(), "no row in docs/reference.md: {missing:?}");
+    assert!(missing.is_empty(), "no row in docs/reference/: {missing:?}");
     assert!(count > 300, "only {count} keys");
 }
 
@@ -67,6 +67,7 @@ fn keys_with_the_same_name_get_their_own_descriptions() {
     for (path, expected) in [
         ("admin.tls.cert", "HTTPS"),
         ("rules.tls.cert", "Default certificate"),
+        ("rules.tls.acme.dns.key", "TSIG key"),
         ("rules.backends.tls.cert", "Client certificate"),
         ("rules.tls.routes.backends", "SNI routes"),
         ("rules.routes.groups.weight", "share of the requests"),

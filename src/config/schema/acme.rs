@@ -113,6 +113,17 @@ pub(in crate::config) fn key_name(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// The name of a DNS hook, which cannot be a path.
+pub(in crate::config) fn hook_name(text: &str) -> Result<(), Problem> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if !(1..=64).contains(&text.len()) || !text.bytes().all(is_allowed) {
+        let hint = "write up to 64 letters, digits, `-` and `_`; the path of the program belongs in \
+                    the top-level `dns_hooks`";
+        return Err(Problem::new(format!("{} is not a hook name", quote(text)), hint));
+    }
+    Ok(())
+}
+
 pub(in crate::config) fn propagation_delay(text: &str) -> Result<(), Problem> {
     const HINT: &str = "write a duration of up to `30m`, for example `10s`";
     let delay = Duration::read(text).map_err(|problem| Problem::new(problem.message, HINT))?;

@@ -4,7 +4,7 @@ use crate::config::error::{Problem, quote};
 use crate::config::guard::has_text;
 use crate::config::scalars::matches_keyword;
 use crate::config::schema::{Key, Kind, Presence};
-use crate::config::yaml::SpannedNode;
+use crate::config::yaml::{SpannedNode, Value};
 
 /// Keys of HAProxy, nginx, Traefik and Consul, with their tidegate equivalents.
 const FOREIGN_KEYS: &[(&str, &str)] = &[
@@ -78,25 +78,44 @@ pub(super) fn unknown_key_error(
     Problem::new(message, format!("valid keys: {}", key_list(keys)))
 }
 
-/// Whether the unknown key `name` may be the API key of a wrongly indented override. `pairs` are
-/// the entries of its section, whose schema is the last of `enclosing_keys`.
+/// Whether the unknown key `name` may be the API key of a wrongly indented override. The schema of
+/// its section is the last of `enclosing_keys`.
 pub(super) fn may_be_secret(
     name: &str,
-    pairs: &[(SpannedNode, SpannedNode)],
+    is_near_overrides: bool,
     enclosing_keys: &[&'static [Key]],
 ) -> bool {
     let Some(&keys) = enclosing_keys.last() else { return false };
-    let has_overrides = || {
-        supported(keys).any(|key| key == "overrides")
-            && pairs.iter().any(|(key, _)| has_text(key, "overrides"))
-    };
     // `nearest` is too generous here: it accepts `key_live_123` as a misspelling of `key`.
     let is_close_to = |key: &str| {
         name.len() <= key.len() + 2
             && strsim::osa_distance(name, key) <= key.len().div_ceil(4).min(2)
     };
-    (Kind::Section(keys).is_keyed_by_secret() || has_overrides())
+    (Kind::Section(keys).is_keyed_by_secret() || is_near_overrides)
+        && !FOREIGN_KEYS.iter().any(|(foreign, _)| matches_keyword(name, foreign))
         && !enclosing_keys.iter().any(|keys| supported(keys).any(is_close_to))
+}
+
+/// Whether `value` may be an override that was indented as a named section.
+/// Unlike a shared limit, it then lacks a period.
+pub(super) fn may_be_override(value: &SpannedNode) -> bool {
+    let is_setting = |key| ["limit", "burst", "exempt"].iter().any(|name| has_text(key, name));
+    match &value.value {
+        Value::Map(settings) => settings.iter().all(|(key, _)| is_setting(key)),
+        _ => true,
+    }
+}
+
+/// Whether `overrides:` appears among `pairs`, at any depth.
+pub(super) fn has_overrides(pairs: &[(SpannedNode, SpannedNode)]) -> bool {
+    fn contains(node: &SpannedNode) -> bool {
+        match &node.value {
+            Value::Map(pairs) => has_overrides(pairs),
+            Value::List(items) => items.iter().any(contains),
+            _ => false,
+        }
+    }
+    pairs.iter().any(|(key, value)| has_text(key, "overrides") || contains(value))
 }
 
 /// The error for an unknown key that must not be quoted, in a section with `keys`.

@@ -86,6 +86,8 @@ fn parse_rate(text: &str) -> Result<f64, Problem> {
 
 /// Resolves `text` to the canonical keyword used by the file types.
 fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
+    let invalid =
+        |hint: String| Problem::new(format!("{} is not a valid value", quote(text)), hint);
     let mut keywords = Vec::with_capacity(words.len());
     for word in words {
         match word {
@@ -101,14 +103,17 @@ fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
                     return validate(rest).map(|()| format!("{prefix}{rest}"));
                 }
             }
-            Word::Alias(..) => {}
+            Word::Mistake(word, hint) if matches_keyword(text, word) => {
+                return Err(invalid((*hint).to_owned()));
+            }
+            Word::Alias(..) | Word::Mistake(..) => {}
         }
     }
     let hint = match nearest(text, keywords.iter().copied()) {
         Some(suggestion) => format!("did you mean `{suggestion}`? {}", keyword_hint(words)),
         None => keyword_hint(words),
     };
-    Err(Problem::new(format!("{} is not a valid value", quote(text)), hint))
+    Err(invalid(hint))
 }
 
 fn keyword_hint(words: &[Word]) -> String {
@@ -116,7 +121,7 @@ fn keyword_hint(words: &[Word]) -> String {
         .iter()
         .filter_map(|word| match word {
             Word::Name(word) | Word::Prefix(_, word, _) => Some(*word),
-            Word::Alias(..) => None,
+            Word::Alias(..) | Word::Mistake(..) => None,
         })
         .collect();
     format!("write {}", keywords.join(" or "))

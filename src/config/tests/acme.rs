@@ -1,7 +1,9 @@
 //! `tls.acme` and the top-level `state_dir`. These tests only parse, and contact no CA.
 
 use super::*;
-use crate::acme::{ChallengeKind, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, TsigAlgorithm};
+use crate::acme::{
+    ChallengeKind, DnsProvider, LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, TsigAlgorithm,
+};
 use crate::config::effective::{ShowOptions, show};
 
 const DNS: &str = "dns: { server: \"127.0.0.1:53\", key_name: acme., key: c2VzYW1lLWRucw== }";
@@ -52,7 +54,11 @@ fn every_key_reaches_the_plan() {
     assert_eq!(issuer.profile.as_deref(), Some("shortlived"));
     assert_eq!(issuer.eab.as_ref().unwrap().key.expose(), [0xfb, 0xff]);
     let dns = issuer.dns.as_ref().unwrap();
-    assert_eq!((dns.key.expose(), dns.algorithm), (&b"sesame-dns"[..], TsigAlgorithm::HmacSha256));
+    let DnsProvider::Server(server) = &dns.provider else { panic!("{dns:?}") };
+    assert_eq!(
+        (server.key.expose(), server.algorithm),
+        (&b"sesame-dns"[..], TsigAlgorithm::HmacSha256)
+    );
     assert_eq!(dns.propagation_delay, Duration::from_secs(10));
 }
 
@@ -110,6 +116,10 @@ fn invalid_settings_are_explained() {
 fn missing_prerequisites_are_explained() {
     let valid = site("domains: [a.com]");
     assert_only_error(&valid.replace("state_dir: state", ""), "tls.acme", "requires `state_dir`");
+    let rules_only = valid.replace("state_dir: state", "");
+    let errors =
+        crate::config::parse(&rules_only, "rules.yaml", "".as_ref()).unwrap_err().to_string();
+    assert!(errors.contains("`tidegate apply --dry-run`"), "{errors}");
     assert_only_error(&(valid.clone() + "cluster: {}"), "tls.acme", "requires `cluster.keys_file`");
     assert_only_error(&valid.replace("acme:", "mode: passthrough, acme:"), "acme", "passthrough");
     load_valid(&(valid + "cluster: { enabled: false }"));
@@ -210,4 +220,24 @@ fn top_level_state_dir_is_node_local_and_serves_the_cluster() {
     assert_only_error(&text, "cluster.state_dir", "differs from the top-level");
     let text = rule("") + "state_dir: a\ncluster: { shared_config: true }";
     assert_only_error(&text, "cluster.shared_config", "requires cluster keys");
+}
+
+#[test]
+fn hook_is_a_name_that_the_node_declares() {
+    let file = |dns: &str, program: &str| {
+        site(&format!("domains: [\"*.a.com\"], dns: {{ {dns} }}"))
+            + &format!("dns_hooks: {{ api: {program} }}\n")
+    };
+    let [missing, present] = ["hook", "/bin/true"].map(|path| load_valid(&file("hook: api", path)));
+    let expected = DnsProvider::Hook { name: "api".into(), program: "/nowhere/hook".into() };
+    assert_eq!(missing.plan.acme.names["*.a.com"].dns.as_ref().unwrap().provider, expected);
+    assert_eq!([missing.warnings.len(), present.warnings.len()], [1, 0]);
+    assert_eq!(missing.plan.digest, present.plan.digest);
+    for (dns, message) in [
+        ("hook: other", "is not declared"),
+        ("hook: /bin/true", "is not a hook name"),
+        ("hook: api, server: \"b:53\"", "cannot be combined"),
+    ] {
+        assert_only_error(&file(dns, "/bin/true"), "dns.hook", message);
+    }
 }

@@ -11,7 +11,7 @@ use rcgen::{
 };
 
 use crate::base::time;
-pub(super) use crate::net::tls::ocsp;
+pub(super) use tidegate_test_support::ocsp;
 
 const DAY: u64 = 24 * 3600;
 /// The serial number of all certificates by default.

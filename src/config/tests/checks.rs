@@ -138,3 +138,17 @@ fn digest_does_not_depend_on_password_value() {
     let plan = load_valid(&rule("health_check: { type: redis, password: one }")).plan;
     assert!(!format!("{plan:?}").contains("one\""));
 }
+
+#[test]
+fn attempts_at_an_https_check_point_to_the_tls_key() {
+    let config =
+        |check: &str| rule(&format!("tls: {{ mode: passthrough }}\nhealth_check: {{ {check} }}"));
+    for check in ["type: http", "type: grpc", "type: http, port: 8081", "type: HTTPS", "type: ssl"]
+    {
+        let (_, _, hint) = only_diagnostic(parse_text(&config(check)));
+        assert!(hint.contains("`health_check.tls`"), "{check}: {hint}");
+    }
+    for check in ["type: tcp", "type: http, port: 80", "type: http, tls: false"] {
+        assert_eq!(load_valid(&config(check)).warnings, [], "{check}");
+    }
+}

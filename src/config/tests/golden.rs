@@ -13,7 +13,7 @@ use crate::config::effective::{ShowOptions, show};
 
 /// The path of the recorded input or output file `name`.
 fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/configuration/golden").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/configuration/golden").join(name)
 }
 
 #[track_caller]

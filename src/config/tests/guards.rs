@@ -37,7 +37,7 @@ rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.forward_client_cert rule.tls.handshake_timeout
 rule.tls.routes
 rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
-rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay
+rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay rule.tls.acme.dns.hook dns_hooks
 rule.routes rule.backends rule.groups rule.groups.weight rule.redirect rule.redirect.status rule.respond
 rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefix rule.rewrite_prefix
 rule.rewrite rule.rewrite_responses rule.http.request_buffer

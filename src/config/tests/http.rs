@@ -397,8 +397,8 @@ fn summary_describes_request_rate_limits() {
 
 #[test]
 fn tcp_rule_digest_matches_released_versions() {
-    let rules = include_str!("../../../tests/cluster/released/node.yaml");
-    let recorded = include_str!("../../../tests/cluster/released/wire.txt");
+    let rules = include_str!("../../../crates/cluster/tests/cluster/released/node.yaml");
+    let recorded = include_str!("../../../crates/cluster/tests/cluster/released/wire.txt");
     let expected =
         recorded.lines().find_map(|line| line.strip_prefix("agreed-config-digest ")).unwrap();
     assert_eq!(crate::base::hex(load_valid(rules).plan.digest.as_bytes()), expected);

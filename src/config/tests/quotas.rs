@@ -110,3 +110,16 @@ fn warns_about_settings_without_effect() {
     let fields: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
     assert_eq!(fields, ["rules[0].shared_limits.a", "rules[0].routes[0].cost"]);
 }
+
+#[test]
+fn override_with_too_little_indentation_is_not_quoted() {
+    let limit = "{ key: \"header:K\", limit: 5, window: 1h, overrides: { a: 1 } }";
+    for text in [
+        http_rule(&format!("rate_limit: {limit}\ns3cret: 2")),
+        http_rule(&format!("rate_limit: [{limit}]")) + "\ns3cret: { limit: 2 }",
+        http_rule(&format!("shared_limits: {{ a: {limit}, s3cret: exempt }}")),
+    ] {
+        let shown = load_invalid(&text).to_string();
+        assert!(shown.contains("indentation") && !shown.contains("s3cret"), "{text}{shown}");
+    }
+}

@@ -2,18 +2,16 @@
 
 mod secrets;
 
-use std::time::Instant;
-
 use proptest::prelude::*;
 
 use super::*;
 
-const REFERENCE_PAGE: &str = include_str!("../../../docs/reference.md");
+const ALL_KEYS_PAGE: &str = include_str!("../../../docs/internals/all-keys.md");
 
-/// The longest example in the reference, which shows every supported key.
+/// The example that shows every supported key.
 pub(super) fn reference_example() -> String {
     let blocks =
-        REFERENCE_PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
+        ALL_KEYS_PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
     blocks.max_by_key(|block| block.len()).unwrap().to_owned() + "\n"
 }
 
@@ -26,7 +24,7 @@ fn assert_no_panic(text: &str) {
 
 #[test]
 fn rejects_huge_and_deeply_nested_files_quickly() {
-    let start = Instant::now();
+    let start = thread_cpu_time();
     for text in [
         "[".repeat(1 << 20),
         "{a: ".repeat(1 << 18),
@@ -52,7 +50,16 @@ fn rejects_huge_and_deeply_nested_files_quickly() {
         load_invalid(&text);
     }
     // This allows for slow hosts and debug builds. Without the bounds, loading takes minutes.
-    assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+    let used = thread_cpu_time() - start;
+    assert!(used < Duration::from_secs(60), "{used:?}");
+}
+
+/// Unlike the elapsed time, this does not depend on the host's load.
+fn thread_cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    // User and system time are the 12th and 13th fields after the name, in ticks of 10 ms.
+    let fields = stat.rsplit_once(')').unwrap().1.split_whitespace().skip(11).take(2);
+    Duration::from_millis(fields.map(|ticks| 10 * ticks.parse::<u64>().unwrap()).sum())
 }
 
 proptest! {

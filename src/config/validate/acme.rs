@@ -1,5 +1,6 @@
 //! Validation of `tls.acme` across all rules: prerequisites, and conflicts between rules.
 
+mod dns;
 mod issuer;
 
 use std::collections::{HashMap, HashSet};
@@ -27,7 +28,8 @@ pub(super) fn plan(
     state_dir: Option<PathBuf>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AcmePlan {
-    let mut plan = AcmePlan { state_dir, ..AcmePlan::default() };
+    let dns_hooks = dns::hooks(file, diagnostics);
+    let mut plan = AcmePlan { state_dir, dns_hooks, ..AcmePlan::default() };
     let listeners = Listeners::new(rules);
     let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
     let mut rule_by_name: HashMap<&str, usize> = HashMap::new();
@@ -40,7 +42,13 @@ pub(super) fn plan(
             check_prerequisites(file, &field, diagnostics);
         }
         plan.rules.insert(rule.name.clone(), Vec::new());
-        let Some(issuer) = issuer::plan(acme, &listeners, &field, diagnostics) else { continue };
+        let dns = acme
+            .dns
+            .as_ref()
+            .and_then(|dns| dns::plan(dns, file, &plan.dns_hooks, &field, diagnostics));
+        let Some(issuer) = issuer::plan(acme, dns, &listeners, &field, diagnostics) else {
+            continue;
+        };
         let issuer = Arc::new(issuer);
         let account = accounts.entry(issuer.directory.clone());
         let (first, account) = account.or_insert_with(|| (*index, Arc::clone(&issuer)));
@@ -76,7 +84,9 @@ pub(super) fn plan(
 fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'_>) {
     if !super::state_dir::is_set(file, diagnostics) {
         let message = "requires `state_dir`, where the node stores its account and certificates";
-        diagnostics.error(field, message, "add `state_dir: /var/lib/tidegate` at the top level");
+        let hint = "add `state_dir: /var/lib/tidegate` at the top level; if this file holds shared \
+                    rules, validate it with `tidegate apply --dry-run` instead";
+        diagnostics.error(field, message, hint);
     }
     // The `cluster` section of a bundle is implied. Each node checks its own keys.
     let cluster = file.cluster.as_ref().filter(|_| diagnostics.positions.has("cluster"));
@@ -138,7 +148,7 @@ fn check_name(name: &str, issuer: &IssuerPlan, field: &str, diagnostics: &mut Di
         let message = format!("the wildcard {} requires the dns-01 challenge", quote(name));
         let hint = match issuer.dns {
             Some(_) => "add `dns-01` to `challenges`",
-            None => "add `dns:` with a server that accepts dynamic updates, or list each name",
+            None => "add `dns:` with a `hook` or a `server`, or list each name",
         };
         diagnostics.error(field, message, hint);
     }

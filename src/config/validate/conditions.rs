@@ -23,11 +23,10 @@ pub(super) fn plan(config: &file::Match) -> Vec<Condition> {
             _ if subject == Subject::Header => return None,
             _ => ValueTest::OneOf(values.exact()?),
         };
-        let name = match subject {
-            Subject::Header => name.to_ascii_lowercase(),
-            Subject::Query => name.clone(),
-        };
-        Some(Condition { subject, name, test })
+        Some(match subject {
+            Subject::Header => Condition::header(name, test),
+            Subject::Query => Condition { subject, name: name.clone(), test },
+        })
     };
     entries(config).filter_map(condition).collect()
 }

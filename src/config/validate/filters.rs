@@ -5,6 +5,7 @@ mod cache;
 mod client_cert;
 mod cors;
 mod rewrites;
+mod shadowing;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -61,10 +62,11 @@ pub(super) fn plans(
         }
         let is_cached = routes.iter().chain([&base]).any(|settings| settings.cache.is_some());
         let cache_size = is_cached.then_some(cache.max_size);
-        plans.insert(
-            plan.name.clone(),
-            RuleFilterSettings { rule: base, routes, cache_size, shared_limits },
-        );
+        let settings = RuleFilterSettings { rule: base, routes, cache_size, shared_limits };
+        if let Some(http) = &plan.http {
+            shadowing::check(http, &settings, context, diagnostics);
+        }
+        plans.insert(plan.name.clone(), settings);
     }
     plans
 }

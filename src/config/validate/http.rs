@@ -70,6 +70,7 @@ pub(super) fn plan(
         rewrite_prefix: rule.rewrite_prefix.clone(),
         routes: Vec::new(),
     };
+    let pool_defaults = PoolPlan { backends: Vec::new(), ..pool.clone() };
     let names = name_routes(&rule.routes, context.path, diagnostics);
     let mut routes: Vec<RoutePlan> = Vec::with_capacity(rule.routes.len());
     conditions::check(context, diagnostics);
@@ -80,7 +81,7 @@ pub(super) fn plan(
         let path = format!("{}.routes[{i}]", context.path);
         let qualified_name = full_name(context.name, &name);
         let context = RuleContext { name: &qualified_name, path: &path, ..context };
-        let base = RuleDefaults { pool, tls, rule: &rule_plan };
+        let base = RuleDefaults { pool: &pool_defaults, tls, rule: &rule_plan };
         let route = route::plan(config, name, &base, context, diagnostics);
         if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
@@ -91,7 +92,11 @@ pub(super) fn plan(
         let is_complete =
             !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
         if is_complete && let Err(error) = HttpRule::validate_route(&route) {
-            diagnostics.error(&path, error.to_string(), "see docs/routing.md for the syntax");
+            diagnostics.error(
+                &path,
+                error.to_string(),
+                "see docs/reference/routes.md for the syntax",
+            );
         }
         let limit_count = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
         if limit_count > MAX_REQUEST_LIMITS {
@@ -155,6 +160,7 @@ fn has_valid_match(path: &str, diagnostics: &Diagnostics<'_>) -> bool {
 
 /// The settings that routes inherit from their rule.
 struct RuleDefaults<'a> {
+    /// The rule's pool, without its backends.
     pool: &'a PoolPlan,
     tls: &'a DefaultTls,
     /// The rule's plan, without its routes.

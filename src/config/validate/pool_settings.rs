@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use super::{Diagnostics, backends, originate};
 use crate::base::RuleName;
 use crate::config::file::{self, CheckType, File, HealthCheck, Items};
-use crate::health::BackupPolicy;
+use crate::health::{BackupPolicy, CheckKind};
+use crate::net::tls::TlsMode;
 use crate::proxy::RulePlan;
 use crate::upstream::{CheckTls, PoolPlan, PoolSettings};
 
@@ -22,6 +23,7 @@ pub(super) fn plans(
         let path = format!("rules[{i}]");
         let base = inherit(rule.into(), &PoolSettings::default(), &path, diagnostics);
         let settings = for_pool(&plan.pool, rule.backends.as_ref(), &base, &path, diagnostics);
+        warn_about_plaintext_check(plan, &settings, &path, diagnostics);
         plans.insert(plan.pool.rule.clone(), settings);
         // The plan also omits rejected routes and groups, so the orders agree.
         let routes = rule.routes.iter().enumerate();
@@ -110,6 +112,32 @@ fn for_pool(
         diagnostics.warn(&field("port"), message, hint);
     }
     PoolSettings { check_ports, ..base.clone() }
+}
+
+/// Warns if a check speaks plaintext to a port on which a passthrough rule's backend expects TLS.
+fn warn_about_plaintext_check(
+    rule: &RulePlan,
+    settings: &PoolSettings,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let check = &rule.pool.check;
+    let sends_request = matches!(
+        check.kind,
+        Some(CheckKind::Http { .. } | CheckKind::Grpc { .. } | CheckKind::Redis { .. })
+    );
+    if sends_request
+        && rule.tls.as_ref().is_some_and(|tls| matches!(tls.mode, TlsMode::Passthrough))
+        && !diagnostics.positions.has(&format!("{path}.health_check.tls"))
+        && rule.pool.backends.iter().any(|backend| {
+            let port = settings.check_ports.get(&backend.address).copied().or(check.port);
+            port.map_or(backend.tls.is_none(), |port| port == backend.address.port)
+        })
+    {
+        let message = "the check uses plaintext, but the backends of a passthrough rule expect TLS";
+        let hint = "set `health_check.tls`, or a `port` that serves plaintext";
+        diagnostics.warn(&format!("{path}.health_check.type"), message, hint);
+    }
 }
 
 /// Warns about `backup_policy: first` if none of `pools` can have a backup.

@@ -56,13 +56,27 @@ pub(super) fn shared_limits(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<SharedLimit> {
     let mut shared = Vec::new();
+    let has_overrides =
+        context.rule.shared_limits.values().flatten().any(|limit| !limit.overrides.is_empty());
     for (name, limit) in &context.rule.shared_limits {
         let Some(limit) = limit else { continue };
         let key = format!("shared_limits.{name}");
         let routes = context.rule.routes.iter().flatten();
         if routes.flat_map(|route| route.use_limits.iter().flatten()).all(|used| used != name) {
-            let hint = format!("add `use_limits: [{name}]` to a route, or remove the limit");
-            diagnostics.warn(&context.field(&key), "has no effect, because no route uses it", hint);
+            if has_overrides && limit.key == LimitKey::Client {
+                // The name may be the API key of a wrongly indented override.
+                let message = "a limit has no effect, because no route uses it";
+                let hint =
+                    "check the indentation under `overrides:`, or add `use_limits` to a route";
+                diagnostics.warn(&context.field("shared_limits"), message, hint);
+            } else {
+                let hint = format!("add `use_limits: [{name}]` to a route, or remove the limit");
+                diagnostics.warn(
+                    &context.field(&key),
+                    "has no effect, because no route uses it",
+                    hint,
+                );
+            }
         }
         let overrides = limit_overrides(limit, &context.field(&key), diagnostics);
         if let Some(mut plan) = limits::request_limit(limit, &key, context, diagnostics) {

@@ -1,7 +1,5 @@
 //! Validates rule names and assembles each rule's plan.
 
-mod shadowing;
-
 use std::collections::HashMap;
 use std::iter;
 
@@ -102,7 +100,6 @@ fn plan(
     http::apply_sticky_policy(http.as_ref().and(rule.sticky.as_ref()), &mut pool);
     if let Some(http) = &http {
         check_auto_protocol(&pool, http, context, diagnostics);
-        shadowing::check(http, context, diagnostics);
     }
     // An HTTP rule limits requests, so its limits are in the HTTP plan.
     let rate_limit = match &http {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::job::{Job, superseded};
 use super::state::Session;
-use crate::acme::{Ca, Failure, FailureKind, Record, Registration, back_off};
+use crate::acme::{Ca, Failure, FailureKind, Record, RecordKey, Registration, back_off};
 use crate::base::time;
 
 /// An account that the CA rejects within this time of its registration is replaced only after a
@@ -42,6 +42,7 @@ impl Job<'_> {
                 && (&session.issuer.ca, &session.issuer.email) == (&issuer.ca, &issuer.email)
         };
         if let Some(session) = cached.filter(is_current) {
+            Box::pin(session.ca.refresh()).await?;
             return Ok(session);
         }
         let ca = Box::pin(Ca::open(issuer, &acme.deps.resolver, &registration.account)).await?;
@@ -87,16 +88,10 @@ impl Job<'_> {
 
     /// Changes the account's record, unless the account at `url` has already been replaced.
     async fn edit_account(&self, url: &str, edit: impl FnOnce(&mut Record)) {
-        let (acme, id) = (&self.context.acme, self.account_id());
-        {
-            let mut state = acme.state.lock();
-            let record = state.replica.get(id).map(|entry| &entry.record);
-            let is_current =
-                |r: &&Record| r.registration.as_ref().is_some_and(|r| r.account.url == url);
-            let Some(record) = record.filter(is_current) else { return };
-            let edited = record.edited(acme.writer, time::unix_ms(), edit);
-            acme.merge_into(&mut state, edited);
+        let (acme, key) = (&self.context.acme, RecordKey::account(&self.managed.issuer.directory));
+        let is_current = |r: &Record| r.registration.as_ref().is_some_and(|r| r.account.url == url);
+        if acme.edit(&mut acme.state.lock(), &key, is_current, edit).is_some() {
+            self.context.push(key.id()).await;
         }
-        self.context.push(id).await;
     }
 }

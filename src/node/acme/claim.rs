@@ -1,64 +1,122 @@
 //! Makes sure that no peer runs a task before this node starts it.
 
+use std::time::Duration;
+
 use rand::RngExt as _;
 
 use super::context::Context;
-use super::job::Job;
+use super::job::{Job, superseded};
+use super::state::State;
 use crate::acme::message::{Request, Response};
-use crate::acme::{Entry, Failure, FailureKind, RecordId, Task};
+use crate::acme::{CLOCK_TOLERANCE_MS, Entry, Failure, FailureKind, Queue, RecordId, Task};
 use crate::base::time;
 
 /// The range of the pause between two tasks of one record. The randomness separates nodes whose
 /// claims have collided.
 const PAUSE_MS: std::ops::Range<u64> = 300..1000;
+/// Maximum pause for a backoff that has not ended on a peer.
+const MAX_PEER_PAUSE_MS: u64 = 60_000;
+/// Interval between checks that a running task is still wanted.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Marks a record as running on this node until it is dropped.
 pub(super) struct Reservation {
     context: Context,
     id: RecordId,
+    queue: Queue,
+}
+
+/// The right to run a task.
+struct Claim {
+    entry: Entry,
+    /// Whether a peer's clock is behind, or a higher-ranked peer has not started the task.
+    is_disputed: bool,
 }
 
 impl Reservation {
-    pub(super) fn new(context: &Context, id: RecordId) -> Reservation {
-        context.acme.state.lock().running.insert(id);
-        Reservation { context: context.clone(), id }
+    pub(super) fn new(context: &Context, state: &mut State, id: RecordId, queue: Queue) -> Self {
+        state.running.insert(id, queue);
+        Reservation { context: context.clone(), id, queue }
     }
 
     /// Runs the record's due task, unless a peer is responsible for it or has already done it.
     pub(super) async fn run(self) {
         self.context.acme.retry_read(self.id).await;
-        let Some((task, entry)) = self.claim().await else { return };
+        let Some(Claim { entry, is_disputed }) = self.claim().await else { return };
+        if self.queue == Queue::Cleanup {
+            return Box::pin(self.context.remove_leftovers(&entry.record)).await;
+        }
+        let now_ms = time::unix_ms();
+        let next = self.context.acme.state.lock().replica.next_task(self.id, now_ms);
+        let Some((task, _)) = next.filter(|(_, due_ms)| *due_ms <= now_ms) else { return };
         let Some(job) = Job::new(&self.context, &entry) else { return };
         let read_error = self.context.acme.state.lock().unreadable.get(&self.id).cloned();
         if let Some(error) = read_error.filter(|_| !entry.record.has_result()) {
             // The file may contain a valid certificate or account.
             return Box::pin(job.fail(&Failure::new(FailureKind::Local, error))).await;
         }
-        let result = match task {
-            Task::Register => Box::pin(job.register()).await,
-            Task::Order => Box::pin(job.order()).await,
-            Task::CheckRenewal => Box::pin(job.check_renewal()).await,
+        let work = async {
+            match task {
+                Task::Register => Box::pin(job.register()).await,
+                Task::Order | Task::CheckRenewal => Box::pin(job.maintain(task, is_disputed)).await,
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            () = self.cancelled() => Err(superseded()),
+            result = work => result,
         };
         if let Err(failure) = result {
             Box::pin(job.fail(&failure)).await;
+            // A peer that resumes the order of a stopping node needs the same TXT value.
+            if self.context.role().is_candidate() || self.context.members().1.is_empty() {
+                Box::pin(job.remove_txt_values()).await;
+            }
         }
     }
 
-    /// Merges every peer's version of the record, and returns the task if it is still this node's.
-    async fn claim(&self) -> Option<(Task, Entry)> {
+    /// Resolves when the node stops, or the name leaves its configuration.
+    async fn cancelled(&self) {
+        while self.context.role().is_candidate()
+            && self.context.acme.state.lock().is_managed(self.id)
+        {
+            tokio::time::sleep(CANCEL_INTERVAL).await;
+        }
+    }
+
+    /// Merges every peer's version of the record. Returns `None` unless it is this node's turn.
+    async fn claim(&self) -> Option<Claim> {
         let (acme, mut candidates, mut is_taken) = (&self.context.acme, Vec::new(), false);
+        let behind_ms = time::unix_ms().saturating_sub(CLOCK_TOLERANCE_MS);
+        // The longest remaining backoff among the peers whose clocks are behind.
+        let mut slower_backoff_ms = None;
         for (peer, response) in self.context.broadcast(&Request::Claim(self.id)).await {
-            let Response::Claim { is_candidate, is_running, record } = response else { continue };
+            let Response::Claim { is_candidate, is_running, record, now_ms, backoff_ms } = response
+            else {
+                continue;
+            };
             acme.merge(record.map(|record| *record));
             candidates.extend(is_candidate.then_some(peer));
             is_taken |= is_running;
+            if now_ms.is_some_and(|now_ms| now_ms < behind_ms) {
+                slower_backoff_ms = slower_backoff_ms.max(Some(backoff_ms));
+            }
         }
-        let (local, now_ms) = (self.context.members().0, time::unix_ms());
-        let state = acme.state.lock();
-        let ((task, due_ms), entry) =
-            (state.replica.next_task(self.id, now_ms)?, state.replica.get(self.id)?);
-        let is_owner = candidates.iter().all(|peer| entry.score(*peer) <= entry.score(local));
-        (is_owner && !is_taken && due_ms <= now_ms).then(|| (task, entry.clone()))
+        let local = self.context.members().0;
+        let mut state = acme.state.lock();
+        if is_taken {
+            state.turns.restart(self.id);
+            return None;
+        }
+        if let Some(backoff_ms @ 1..) = slower_backoff_ms.filter(|_| self.queue != Queue::Cleanup) {
+            state.pause(self.id, backoff_ms.min(MAX_PEER_PAUSE_MS));
+            return None;
+        }
+        let entry = state.replica.get(self.id)?;
+        let ahead = candidates.iter().filter(|peer| entry.rank(**peer) > entry.rank(local)).count();
+        let is_disputed = ahead > 0 || slower_backoff_ms.is_some();
+        (ahead <= state.turns.passed(self.id, time::now()))
+            .then(|| Claim { entry: entry.clone(), is_disputed })
     }
 }
 
@@ -66,7 +124,6 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         let mut state = self.context.acme.state.lock();
         state.running.remove(&self.id);
-        let until_ms = state.paused.entry(self.id).or_default();
-        *until_ms = (*until_ms).max(time::unix_ms() + rand::rng().random_range(PAUSE_MS));
+        state.pause(self.id, rand::rng().random_range(PAUSE_MS));
     }
 }

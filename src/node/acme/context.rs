@@ -15,6 +15,7 @@ use crate::base::{Actor, NodeId, time};
 use crate::cluster::replication::channel;
 use crate::cluster::{MemberView, StartupSync};
 use crate::node::instance::Node;
+use crate::node::shared_config::SharedConfig;
 
 /// How long a node that starts without reaching a peer waits before it orders certificates that the
 /// cluster may already have.
@@ -38,8 +39,8 @@ pub(super) struct Context {
 pub(super) enum Role {
     /// Another process owns `state_dir`, or the node is gone.
     Detached,
-    /// The node is starting, and will run tasks soon.
-    Starting,
+    /// The node is starting or takes part in an apply, and will start tasks soon.
+    Waiting,
     /// The node runs tasks.
     Active,
     /// The node is shutting down, and leaves its tasks to its peers.
@@ -58,7 +59,7 @@ pub(super) enum Reply {
 impl Role {
     /// Whether peers should leave a task to this node if it has the highest score.
     pub(super) fn is_candidate(self) -> bool {
-        matches!(self, Role::Starting | Role::Active)
+        matches!(self, Role::Waiting | Role::Active)
     }
 }
 
@@ -83,12 +84,16 @@ impl Context {
                 && (cluster.members().len() > 1 || has_account());
             time::now() >= node.started + if is_synced { START_DELAY } else { ISOLATED_START_DELAY }
         });
+        // The CA may validate through any node, and until the commit, some nodes lack the new
+        // listeners. The revision may also be rolled back.
+        let is_on_probation =
+            node.shared_config.as_ref().is_some_and(SharedConfig::is_on_probation);
         if *node.draining.borrow() {
             Role::Stopping
-        } else if has_waited && node.serving.load(Relaxed) {
+        } else if has_waited && !is_on_probation && node.serving.load(Relaxed) {
             Role::Active
         } else {
-            Role::Starting
+            Role::Waiting
         }
     }
 

@@ -4,10 +4,8 @@ use parking_lot::Mutex;
 
 use super::context::{Context, Role};
 use crate::acme::{
-    Entry, Failure, FailureKind, Journal, Managed, PendingOrder, Record, RecordId, RecordKey,
-    Version,
+    Entry, Failure, FailureKind, Managed, Record, RecordId, RecordKey, TxtValue, Version,
 };
-use crate::base::time;
 
 /// A task that this node has claimed.
 pub(super) struct Job<'a> {
@@ -18,22 +16,30 @@ pub(super) struct Job<'a> {
     /// The version that this job last read or wrote. A higher one means that another node has taken
     /// over.
     version: Mutex<Version>,
+    /// The TXT values that this job has added and not yet removed.
+    pub(super) added: Mutex<Vec<TxtValue>>,
 }
 
 impl<'a> Job<'a> {
     /// Returns `None` unless this node manages `entry`.
     pub(super) fn new(context: &'a Context, entry: &'a Entry) -> Option<Job<'a>> {
         let version = Mutex::new(entry.record.version());
-        Some(Job { context, entry, managed: entry.managed.as_ref()?, version })
+        Some(Job {
+            context,
+            entry,
+            managed: entry.managed.as_ref()?,
+            version,
+            added: Mutex::default(),
+        })
     }
 
     /// Changes the record on disk and on every live node.
     pub(super) async fn commit(&self, edit: impl FnOnce(&mut Record)) -> Result<(), Failure> {
         let acme = &self.context.acme;
         self.write(edit)?;
-        tokio::join!(acme.flush(), self.context.push(self.id()));
+        self.context.share(self.id()).await;
         let state = acme.state.lock();
-        if state.replica.get(self.id()).map(|e| e.record.version()) != Some(*self.version.lock()) {
+        if !state.replica.get(self.id()).is_some_and(|entry| self.is_current(&entry.record)) {
             return Err(superseded());
         }
         match state.store_error.as_ref().filter(|_| state.unsaved.contains(&self.id())) {
@@ -46,33 +52,22 @@ impl<'a> Job<'a> {
     /// or if the disk fails.
     pub(super) async fn publish_result(&self, edit: impl FnOnce(&mut Record)) {
         let acme = &self.context.acme;
-        {
-            let mut state = acme.state.lock();
-            let current = state.replica.get(self.id()).map_or(&self.entry.record, |e| &e.record);
-            let edited = current.edited(acme.writer, time::unix_ms(), edit);
-            acme.merge_into(&mut state, edited);
-        }
-        let owns_state_dir = self.context.role() != Role::Detached;
-        let flush = async {
-            if owns_state_dir {
-                acme.flush().await;
-            }
-        };
-        tokio::join!(flush, self.context.push(self.id()));
+        acme.edit(&mut acme.state.lock(), &self.entry.record.key, |_| true, edit);
+        self.context.share(self.id()).await;
     }
 
     /// Changes the record in memory, unless the job has been superseded.
     pub(super) fn write(&self, edit: impl FnOnce(&mut Record)) -> Result<(), Failure> {
         let (acme, role) = (&self.context.acme, self.context.role());
-        let (mut state, mut version) = (acme.state.lock(), self.version.lock());
-        let current = state.replica.get(self.id()).filter(|entry| {
-            role != Role::Detached && entry.managed.is_some() && entry.record.version() == *version
-        });
-        let edited =
-            current.ok_or_else(superseded)?.record.edited(acme.writer, time::unix_ms(), edit);
-        *version = edited.version();
-        acme.merge_into(&mut state, edited);
+        let is_allowed = |record: &Record| role != Role::Detached && self.is_current(record);
+        let version = acme.edit(&mut acme.state.lock(), &self.entry.record.key, is_allowed, edit);
+        *self.version.lock() = version.ok_or_else(superseded)?;
         Ok(())
+    }
+
+    /// Whether `record` is the version that this job last read or wrote.
+    pub(super) fn is_current(&self, record: &Record) -> bool {
+        record.version() == *self.version.lock()
     }
 
     pub(super) fn id(&self) -> RecordId {
@@ -87,12 +82,6 @@ impl<'a> Job<'a> {
     pub(super) fn subject(&self) -> &str {
         let key = &self.entry.record.key;
         key.name.as_deref().unwrap_or(&key.directory)
-    }
-}
-
-impl Journal for Job<'_> {
-    async fn save(&self, order: Option<PendingOrder>) -> Result<(), Failure> {
-        self.commit(|record| record.order = order).await
     }
 }
 

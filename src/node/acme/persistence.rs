@@ -5,18 +5,24 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::state::Acme;
-use crate::acme::{AcmePlan, RecordId, RecordKey, Store};
+use crate::acme::{AcmePlan, DnsProvider, RecordId, RecordKey, Store};
 use crate::base::time;
 
 impl Acme {
     /// Manages the names of `plan`. On return, each has a stored or a self-signed certificate.
     pub(in crate::node) async fn configure(self: &Arc<Self>, plan: &AcmePlan) {
-        if let Some(state_dir) = plan.state_dir.as_ref().filter(|_| !plan.names.is_empty()) {
+        let is_used = !plan.names.is_empty() || !plan.dns_hooks.is_empty();
+        if let Some(state_dir) = plan.state_dir.as_ref().filter(|_| is_used) {
             self.store.get_or_init(|| Store::new(state_dir));
         }
         let added = {
             let mut state = self.state.lock();
             let added = state.replica.configure(plan, time::unix_ms());
+            let hooks = plan.dns_hooks.clone().into_iter();
+            let hooks = hooks.map(|(name, program)| DnsProvider::Hook { name, program });
+            let issuers = plan.rules.values().filter_map(|names| plan.names.get(names.first()?));
+            let used = issuers.filter_map(|issuer| Some(issuer.dns.as_ref()?.provider.clone()));
+            state.dns_providers.extend(hooks.chain(used).map(|provider| (provider.id(), provider)));
             // A name must not be ordered before its stored certificate has been read.
             state.is_loaded = added.is_empty();
             state.peers.invalidate();
@@ -29,6 +35,14 @@ impl Acme {
         self.wake.notify_one();
     }
 
+    /// The managed names for which a certificate has been issued, or those for which none has.
+    pub(in crate::node) fn names(&self, is_issued: bool) -> Vec<String> {
+        let state = self.state.lock();
+        let records = state.replica.managed().map(|(_, entry)| &entry.record);
+        let matching = records.filter(|record| record.certificate.is_some() == is_issued);
+        matching.filter_map(|record| Some(record.key.name.as_deref()?.to_owned())).collect()
+    }
+
     /// Stops serving the names that `plan` lacks. Call it once no rule lists them any more.
     pub(in crate::node) fn release_removed_names(&self, plan: &AcmePlan) {
         self.deps.served.retain(|name| plan.names.contains_key(name));
@@ -36,11 +50,21 @@ impl Acme {
 
     /// Reads all managed records again, to see the last changes of a previous process.
     pub(super) async fn reload(self: &Arc<Self>) {
-        let keys: Vec<_> = {
-            let state = self.state.lock();
-            state.replica.managed().map(|(_, entry)| entry.record.key.clone()).collect()
-        };
-        self.load(keys).await;
+        self.load(self.managed_keys()).await;
+    }
+
+    /// Reads the records of removed names for which a previous process has left TXT values.
+    pub(super) async fn load_leftovers(self: &Arc<Self>) {
+        let has_provider = !self.state.lock().dns_providers.is_empty();
+        let Some(store) = self.store.get().filter(|_| has_provider).cloned() else { return };
+        let known = self.managed_keys();
+        self.merge(
+            spawn_blocking(move || store.load_with_txt_values(&known)).await.unwrap_or_default(),
+        );
+    }
+
+    fn managed_keys(&self) -> Vec<RecordKey> {
+        self.state.lock().replica.managed().map(|(_, entry)| entry.record.key.clone()).collect()
     }
 
     /// Reads the record `id` again if that has failed before.
@@ -61,6 +85,31 @@ impl Acme {
         let _ = spawn_blocking(move || acme.write_unsaved()).await;
     }
 
+    /// Stores the changed and the deleted records, and returns the error if one cannot be written.
+    pub(in crate::node) async fn save(self: &Arc<Self>) -> Result<(), String> {
+        self.find_lost_files().await;
+        self.flush().await;
+        self.state.lock().store_error.clone().map_or(Ok(()), Err)
+    }
+
+    /// Marks the accounts and certificates whose files have been deleted as unsaved.
+    pub(super) async fn find_lost_files(self: &Arc<Self>) {
+        let acme = Arc::clone(self);
+        let find = move || {
+            let Some(store) = acme.store.get() else { return };
+            let files: Vec<_> = {
+                let state = acme.state.lock();
+                let records = state.replica.managed().filter(|(_, e)| e.record.has_result());
+                let records = records.chain(state.replica.spares());
+                records.map(|(id, entry)| (id, store.path(&entry.record.key))).collect()
+            };
+            for (id, _) in files.iter().filter(|(_, file)| matches!(file.try_exists(), Ok(false))) {
+                acme.state.lock().unsaved.insert(*id);
+            }
+        };
+        let _ = spawn_blocking(find).await;
+    }
+
     /// Deletes the expired certificates of removed names.
     pub(super) async fn prune(self: &Arc<Self>) {
         let acme = Arc::clone(self);
@@ -68,10 +117,11 @@ impl Acme {
             let (_writing, Some(store)) = (acme.write_lock.lock(), acme.store.get()) else {
                 return;
             };
-            let is_managed = |key: &RecordKey| {
-                acme.state.lock().replica.get(key.id()).is_some_and(|entry| entry.managed.is_some())
+            let is_in_use = |key: &RecordKey| {
+                let replica = &acme.state.lock().replica;
+                replica.get(key.id()).is_some_and(|e| e.managed.is_some() || replica.is_spare(e))
             };
-            store.prune(is_managed, time::unix_ms());
+            store.prune(is_in_use, time::unix_ms());
         };
         let _ = spawn_blocking(prune).await;
     }
@@ -97,8 +147,7 @@ impl Acme {
                 error.raw_os_error().map(|_| format!("cannot read {}: {error}", file.display()));
             None
         });
-        let needs_interim = stored.as_ref().is_none_or(|record| record.certificate.is_none());
-        let interim = needs_interim.then(|| store.load_from_other_directory(key)).flatten();
+        let others = store.load_from_other_directories(key).into_iter().flatten();
         let stored_version = stored.as_ref().map(|record| record.version()).unwrap_or_default();
 
         let mut state = self.state.lock();
@@ -107,16 +156,18 @@ impl Acme {
         if let Some(record) = stored {
             self.merge_into(&mut state, record);
         }
-        if let Some(interim) = &interim {
-            state.replica.offer_interim(id, interim, time::unix_ms());
+        for other in others.filter(|record| record.certificate.is_some()) {
+            // An unusable spare certificate is as harmless as a missing one.
+            let _ = state.replica.merge(other);
         }
+        state.replica.check_after_return(key);
         // A peer may have sent a newer record before this node's configuration had the name.
         if state.replica.get(id).is_some_and(|entry| entry.record.version() > stored_version) {
             state.unsaved.insert(id);
         } else {
             state.unsaved.remove(&id);
         }
-        self.install(&state, id);
+        self.install(&state, key);
     }
 
     fn write_unsaved(&self) {

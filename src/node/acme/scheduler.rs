@@ -1,6 +1,6 @@
 //! Starts the due tasks that belong to this node, and keeps the disk and the peers up to date.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
@@ -8,11 +8,11 @@ use tokio::time::sleep;
 
 use super::claim::Reservation;
 use super::context::{Context, Role, actor};
-use crate::acme::{RecordId, RecordKey};
+use crate::acme::{Queue, RecordId, RecordKey};
 use crate::base::{Actor, NodeId, time};
 use crate::cluster::MemberView;
 
-/// Maximum number of concurrent tasks on one node.
+/// Maximum number of concurrent tasks of each queue on one node.
 const MAX_JOBS: usize = 8;
 /// Maximum number of concurrent comparisons with peers.
 const MAX_COMPARISONS: usize = 8;
@@ -24,6 +24,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between rounds on a node without names, which only expires its peers' records.
 const UNUSED_INTERVAL: Duration = Duration::from_secs(3600);
+/// Interval between checks that the stored records still exist.
+const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between deletions of expired files.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Delay of the first deletion, which keeps it out of the way of the startup.
@@ -33,12 +35,13 @@ const FIRST_PRUNE_DELAY: Duration = Duration::from_secs(600);
 struct Scheduler {
     context: Context,
     jobs: JoinSet<()>,
-    /// At most one flush or deletion.
+    /// At most one flush, deletion or check.
     disk: JoinSet<()>,
     pushes: JoinSet<()>,
     comparisons: JoinSet<Actor>,
     comparing: HashSet<Actor>,
     prune_at: Instant,
+    loss_check_at: Instant,
 }
 
 /// Runs until it is cancelled.
@@ -51,6 +54,7 @@ pub(super) async fn run(context: Context) {
         comparisons: JoinSet::new(),
         comparing: HashSet::new(),
         prune_at: time::now() + FIRST_PRUNE_DELAY,
+        loss_check_at: time::now() + LOSS_CHECK_INTERVAL,
     };
     loop {
         let started = time::now();
@@ -73,17 +77,22 @@ impl Scheduler {
     fn run_round(&mut self) -> Duration {
         self.reap();
         let (role, now_ms) = (self.context.role(), time::unix_ms());
-        let (agenda, has_names) = {
+        let (agenda, has_work) = {
             let mut state = self.context.acme.state.lock();
             self.context.acme.expire(&mut state, now_ms);
-            let agenda = state.is_loaded.then(|| state.replica.agenda(now_ms));
-            (agenda, state.replica.managed().next().is_some())
+            let leftovers = state.leftovers(now_ms);
+            let has_work = state.replica.managed().next().is_some() || !state.cleanups.is_empty();
+            let mut agenda = state.is_loaded.then(|| state.replica.agenda(now_ms));
+            if let Some(agenda) = &mut agenda {
+                agenda.due.extend(leftovers.into_iter().map(|id| (id, Queue::Cleanup)));
+            }
+            (agenda, has_work)
         };
-        if !role.is_candidate() {
-            // A peer or the next process resumes the orders.
+        if role == Role::Detached {
+            // The next process resumes the orders.
             self.jobs.abort_all();
         }
-        if !has_names {
+        if !has_work {
             return UNUSED_INTERVAL;
         }
         let Some(agenda) = agenda.filter(|_| role != Role::Detached) else { return BUSY_INTERVAL };
@@ -121,6 +130,9 @@ impl Scheduler {
         } else if time::now() >= self.prune_at {
             self.prune_at = time::now() + PRUNE_INTERVAL;
             self.disk.spawn(async move { acme.prune().await });
+        } else if time::now() >= self.loss_check_at {
+            self.loss_check_at = time::now() + LOSS_CHECK_INTERVAL;
+            self.disk.spawn(async move { acme.find_lost_files().await });
         }
     }
 
@@ -146,24 +158,34 @@ impl Scheduler {
         }
     }
 
-    /// Starts the tasks for which this node seems to have the highest score. Each job confirms that
-    /// with the peers.
-    fn start_jobs(&mut self, due: &[RecordId], local: NodeId, peers: &[MemberView]) {
-        let (state, now) = (self.context.acme.state.lock(), time::now());
-        let is_startable = |id: &RecordId| {
-            let Some(entry) = state.replica.get(*id) else { return false };
+    /// Starts the tasks for which it seems to be this node's turn. Each job confirms that with the
+    /// peers.
+    fn start_jobs(&mut self, due: &[(RecordId, Queue)], local: NodeId, peers: &[MemberView]) {
+        let (mut guard, now) = (self.context.acme.state.lock(), time::now());
+        let state = &mut *guard;
+        let versions =
+            due.iter().filter_map(|(id, _)| Some((*id, state.replica.get(*id)?.record.version())));
+        state.turns.update(versions, now);
+        let (mut used, mut reservations) = (HashMap::<Queue, usize>::new(), Vec::new());
+        state.running.values().for_each(|queue| *used.entry(*queue).or_default() += 1);
+        for &(id, queue) in due {
+            let used = used.entry(queue).or_default();
+            let Some(entry) = state.replica.get(id).filter(|_| *used < MAX_JOBS) else { continue };
             let account = RecordKey::account(&entry.record.key.directory).id();
-            let mut candidates =
-                peers.iter().filter(|p| state.peers.is_candidate(actor(p), *id, now));
-            !state.running.contains(id)
-                && ![*id, account].iter().any(|id| state.paused.contains_key(id))
-                && candidates.all(|peer| entry.score(peer.node_id) <= entry.score(local))
-        };
-        let free = MAX_JOBS.saturating_sub(self.jobs.len());
-        let startable: Vec<_> = due.iter().copied().filter(is_startable).take(free).collect();
-        drop(state);
-        for id in startable {
-            self.jobs.spawn(Reservation::new(&self.context, id).run());
+            let candidates = peers.iter().filter(|p| state.peers.is_candidate(actor(p), id, now));
+            let mut ahead = candidates.filter(|peer| entry.rank(peer.node_id) > entry.rank(local));
+            if !state.paused.contains_key(&id)
+                && !state.paused_queues.contains_key(&(account, queue))
+                && ahead.nth(state.turns.passed(id, now)).is_none()
+                && !state.is_busy(id)
+            {
+                *used += 1;
+                reservations.push(Reservation::new(&self.context, state, id, queue));
+            }
+        }
+        drop(guard);
+        for reservation in reservations {
+            self.jobs.spawn(reservation.run());
         }
     }
 }

@@ -52,6 +52,7 @@ impl Node {
             if is_successor {
                 context.acme.reload().await;
             }
+            context.acme.load_leftovers().await;
             scheduler::run(context).await;
         };
         self.tasks.lock().push(spawn_supervised("ACME", maintaining));

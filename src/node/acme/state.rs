@@ -3,15 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
 
 use crate::acme::{
-    Ca, CertificateError, CertificateStatus, ChallengeKind, FailureKind, FailureStatus, IssuerPlan,
-    OrderCounts, PeerTable, Record, RecordId, RecordKey, Replica, SelfSigner, Store,
-    challenge_server_name,
+    Ca, CertificateError, CertificateStatus, ChallengeKind, DnsProvider, FailureKind,
+    FailureStatus, IssuerPlan, OrderCounts, PeerTable, Queue, Record, RecordId, RecordKey, Replica,
+    SelfSigner, Store, Turns, Version, challenge_server_name,
 };
 use crate::base::events::EventSink;
 use crate::base::{NodeName, time};
@@ -72,10 +73,21 @@ pub(super) struct State {
     /// Records that an operator has changed, and that peers have not been sent yet.
     pub(super) unsent: HashSet<RecordId>,
     /// Records for which this process is running a task.
-    pub(super) running: HashSet<RecordId>,
-    /// Records for which no task starts before the given Unix time in milliseconds. An account's
-    /// entry applies to its whole directory.
-    pub(super) paused: HashMap<RecordId, u64>,
+    pub(super) running: HashMap<RecordId, Queue>,
+    pub(super) turns: Turns,
+    /// Records for which no task starts before the given time, unless they change.
+    pub(super) paused: HashMap<RecordId, Instant>,
+    /// The end of the pause of each account's queues.
+    pub(super) paused_queues: HashMap<(RecordId, Queue), Instant>,
+    /// Whether this node disagreed with the CA about the time when it last obtained a certificate.
+    pub(super) had_wrong_clock: bool,
+    /// Every DNS provider that this process has been configured with, by ID. A TXT value must be
+    /// removed even if its name or its provider no longer is.
+    pub(super) dns_providers: HashMap<String, DnsProvider>,
+    /// Serializes the calls of each DNS hook.
+    pub(super) hook_locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
+    /// The number of failed removals of a record's TXT values, and the time of the next attempt.
+    pub(super) cleanups: HashMap<RecordId, (u32, Instant)>,
     /// The connected account of each directory.
     pub(super) sessions: HashMap<String, Session>,
     challenges: HashMap<RecordId, ServedChallenge>,
@@ -92,6 +104,24 @@ pub(super) struct Session {
 enum ServedChallenge {
     Http { token: String, key_authorization: String },
     TlsAlpn { server_name: String, certificate: Arc<CertifiedKey> },
+}
+
+impl State {
+    /// Whether this process is running a task that excludes a task for `id`.
+    pub(super) fn is_busy(&self, id: RecordId) -> bool {
+        let conflicting = self.replica.get(id).and_then(|entry| entry.conflicting_record());
+        conflicting.into_iter().chain([id]).any(|id| self.running.contains_key(&id))
+    }
+
+    pub(super) fn is_managed(&self, id: RecordId) -> bool {
+        self.replica.get(id).is_some_and(|entry| entry.managed.is_some())
+    }
+
+    /// Starts no task for `id` for at least `millis`, or until the record changes.
+    pub(super) fn pause(&mut self, id: RecordId, millis: u64) {
+        let until = time::now() + Duration::from_millis(millis);
+        self.paused.entry(id).and_modify(|known| *known = until.max(*known)).or_insert(until);
+    }
 }
 
 impl Acme {
@@ -111,10 +141,9 @@ impl Acme {
 
     /// The status of each name, sorted by name.
     pub(in crate::node) fn statuses(&self) -> Vec<CertificateStatus> {
-        let state = self.state.lock();
-        let mut statuses = state.replica.statuses();
+        let (state, now_ms) = (self.state.lock(), time::unix_ms());
+        let mut statuses = state.replica.statuses(now_ms);
         let Some(message) = &state.store_error else { return statuses };
-        let now_ms = time::unix_ms();
         for status in statuses.iter_mut().filter(|status| status.failure.is_none()) {
             let id = RecordKey::certificate(&status.directory, &status.name).id();
             status.failure = state.unsaved.contains(&id).then(|| FailureStatus {
@@ -149,22 +178,40 @@ impl Acme {
         let is_progressing = certificate.order.is_some() && certificate.backoff.is_none();
         let records = failed_account.into_iter().chain((!is_progressing).then_some(certificate));
         let records: Vec<_> = records.collect();
-        let mut backoffs = records.iter().filter_map(|record| record.backoff.as_ref());
-        if let Some(backoff) = backoffs.find(|b| b.not_before_ms > now_ms.max(b.at_ms)) {
-            let (until_ms, message) = (backoff.not_before_ms, backoff.message.clone());
-            return Err(RenewError::RateLimited { until_ms, message });
+        for entry in records.iter().filter_map(|record| state.replica.get(record.key.id())) {
+            let until_ms = entry.backoff(now_ms).map_or(0, |backoff| backoff.not_before_ms);
+            if let Some(failure) = entry.failure(now_ms).filter(|_| until_ms > now_ms) {
+                return Err(RenewError::RateLimited { until_ms, message: failure.message });
+            }
         }
+        let request = |record: &mut Record| {
+            record.is_renewal_requested = record.certificate.is_some();
+            record.order.iter_mut().for_each(|order| order.created_ms = 0);
+            record.backoff.iter_mut().for_each(|b| b.retry_at_ms = b.at_ms.min(now_ms));
+        };
         for record in records {
             state.unsent.insert(record.key.id());
-            let edited = record.edited(self.writer, now_ms, |record| {
-                record.is_renewal_requested = record.certificate.is_some();
-                // An order that is too old is replaced.
-                record.order.iter_mut().for_each(|order| order.created_ms = 0);
-                record.backoff.iter_mut().for_each(|backoff| backoff.retry_at_ms = now_ms);
-            });
-            self.merge_into(&mut state, edited);
+            self.edit(&mut state, &record.key, |_| true, request);
         }
         Ok(())
+    }
+
+    /// Makes a local change to a record that satisfies `condition`, and returns the new version.
+    pub(super) fn edit(
+        &self,
+        state: &mut State,
+        key: &RecordKey,
+        condition: impl FnOnce(&Record) -> bool,
+        edit: impl FnOnce(&mut Record),
+    ) -> Option<Version> {
+        let empty = Record::new(key.clone());
+        let current = state.replica.get(key.id()).map_or(&empty, |entry| &entry.record);
+        let edited =
+            condition(current).then(|| current.edited(self.writer, time::unix_ms(), edit))?;
+        let version = edited.version();
+        self.merge_into(state, edited);
+        state.unsaved.insert(key.id());
+        Some(version)
     }
 
     /// Adopts each of `records` that is newer than the known version.
@@ -183,11 +230,10 @@ impl Acme {
             Err(error) => return tracing::error!(name, %error, "ignoring an unusable certificate"),
         }
         let Some(entry) = state.replica.get(id) else { return };
-        if entry.managed.is_some() {
+        state.paused.remove(&id);
+        if entry.managed.is_some() || state.replica.is_spare(entry) {
             state.unsaved.insert(id);
-        }
-        if let (Some(name), Some(loaded)) = (&name, entry.served()) {
-            self.deps.served.install(name, Arc::clone(&loaded.certified_key));
+            self.serve_best(state, &entry.record.key);
         }
         let has_changed = match self.respond_to_challenge(&entry.record) {
             Some(challenge) => {
@@ -202,20 +248,34 @@ impl Acme {
         self.wake.notify_one();
     }
 
-    /// Serves the certificate of the managed record `id`, or else a self-signed one.
-    pub(super) fn install(&self, state: &State, id: RecordId) {
-        let Some(entry) = state.replica.get(id) else { return };
-        let Some(name) = &entry.record.key.name else { return };
-        if let Some(loaded) = entry.served() {
-            self.deps.served.install(name, Arc::clone(&loaded.certified_key));
-        } else if let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name)) {
+    /// Serves the best certificate for the name of `key`, or else a self-signed one.
+    pub(super) fn install(&self, state: &State, key: &RecordKey) {
+        if let Some(name) = &key.name
+            && !self.serve_best(state, key)
+            && let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name))
+        {
             self.deps.served.install_placeholder(name, placeholder);
         }
     }
 
-    /// Forgets the old records of names that this node does not manage.
+    /// Returns false if no CA has issued a certificate for the name of `key`.
+    fn serve_best(&self, state: &State, key: &RecordKey) -> bool {
+        let best = state.replica.best(key, time::unix_ms()).and_then(|e| e.certificate.as_ref());
+        let Some((name, best)) = key.name.as_ref().zip(best) else { return false };
+        self.deps.served.install(name, Arc::clone(&best.certified_key));
+        true
+    }
+
+    /// Ends pauses, replaces expired certificates with spare ones, and forgets the old records of
+    /// names that this node does not manage.
     pub(super) fn expire(&self, state: &mut State, now_ms: u64) {
-        state.paused.retain(|_, until_ms| now_ms < *until_ms);
+        let now = time::now();
+        state.paused.retain(|_, until| now < *until);
+        state.paused_queues.retain(|_, until| now < *until);
+        state.replica.observe(now_ms);
+        for (_, entry) in state.replica.spares() {
+            self.serve_best(state, &entry.record.key);
+        }
         let before = state.challenges.len();
         for id in state.replica.expire(now_ms) {
             state.challenges.remove(&id);
@@ -244,7 +304,10 @@ impl Acme {
 
     fn publish_challenges(&self, state: &State) {
         let mut responses = ChallengeResponses::default();
-        for challenge in state.challenges.values() {
+        // If two CAs have a challenge for one name, the newer order wins.
+        let mut challenges: Vec<_> = state.challenges.iter().collect();
+        challenges.sort_by_key(|(id, _)| state.replica.get(**id).map(|e| e.record.updated_ms));
+        for (_, challenge) in challenges {
             match challenge {
                 ServedChallenge::Http { token, key_authorization } => {
                     responses.http.insert(token.clone(), key_authorization.clone());

@@ -1,18 +1,33 @@
 //! Exchanges records with peers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
-use super::context::{Context, Reply, actor};
+use super::context::{Context, Reply, Role, actor};
 use crate::acme::message::{MAX_FETCH, Request, Response};
-use crate::acme::{Candidacy, RecordId};
+use crate::acme::{Candidacy, RecordId, Version};
 use crate::base::time;
 use crate::cluster::MemberView;
+
+/// A disk that hangs must not keep a task, and with it the name, on this node forever.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Context {
     /// Handles a peer's request, and returns the payload of the response.
     pub(super) fn respond(&self, request: Option<Request>) -> Bytes {
         let response = request.map_or(Response::Unavailable, |request| self.handle(request));
         serde_json::to_vec(&response).unwrap_or_default().into()
+    }
+
+    /// Writes a local change of the record `id` to the disk and to every live peer.
+    pub(super) async fn share(&self, id: RecordId) {
+        let flush = async {
+            if self.role() != Role::Detached {
+                let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.acme.flush()).await;
+            }
+        };
+        tokio::join!(flush, self.push(id));
     }
 
     /// Sends the record `id` to every live peer, and adopts any newer version that they return.
@@ -28,27 +43,55 @@ impl Context {
 
     /// Learns which records `peer` manages, and fetches those that are newer there.
     pub(super) async fn compare(&self, peer: &MemberView) {
-        let digest = self.acme.state.lock().replica.digest();
-        let (candidacy, index) = match self.send(peer, &Request::Compare { digest }).await {
-            Reply::Response(Response::Summary { is_candidate: true, index }) => {
-                let listed = index.as_ref().map(|index| index.iter().map(|(id, _)| *id).collect());
-                (Some(listed.map_or(Candidacy::Same, Candidacy::Only)), index)
+        let request = {
+            let replica = &self.acme.state.lock().replica;
+            Request::Compare {
+                digest: replica.digest(),
+                spare_digest: Some(replica.spare_digest()),
             }
-            Reply::Response(Response::Summary { index, .. }) => (Some(Candidacy::None), index),
-            Reply::Absent => (Some(Candidacy::None), None),
-            Reply::Response(_) | Reply::Unresponsive => (None, None),
         };
-        for chunk in index.unwrap_or_default().chunks(MAX_FETCH) {
-            let outdated = self.acme.state.lock().replica.outdated(chunk);
-            if outdated.is_empty() {
-                continue;
+        let candidacy = match self.send(peer, &request).await {
+            Reply::Response(Response::Summary { is_candidate, index, spares, directories }) => {
+                let candidacy = match &index {
+                    _ if !is_candidate => Candidacy::None,
+                    Some(index) => Candidacy::Only(index.iter().map(|(id, _)| *id).collect()),
+                    None => Candidacy::Same,
+                };
+                self.fetch(peer, &[index.unwrap_or_default(), spares].concat(), &directories).await;
+                Some(candidacy)
             }
-            match self.send(peer, &Request::Fetch(outdated)).await {
-                Reply::Response(Response::Records(records)) => self.acme.merge(records),
-                _ => break,
+            Reply::Absent => Some(Candidacy::None),
+            Reply::Response(_) | Reply::Unresponsive => None,
+        };
+        self.acme.state.lock().peers.record_comparison(actor(peer), candidacy, time::now());
+    }
+
+    /// Fetches the managed records and the spare certificates that are newer in a peer's `index`.
+    async fn fetch(
+        &self,
+        peer: &MemberView,
+        index: &[(RecordId, Version)],
+        directories: &[String],
+    ) {
+        let spares = self.acme.state.lock().replica.missing_spares(index, directories);
+        for chunk in index.chunks(MAX_FETCH) {
+            let outdated = self.acme.state.lock().replica.outdated(chunk);
+            if !self.fetch_records(peer, &outdated).await {
+                return;
             }
         }
-        self.acme.state.lock().peers.record_comparison(actor(peer), candidacy, time::now());
+        self.fetch_records(peer, &spares).await;
+    }
+
+    /// Returns false if the peer has stopped responding.
+    async fn fetch_records(&self, peer: &MemberView, ids: &[RecordId]) -> bool {
+        for chunk in ids.chunks(MAX_FETCH) {
+            match self.send(peer, &Request::Fetch(chunk.to_vec())).await {
+                Reply::Response(Response::Records(records)) => self.acme.merge(records),
+                _ => return false,
+            }
+        }
+        true
     }
 
     fn handle(&self, request: Request) -> Response {
@@ -62,19 +105,28 @@ impl Context {
                 Response::Records(newer.map(|entry| entry.record.clone()).into_iter().collect())
             }
             _ if !state.is_loaded => Response::Unavailable,
-            Request::Compare { digest } => {
-                let index = (digest != state.replica.digest()).then(|| state.replica.index());
-                Response::Summary { is_candidate, index }
+            Request::Compare { digest, spare_digest } => {
+                let (replica, mut spares) = (&state.replica, Vec::new());
+                let index = (digest != replica.digest()).then(|| replica.index());
+                if spare_digest.is_some_and(|digest| digest != replica.spare_digest()) {
+                    spares.extend(replica.spares().map(|(id, entry)| (id, entry.record.version())));
+                }
+                let is_equal = index.is_none() && spares.is_empty();
+                let directories = if is_equal { Vec::new() } else { replica.directories() };
+                Response::Summary { is_candidate, index, spares, directories }
             }
             Request::Fetch(ids) => {
                 let entries = ids.iter().take(MAX_FETCH).filter_map(|id| state.replica.get(*id));
                 Response::Records(entries.map(|entry| entry.record.clone()).collect())
             }
             Request::Claim(id) => {
-                let entry = state.replica.get(id);
+                let (entry, now_ms) = (state.replica.get(id), time::unix_ms());
+                let failure = entry.and_then(|entry| entry.failure(now_ms));
                 Response::Claim {
                     is_candidate: is_candidate && entry.is_some_and(|e| e.managed.is_some()),
-                    is_running: state.running.contains(&id),
+                    is_running: state.is_busy(id),
+                    now_ms: Some(now_ms),
+                    backoff_ms: failure.map_or(0, |f| f.retry_at_ms.saturating_sub(now_ms)),
                     record: entry.map(|entry| Box::new(entry.record.clone())),
                 }
             }

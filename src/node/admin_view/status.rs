@@ -27,7 +27,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
     let members = super::members::view(node);
     api_types::Status {
         node: node.name.to_string(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::base::version::version().to_owned(),
         uptime_s: (time::now() - node.started).as_secs_f64(),
         ready: ready.is_ok(),
         not_ready: ready.err().unwrap_or_default(),
@@ -48,6 +48,8 @@ pub(super) fn view(node: &Node) -> api_types::Status {
         pid: std::process::id(),
         tickets: ticket_status(node),
         unserved: unserved_rules(node),
+        full_limit_tables: node.full_limit_tables(),
+        floating_ip_problems: node.floating_ips.problems(),
         old_processes: node.upgrade.old_processes.status(),
         gossip: node.cluster.as_ref().map(|cluster| gossip_status(node, cluster)),
     }
@@ -148,7 +150,7 @@ fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
         label: plan.map(|plan| plan.label.clone()),
         alive: metrics.alive as usize,
         failed: members.filter(|member| member.state == MemberState::Failed).count(),
-        fault: cluster.join_error(),
+        fault: cluster.join_error().or_else(|| node.state_owner.as_ref()?.conflict()),
         alone: cluster.isolation_reason(),
         state: state_dir(node)
             .map(|dir| api_types::StateStatus { dir, error: cluster.state_write_error() }),

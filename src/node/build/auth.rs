@@ -1,31 +1,43 @@
 //! Builds the authenticators of a rule. An unchanged one is reused, with its credential cache and
 //! its connections to the auth service.
 
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::proxy::auth_plan::AuthPlan;
+use crate::base::RuleName;
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 use crate::proxy::{Authenticator, HttpRule};
-use crate::upstream::{Pool, PoolPlan};
+use crate::upstream::PoolPlan;
 
 use super::{RuleDeps, SettingsByPool, start_pool};
 
 /// One authenticator per distinct plan, shared by all routes that use it.
 pub(super) struct Authenticators<'a> {
-    old: Vec<&'a Arc<Authenticator>>,
-    new: Vec<Arc<Authenticator>>,
+    /// The candidates for reuse, by source and by realm or request target.
+    by_key: HashMap<(UserSource, String), Vec<Arc<Authenticator>>>,
+    /// The candidates for sharing a credential cache or a pool, newest last.
+    by_source: HashMap<UserSource, Vec<Arc<Authenticator>>>,
     deps: &'a RuleDeps,
+}
+
+/// An htpasswd file, or the pool of an auth service.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum UserSource {
+    File(PathBuf),
+    Service(RuleName),
 }
 
 impl<'a> Authenticators<'a> {
     /// Collects the distinct authenticators of `old`, the previous version of the rule, for reuse.
     pub(super) fn new(old: Option<&'a HttpRule>, deps: &'a RuleDeps) -> Self {
-        let mut distinct: Vec<&Arc<Authenticator>> = Vec::new();
+        let mut known = Authenticators { by_key: HashMap::new(), by_source: HashMap::new(), deps };
         for auth in old.into_iter().flat_map(|rule| rule.routes()).flat_map(|r| &r.parts.auth) {
-            if !distinct.iter().any(|existing| Arc::ptr_eq(existing, auth)) {
-                distinct.push(auth);
+            if known.find(auth.plan()).is_none() {
+                known.insert(auth);
             }
         }
-        Authenticators { old: distinct, new: Vec::new(), deps }
+        known
     }
 
     /// Returns the authenticator for `plan`, reusing one if possible.
@@ -34,26 +46,38 @@ impl<'a> Authenticators<'a> {
         plan: Option<&Arc<AuthPlan>>,
     ) -> Option<Arc<Authenticator>> {
         let plan = plan?;
-        let existing = self.new.iter().find(|auth| auth.plan() == plan);
-        if let Some(auth) = existing {
+        if let Some(auth) = self.find(plan) {
             return Some(Arc::clone(auth));
         }
-        let reused = self.old.iter().find(|auth| auth.plan() == plan).map(|auth| Arc::clone(auth));
-        let auth = reused.unwrap_or_else(|| {
-            let (plan, old) = (Arc::clone(plan), self.new.iter().chain(self.old.iter().copied()));
-            Authenticator::new(plan, &self.deps.passwords, old, |pool| self.pool(pool))
-        });
-        self.new.push(Arc::clone(&auth));
+        let related = || self.by_source.get(&key(plan).0).into_iter().flatten().rev();
+        let pool = |plan: &PoolPlan| {
+            let existing =
+                related().filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
+            let start = || start_pool(plan, &SettingsByPool::new(), None, self.deps);
+            existing.map_or_else(start, Arc::clone)
+        };
+        let auth = Authenticator::new(Arc::clone(plan), &self.deps.passwords, related(), pool);
+        self.insert(&auth);
         Some(auth)
     }
 
-    /// Returns the backend pool of an auth service. Reuses the pool of any authenticator with the
-    /// same `plan`, or starts a new one.
-    fn pool(&self, plan: &PoolPlan) -> Arc<Pool> {
-        let authenticators = self.new.iter().chain(self.old.iter().copied());
-        let existing =
-            authenticators.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
-        existing
-            .map_or_else(|| start_pool(plan, &SettingsByPool::new(), None, self.deps), Arc::clone)
+    fn find(&self, plan: &Arc<AuthPlan>) -> Option<&Arc<Authenticator>> {
+        self.by_key.get(&key(plan))?.iter().find(|auth| auth.plan() == plan)
+    }
+
+    fn insert(&mut self, auth: &Arc<Authenticator>) {
+        let key = key(auth.plan());
+        self.by_source.entry(key.0.clone()).or_default().push(Arc::clone(auth));
+        self.by_key.entry(key).or_default().push(Arc::clone(auth));
+    }
+}
+
+/// The settings that usually differ between the authenticators of a rule.
+fn key(plan: &AuthPlan) -> (UserSource, String) {
+    match &plan.by {
+        AuthMethod::Basic { realm, file } => (UserSource::File(file.path.clone()), realm.clone()),
+        AuthMethod::Forward(plan) => {
+            (UserSource::Service(plan.pool.rule.clone()), plan.target.clone())
+        }
     }
 }

@@ -86,6 +86,8 @@ type Limits = Vec<Arc<RequestLimit>>;
 /// The reusable parts of the previous version of a rule.
 struct PreviousRule<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
+    routes: HashMap<&'a str, &'a Arc<Route>>,
+    route_plans: HashMap<&'a str, &'a RoutePlan>,
     limits: PreviousLimits<'a>,
     rule: Option<&'a HttpRule>,
     plan: Option<&'a RulePlan>,
@@ -96,9 +98,12 @@ impl<'a> PreviousRule<'a> {
         let rule = old.and_then(|old| old.http.as_deref());
         let routes = || rule.into_iter().flat_map(|rule| rule.routes());
         let pools = routes().flat_map(|route| &route.parts.pools);
+        let plans = old.into_iter().flat_map(|old| &old.plan.http).flat_map(|http| &http.routes);
         let limits = rule.into_iter().flat_map(|rule| rule.limits());
         PreviousRule {
             pools: pools.map(|pool| (&*pool.plan().rule.0, pool)).collect(),
+            routes: routes().map(|route| (&*route.name, route)).collect(),
+            route_plans: plans.map(|plan| (plan.name.as_str(), plan)).collect(),
             limits: limits.collect(),
             rule,
             plan: old.map(|old| &old.plan),
@@ -177,22 +182,19 @@ impl<'a> PreviousRule<'a> {
         if next.bandwidth.client == Rates::default() {
             return None;
         }
-        let old = self.plan.filter(|old| ipv6_prefix(old) == prefix);
-        let mut routes =
-            old.and_then(|old| old.http.as_ref()).into_iter().flat_map(|http| &http.routes);
         let is_unchanged = |old: &&RoutePlan| {
-            old.name == next.name
+            self.plan.map(ipv6_prefix) == Some(prefix)
                 && old.bandwidth.client == next.bandwidth.client
                 && old.bandwidth.shared == next.bandwidth.shared
         };
-        match routes.find(is_unchanged) {
+        match self.route_plans.get(next.name.as_str()).copied().filter(is_unchanged) {
             Some(_) => self.route(&next.name)?.parts.client_pacers.clone(),
             None => super::build_client_pacers(next.bandwidth, prefix, deps),
         }
     }
 
     fn route(&self, name: &str) -> Option<&'a Arc<Route>> {
-        self.rule?.routes().find(|route| *route.name == *name)
+        self.routes.get(name).copied()
     }
 
     /// The request counters of the previous route called `name`, or new ones if there was none.

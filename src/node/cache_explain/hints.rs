@@ -14,6 +14,7 @@ pub(super) fn hint(response: &UncacheableResponse) -> &'static str {
         Uncacheable::NoLifetime if is_error_status(response.status) => {
             "fix the backend error; `default_ttl` does not apply to this status"
         }
+        Uncacheable::Range => "request the URL without `Range`",
         Uncacheable::NoStore => {
             "if the response may be shared, make the backend send `max-age` instead of `no-store`"
         }

@@ -15,9 +15,7 @@ impl Node {
     pub(super) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
         let has_no_peers = match &self.cluster {
-            Some(cluster) => {
-                !cluster.members().iter().any(|member| !member.is_local && member.state.is_active())
-            }
+            Some(cluster) => !cluster.has_active_peer(),
             None => true,
         };
         let error = self.cluster.as_ref().and_then(Cluster::state_write_error);

@@ -12,10 +12,14 @@ const MAX_NAME_CHARS: usize = 253;
 impl Node {
     /// Requests an order for `name`, and does not wait for its result.
     pub(super) fn renew_certificate(&self, name: &str) -> Result<String, CommandError> {
+        let file_hint = match self.shared_config {
+            Some(_) => "replace your copy and run `tidegate apply` again",
+            None => "overwrite it",
+        };
         self.acme.renew(name).map_err(|error| match error {
             RenewError::UnknownName => CommandError::NotFound(format!(
                 "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
-                 To renew a certificate file, overwrite it",
+                 To renew a certificate file, {file_hint}",
                 printable(name, MAX_NAME_CHARS)
             )),
             RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),

@@ -31,8 +31,13 @@ impl FloatingIpService {
 
     /// Describes the first problem with an address on this node.
     pub(in crate::node) fn error(&self) -> Option<String> {
+        self.problems().into_iter().next()
+    }
+
+    /// Describes the problem of each address that has one.
+    pub(in crate::node) fn problems(&self) -> Vec<String> {
         let describe = |ip: FloatingIp| Some(format!("{}: {}", ip.address, ip.problem?));
-        self.view().ips.into_iter().find_map(describe)
+        self.view().ips.into_iter().filter_map(describe).collect()
     }
 
     pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {
@@ -48,7 +53,7 @@ impl FloatingIpService {
             );
             let help = "Nodes that could take the floating IP over, as this node sees them.";
             out.gauge("tidegate_floating_ip_standbys", help, labels, ip.standbys.len() as f64);
-            let help = "1 unless this node cannot configure the floating IP or its hook failed.";
+            let help = "1 unless this node reports a problem with the floating IP.";
             out.flag("tidegate_floating_ip_ok", help, labels, ip.problem.is_none());
             let help = "Times that this node has acquired the floating IP.";
             out.counter("tidegate_floating_ip_acquisitions_total", help, labels, ip.acquisitions);
@@ -127,6 +132,8 @@ impl Node {
             let error = format!("no node holds {address}; `tidegate ips` shows why");
             return Err(CommandError::Conflict(error));
         };
+        let full_name = self.floating_ips.context.elections.resolve_name(&target);
+        let target = full_name.map_or(target, |name| name.to_string());
         if holder == target {
             return Ok(format!("{target} already holds {address}"));
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::backends::UnreachablePools;
 use super::diagnosis::Problem;
 use super::hooks::Hooks;
 use crate::base::NodeName;
@@ -32,6 +33,7 @@ pub(super) struct Inputs {
     pub(super) plans: Arc<[FloatingIpPlan]>,
     /// The node's health, which applies to all addresses.
     pub(super) health: Fitness,
+    pub(super) pools: BTreeMap<IpAddr, UnreachablePools>,
     /// An upper bound on `health`, which a shutdown lowers.
     pub(super) max_fitness: Fitness,
     /// The terms that the previous process has already reported with an event.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::schedule::LEASE_SECONDS;
+use crate::base::NodeName;
 use crate::cluster::floating_ips::FloatingIpPlan;
 use crate::net::capabilities::missing_network_capabilities;
 use crate::net::neighbor::{self, Announcer};
@@ -30,6 +31,14 @@ pub(super) struct Sockets {
 impl Problem {
     pub(super) fn new(cause: impl Into<String>, fix: impl Into<String>) -> Problem {
         Problem { cause: cause.into(), fix: fix.into() }
+    }
+
+    /// Returns a problem unless `node` is a candidate for the address of `plan`.
+    pub(crate) fn unlisted(plan: &FloatingIpPlan, node: &NodeName) -> Option<Problem> {
+        let fix = "compare `nodes` with the names in `tidegate members`, and run `tidegate ips` on \
+                   the listed nodes";
+        let problem = || Problem::new(format!("`nodes` does not list this node ({node})"), fix);
+        plan.priority(node).is_none().then(problem)
     }
 
     fn privileges(cause: String) -> Problem {
@@ -127,6 +136,22 @@ pub(super) fn find_link(
             "choose an address in a network that `ip address` lists, or set `interface`",
         )),
     }
+}
+
+/// Whether this host has interfaces in the networks of `hosts`, and none of them has a carrier.
+pub(super) fn is_link_down(
+    netlink: &mut Netlink,
+    addresses: &[InterfaceAddress],
+    hosts: &[IpAddr],
+) -> bool {
+    let mut matching = addresses
+        .iter()
+        .filter(|assigned| hosts.iter().any(|host| assigned.network.contains(host)))
+        .peekable();
+    matching.peek().is_some()
+        && matching.all(|assigned| {
+            matches!(netlink.link_by_index(assigned.interface), Ok(Some(link)) if !link.has_carrier)
+        })
 }
 
 fn check_capabilities() -> Result<(), Problem> {

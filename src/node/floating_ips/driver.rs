@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep_until;
@@ -11,13 +11,16 @@ use tokio::time::sleep_until;
 use super::context::{Context, Mode};
 use super::diagnosis::{Problem, Sockets};
 use super::holder_watch::HolderWatches;
+use super::probes::Probes;
 use super::slot::Slot;
 use crate::base::time;
-use crate::cluster::floating_ips::{Fitness, FloatingIpPlan};
+use crate::cluster::floating_ips::{FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL};
 use crate::net::raise_thread_priority;
 
 /// Interval at which the interfaces are read.
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(100);
+/// Resetting the connections of a removed address delays the probes and leases of the others.
+const MAX_RESET_TIME: Duration = Duration::from_millis(500);
 
 struct Driver {
     context: Arc<Context>,
@@ -25,12 +28,17 @@ struct Driver {
     plans: Arc<[FloatingIpPlan]>,
     slots: BTreeMap<IpAddr, Slot>,
     watches: HolderWatches,
+    probes: Probes,
     next_inspection: Instant,
 }
 
 /// Starts the driver, which runs until the mode is [`Mode::Stopped`].
 pub(super) fn spawn(context: Arc<Context>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let elections = Arc::downgrade(&context.elections);
+    std::thread::Builder::new()
+        .name("heartbeats".to_owned())
+        .spawn(move || stand_in(&elections))?;
     let run = move || {
         // The gossip thread has already logged a failure to do the same.
         let _ = raise_thread_priority();
@@ -39,12 +47,22 @@ pub(super) fn spawn(context: Arc<Context>) -> io::Result<()> {
             plans: Arc::default(),
             slots: BTreeMap::new(),
             watches: HolderWatches::new(Arc::clone(&context.elections)),
+            probes: Probes::default(),
             next_inspection: time::now(),
             context,
         };
         runtime.block_on(driver.run());
     };
     std::thread::Builder::new().name("floating-ips".to_owned()).spawn(run).map(drop)
+}
+
+/// Keeps the heartbeats going while the gossip thread is busy, until the node is dropped.
+fn stand_in(elections: &Weak<FloatingIps>) {
+    let _ = raise_thread_priority();
+    while let Some(elections) = elections.upgrade() {
+        elections.stand_in(time::now());
+        std::thread::sleep(HEARTBEAT_INTERVAL);
+    }
 }
 
 fn open_sockets(context: &Context) -> Result<Sockets, Problem> {
@@ -81,9 +99,9 @@ impl Driver {
     /// Brings the host in line with the elections. Returns when to do so again.
     fn reconcile(&mut self) -> Option<Instant> {
         let context = Arc::clone(&self.context);
-        let (plans, health) = {
+        let (plans, health, pools) = {
             let inputs = context.inputs.lock();
-            (Arc::clone(&inputs.plans), inputs.health.min(inputs.max_fitness))
+            (Arc::clone(&inputs.plans), inputs.health.min(inputs.max_fitness), inputs.pools.clone())
         };
         if !Arc::ptr_eq(&plans, &self.plans) {
             self.reconfigure(plans);
@@ -92,10 +110,12 @@ impl Driver {
             self.inspect();
         }
         let (mut deadline, mut holders) = (self.next_inspection, Vec::new());
+        if let Ok(sockets) = &mut self.sockets {
+            deadline = deadline.min(self.probes.poll(&context.elections, &mut sockets.announcer));
+        }
         for (address, slot) in &mut self.slots {
-            let fitness = if slot.is_usable() { health } else { Fitness::Ineligible };
-            context.elections.set_fitness(time::now(), *address, fitness);
-            let Some(view) = context.elections.view(time::now(), *address) else { continue };
+            let pools = pools.get(address).copied().unwrap_or_default();
+            let Some(view) = slot.evaluate(&context, health, pools) else { continue };
             holders.extend(view.successor_of);
             if let Ok(sockets) = &mut self.sockets {
                 deadline =
@@ -118,6 +138,8 @@ impl Driver {
         }
         if let Ok(sockets) = &mut self.sockets {
             for mut slot in previous.into_values() {
+                let limit = time::now() + MAX_RESET_TIME;
+                while slot.reset_connections(sockets) && time::now() < limit {}
                 slot.release(&self.context, sockets, "it was removed from the configuration");
             }
         }
@@ -141,6 +163,14 @@ impl Driver {
                 Ok((netlink, addresses)) => super::diagnosis::find_link(netlink, addresses, plan),
                 Err(problem) => Err(problem.clone()),
             });
+        }
+        if let Ok((netlink, addresses)) = host {
+            let elections = &self.context.elections;
+            if super::diagnosis::is_link_down(netlink, &addresses, &elections.gossip_addresses()) {
+                elections.report_gossip_link_down(time::now());
+            }
+            let ips: Vec<_> = self.slots.iter().map(|(ip, slot)| (*ip, slot.link())).collect();
+            self.probes.configure(&ips, &addresses);
         }
     }
 }

@@ -1,19 +1,23 @@
-//! Derives the node's fitness to hold floating IPs from its readiness and its workers.
+//! Derives the node's fitness to hold floating IPs from its readiness, workers and backends.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::backends::BackendMonitor;
+use crate::base::time;
 use crate::cluster::floating_ips::Fitness;
 use crate::node::instance::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const BACKEND_INTERVAL: Duration = Duration::from_millis(500);
 /// A worker that takes longer to respond is stalled rather than busy.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until the node is dropped, and sleeps while no address is configured.
 pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
+    let (mut backends, mut next_count) = (BackendMonitor::default(), time::now());
     loop {
         let Some(node) = node.upgrade() else { return };
         if node.plan().floating_ips.is_empty() {
@@ -34,8 +38,13 @@ pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
         } else {
             Fitness::Ready
         };
-        if health != previous {
-            node.floating_ips.update_inputs(|inputs| inputs.health = health);
+        // A node that has become ready must report its backends before it is offered an address.
+        if health != previous || time::now() >= next_count {
+            let addresses: Vec<_> = node.plan().floating_ips.iter().map(|ip| ip.address).collect();
+            let pools = backends.update(time::now(), &node.snapshot.current(), &addresses);
+            next_count = time::now() + BACKEND_INTERVAL;
+            node.floating_ips
+                .update_inputs(|inputs| (inputs.health, inputs.pools) = (health, pools));
         }
         drop(node);
         sleep(CHECK_INTERVAL).await;

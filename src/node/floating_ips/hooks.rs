@@ -15,13 +15,17 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::base::events::{EventKind, EventSink};
 use crate::base::{NodeName, time};
-use crate::cluster::floating_ips::FloatingIpPlan;
+use crate::cluster::floating_ips::{FloatingIpPlan, FloatingIps};
 use crate::net::capabilities::drop_thread_capabilities;
 
 /// A hook that runs longer is killed, together with its child processes.
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before a failed `acquire` hook runs again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A new holder offers the address to other nodes after this many failed `acquire` calls.
+const MAX_ROUTE_ATTEMPTS: u32 = 3;
+/// Time for which other nodes are then preferred.
+const DEMOTION_PERIOD: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +37,7 @@ pub(super) enum Action {
 pub(super) struct Hooks {
     node: NodeName,
     events: EventSink,
+    elections: Arc<FloatingIps>,
     timeout: Duration,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -56,6 +61,27 @@ pub(super) struct HookResults {
     pub(super) failures: u64,
     /// Set if the last call failed.
     pub(super) error: Option<String>,
+    /// The failed calls of a tenure in which none has succeeded. Later failures do not count,
+    /// because the route probably still points here, and a move during an API outage would lose it.
+    unrouted_attempts: Option<u32>,
+    demoted_until: Option<Instant>,
+}
+
+impl HookResults {
+    /// Whether this node has recently been unable to route the address to itself.
+    pub(super) fn is_demoted(&self, now: Instant) -> bool {
+        self.demoted_until > Some(now)
+    }
+
+    fn record_acquire(&mut self, now: Instant, has_failed: bool) {
+        self.unrouted_attempts =
+            self.unrouted_attempts.filter(|_| has_failed).map(|count| count.saturating_add(1));
+        if self.unrouted_attempts >= Some(MAX_ROUTE_ATTEMPTS) {
+            self.demoted_until = Some(now + DEMOTION_PERIOD);
+        } else if !has_failed {
+            self.demoted_until = None;
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -77,8 +103,20 @@ impl Action {
 }
 
 impl Hooks {
-    pub(super) fn new(node: NodeName, events: EventSink, timeout: Duration) -> Arc<Hooks> {
-        Arc::new(Hooks { node, events, timeout, queue: Mutex::default(), changed: Condvar::new() })
+    pub(super) fn new(
+        node: NodeName,
+        events: EventSink,
+        elections: Arc<FloatingIps>,
+        timeout: Duration,
+    ) -> Arc<Hooks> {
+        Arc::new(Hooks {
+            node,
+            events,
+            elections,
+            timeout,
+            queue: Mutex::default(),
+            changed: Condvar::new(),
+        })
     }
 
     /// Starts the thread, unless it is running.
@@ -103,6 +141,12 @@ impl Hooks {
                 |program| Call { program, action, address, interface, not_before: time::now() };
             queue.waiting.extend(plan.on_change.clone().map(call));
         });
+    }
+
+    /// Queues the first `acquire` call of a tenure.
+    pub(super) fn start_tenure(&self, plan: &FloatingIpPlan, interface: &str) {
+        self.queue.lock().results.entry(plan.address).or_default().unrouted_attempts = Some(0);
+        self.run(plan, Action::Acquire, interface);
     }
 
     pub(super) fn set_paused(&self, is_paused: bool) {
@@ -156,6 +200,9 @@ impl Hooks {
             }
             results.failures += u64::from(error.is_some());
             results.error.clone_from(&error);
+            if call.action == Action::Acquire {
+                results.record_acquire(time::now(), error.is_some());
+            }
             if error.is_some() && call.action == Action::Acquire && !queue.is_superseded {
                 queue.waiting.push_back(Call { not_before: time::now() + RETRY_DELAY, ..call });
             }
@@ -169,7 +216,9 @@ impl Hooks {
         // Standard output may be the access log, and only the node may notify systemd.
         command.stdin(Stdio::null()).stdout(io::stderr()).env_remove("NOTIFY_SOCKET");
         command.process_group(0);
+        self.elections.set_hook_running(call.address, true);
         let result = self.wait_for(command);
+        self.elections.set_hook_running(call.address, false);
         match &result {
             Ok(()) => tracing::info!(address, action, "floating IP hook succeeded"),
             Err(error) => tracing::warn!(address, action, error, "floating IP hook failed"),

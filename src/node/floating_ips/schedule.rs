@@ -12,12 +12,14 @@ const BURST_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between announcements outside a burst.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+const OBJECTION_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Schedule {
     next_renewal: Instant,
     next_announcement: Instant,
     last_announcement: Option<Instant>,
     burst_end: Instant,
+    next_objection: Instant,
 }
 
 impl Schedule {
@@ -27,6 +29,7 @@ impl Schedule {
             next_renewal: now,
             next_announcement: now,
             last_announcement: None,
+            next_objection: now,
             burst_end: now + BURST_DURATION,
         }
     }
@@ -40,11 +43,12 @@ impl Schedule {
 
     /// Returns whether to renew the lease now, and if so schedules the next renewal.
     pub(super) fn take_renewal(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.next_renewal;
-        if is_due {
-            self.next_renewal = now + RENEWAL_INTERVAL;
-        }
-        is_due
+        take_due(&mut self.next_renewal, now, RENEWAL_INTERVAL)
+    }
+
+    /// Returns whether another objection may be sent now.
+    pub(super) fn take_objection(&mut self, now: Instant) -> bool {
+        take_due(&mut self.next_objection, now, OBJECTION_INTERVAL)
     }
 
     /// Returns whether to announce the address now, and if so schedules the next announcement.
@@ -60,6 +64,10 @@ impl Schedule {
     pub(super) fn next_deadline(&self) -> Instant {
         self.next_renewal.min(self.next_announcement)
     }
+}
+
+fn take_due(next: &mut Instant, now: Instant, interval: Duration) -> bool {
+    (now >= *next).then(|| *next = now + interval).is_some()
 }
 
 #[cfg(test)]

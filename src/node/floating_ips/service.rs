@@ -1,12 +1,14 @@
 //! The node's handle to its floating IPs, for reloads, shutdown and upgrades.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::context::{Context, Inputs, Mode};
@@ -17,10 +19,13 @@ use crate::base::{NodeName, time};
 use crate::cluster::floating_ips::{
     Fitness, FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL, SavedElection,
 };
+use crate::net::netlink::reset::has_undelivered_data;
 
 /// Maximum time for which a shutdown waits until other nodes have taken the addresses.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Each check for undelivered data lists all connections of the host.
+const DELIVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(in crate::node) struct FloatingIpService {
     pub(super) context: Arc<Context>,
@@ -35,6 +40,9 @@ pub(in crate::node) struct InheritedAddress {
     election: SavedElection,
     /// The `acquire` hook has not succeeded yet.
     hook_pending: bool,
+    /// A peer's hook may still change the route.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    expects_reroute: bool,
 }
 
 impl FloatingIpService {
@@ -48,11 +56,12 @@ impl FloatingIpService {
         let inputs = Inputs {
             plans: Arc::default(),
             health: Fitness::Ineligible,
+            pools: Default::default(),
             max_fitness: Fitness::Ready,
             inherited_terms: Default::default(),
         };
         let context = Context {
-            hooks: Hooks::new(name.clone(), events.clone(), HOOK_TIMEOUT),
+            hooks: Hooks::new(name.clone(), events.clone(), Arc::clone(&elections), HOOK_TIMEOUT),
             name,
             events,
             elections,
@@ -114,8 +123,13 @@ impl FloatingIpService {
     }
 
     pub(in crate::node) fn export(&self) -> Vec<InheritedAddress> {
+        let expects_reroute = |address| {
+            let view = self.context.elections.view(time::now(), address);
+            view.is_some_and(|view| view.expects_reroute)
+        };
         let with_hook = |election: SavedElection| InheritedAddress {
             hook_pending: self.context.hooks.is_pending(election.address),
+            expects_reroute: expects_reroute(election.address),
             election,
         };
         self.context.elections.save(time::now()).into_iter().map(with_hook).collect()
@@ -123,8 +137,8 @@ impl FloatingIpService {
 
     /// Continues the tenures of the previous process.
     pub(in crate::node) fn import(&self, addresses: &[InheritedAddress]) {
-        for InheritedAddress { election, hook_pending } in addresses {
-            self.context.elections.restore(time::now(), election);
+        for InheritedAddress { election, hook_pending, expects_reroute } in addresses {
+            self.context.elections.restore(time::now(), election, *expects_reroute);
             self.update_inputs(|inputs| {
                 inputs.health = Fitness::Ready;
                 if election.held.is_some() && !hook_pending {
@@ -151,6 +165,25 @@ impl FloatingIpService {
         if !wait_until(HANDOVER_TIMEOUT, is_done).await {
             tracing::warn!("no node took the floating IPs; keeping them during the drain");
         }
+    }
+
+    /// Waits up to `limit` until the kernel has delivered the data of the closed connections, which
+    /// it cannot do without their address.
+    pub(in crate::node) async fn wait_for_delivery(&self, limit: Duration) {
+        let addresses: Vec<_> = self.context.statuses.lock().keys().copied().collect();
+        let is_leased = |address: IpAddr| {
+            self.context.statuses.lock().get(&address).is_some_and(|status| status.is_leased)
+        };
+        let polling = async {
+            for address in addresses {
+                while is_leased(address)
+                    && spawn_blocking(move || has_undelivered_data(address)).await.unwrap_or(false)
+                {
+                    sleep(DELIVERY_POLL_INTERVAL).await;
+                }
+            }
+        };
+        let _ = timeout(limit, polling).await;
     }
 
     /// Ends a shutdown: removes the remaining addresses, and waits for the hooks.

@@ -2,25 +2,34 @@
 
 use std::time::{Duration, Instant};
 
+use super::backends::UnreachablePools;
 use super::context::{Context, Status};
 use super::diagnosis::{Problem, Sockets};
 use super::hooks::Action;
 use super::schedule::{LEASE_SECONDS, Schedule};
+use super::warnings::{self, Warning};
 use crate::base::events::EventKind;
 use crate::base::time;
-use crate::cluster::floating_ips::{Cause, ElectionView, FloatingIpPlan, Holding};
+use crate::cluster::floating_ips::{Cause, ElectionView, Fitness, FloatingIpPlan, Holding};
+use crate::net::neighbor::packet::{inquiry, objection};
 use crate::net::netlink::Link;
+use crate::net::netlink::reset::ConnectionReset;
 
 /// The previous holder keeps serving for this long, until clients have seen the announcement.
 const HANDOVER_OVERLAP: Duration = Duration::from_millis(50);
 /// Time for which the node stays ineligible after the kernel has rejected the address.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+const STANDBY_INQUIRY_INTERVAL: Duration = Duration::from_millis(300);
+/// An isolated holder is usually just the last running node.
+const HOLDER_INQUIRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Slot {
     pub(super) plan: FloatingIpPlan,
     /// The usable interface. `None` if there is a problem, or this node is not a candidate.
     link: Option<Link>,
     problem: Option<Problem>,
+    warning: Warning,
+    inquired_at: Option<Instant>,
     retry_at: Option<Instant>,
     lease: Option<Lease>,
     acquisitions: u64,
@@ -32,11 +41,21 @@ struct Lease {
     schedule: Schedule,
     /// Set once another node has taken over.
     remove_at: Option<Instant>,
+    reset: Option<ConnectionReset>,
 }
 
 impl Slot {
     pub(super) fn new(plan: FloatingIpPlan) -> Slot {
-        Slot { plan, link: None, problem: None, retry_at: None, lease: None, acquisitions: 0 }
+        Slot {
+            plan,
+            link: None,
+            problem: None,
+            warning: Warning::default(),
+            inquired_at: None,
+            retry_at: None,
+            lease: None,
+            acquisitions: 0,
+        }
     }
 
     /// Applies a reloaded plan. A changed hook replaces the pending calls of the previous one.
@@ -49,15 +68,44 @@ impl Slot {
         }
     }
 
-    pub(super) fn is_usable(&self) -> bool {
-        self.link.is_some()
+    pub(super) fn link(&self) -> Option<&Link> {
+        self.link.as_ref()
+    }
+
+    /// Reports this node's fitness for the address, and returns the state of the election.
+    pub(super) fn evaluate(
+        &mut self,
+        context: &Context,
+        health: Fitness,
+        pools: UnreachablePools,
+    ) -> Option<ElectionView> {
+        let (now, address) = (time::now(), self.plan.address);
+        let unreachable = if self.lease.is_some() { pools.confirmed } else { pools.suspected };
+        let cannot_route =
+            self.plan.on_change.is_some() && context.hooks.results(address).is_demoted(now);
+        // Without the route or a listener, clients reach no pool.
+        let unreachable = if cannot_route || pools.lacks_listener { u16::MAX } else { unreachable };
+        let fitness = match self.link {
+            None => Fitness::Ineligible,
+            Some(_) if unreachable > 0 => health.min(Fitness::Unready),
+            Some(_) => health,
+        };
+        context.elections.set_fitness(now, address, fitness, unreachable);
+        let view = context.elections.view(now, address)?;
+        let warning = warnings::find(&self.plan, &context.name, &view, pools);
+        if let Some(problem) =
+            self.warning.update(now, warning.filter(|_| health > Fitness::Leaving))
+        {
+            self.log_problem(context, &problem);
+        }
+        Some(view)
     }
 
     pub(super) fn status(&self) -> Status {
         Status {
             interface: self.link.as_ref().map(|link| link.name.clone()),
             is_leased: self.lease.is_some(),
-            problem: self.problem.clone(),
+            problem: self.problem.clone().or_else(|| self.warning.reported()),
             acquisitions: self.acquisitions,
         }
     }
@@ -86,6 +134,7 @@ impl Slot {
         view: &ElectionView,
     ) -> Option<Instant> {
         let (now, address) = (time::now(), self.plan.address);
+        self.inquire(now, sockets, view);
         let (Some(holding), Some(link)) = (view.holding, self.link.clone()) else {
             return self.step_down(context, sockets, view);
         };
@@ -95,7 +144,8 @@ impl Slot {
         if self.lease.as_ref().is_some_and(|lease| lease.link.index != link.index) {
             self.release(context, sockets, "its interface changed");
         }
-        let previous = self.lease.take().filter(|lease| lease.holding.term == holding.term);
+        let previous =
+            self.lease.take().filter(|lease| lease.holding.first_term == holding.first_term);
         let (previous, mut schedule) = match previous {
             Some(lease) => (Some(lease.holding), lease.schedule),
             None => (None, Schedule::new(now)),
@@ -116,6 +166,13 @@ impl Slot {
         {
             tracing::debug!(%address, %error, "cannot announce the floating IP");
         }
+        if view.must_object
+            && schedule.take_objection(now)
+            && let Some(mac) = link.mac
+            && let Err(error) = sockets.announcer.send(link.index, &objection(mac, address))
+        {
+            tracing::debug!(%address, %error, "cannot defend the floating IP");
+        }
         match previous {
             None if leased.is_ok() => self.report_acquired(context, &link, &holding),
             // The rival's hook may have routed the address to the rival.
@@ -126,7 +183,7 @@ impl Slot {
         }
         let deadline = schedule.next_deadline();
         if leased.is_ok() || previous.is_some() {
-            self.lease = Some(Lease { link, holding, schedule, remove_at: None });
+            self.lease = Some(Lease { link, holding, schedule, remove_at: None, reset: None });
         }
         if let Err(error) = leased {
             self.retry_at = Some(now + RETRY_DELAY);
@@ -134,6 +191,16 @@ impl Slot {
             return Some(now);
         }
         Some(deadline)
+    }
+
+    /// Resets a batch of the connections to the address, and returns whether any remain.
+    pub(super) fn reset_connections(&mut self, sockets: &mut Sockets) -> bool {
+        let (Some(lease), address) = (&mut self.lease, self.plan.address) else { return false };
+        let has_more = lease.reset.get_or_insert_with(|| ConnectionReset::start(address)).step();
+        if has_more && lease.schedule.take_renewal(time::now()) {
+            return sockets.netlink.lease(lease.link.index, address, LEASE_SECONDS).is_ok();
+        }
+        has_more
     }
 
     /// Removes the address from the host, if it is leased.
@@ -146,6 +213,21 @@ impl Slot {
         let text = format!("{} released {address}: {reason}", context.name);
         context.events.tell(EventKind::FloatingIpReleased, self.subject(context), text);
         context.hooks.run(&self.plan, Action::Release, &lease.link.name);
+    }
+
+    /// Requests an objection from a holder whose heartbeats this node may be unable to receive.
+    fn inquire(&mut self, now: Instant, sockets: &Sockets, view: &ElectionView) {
+        let interval =
+            if view.holding.is_some() { HOLDER_INQUIRY_INTERVAL } else { STANDBY_INQUIRY_INTERVAL };
+        if view.must_inquire
+            && view.fitness > Fitness::Leaving
+            && self.inquired_at.is_none_or(|at| now >= at + interval)
+            && let Some(Link { index, mac: Some(mac), .. }) = self.link
+        {
+            self.inquired_at = Some(now);
+            // The inquiry is repeated, so a failure needs no handling.
+            let _ = sockets.announcer.send(index, &inquiry(mac, self.plan.address));
+        }
     }
 
     fn step_down(
@@ -164,15 +246,20 @@ impl Slot {
                 }
                 format!("{holder} holds it now")
             }
+            (None, None) if view.is_cut_off => "the node is cut off from the network".to_owned(),
             (None, None) => "the node is no longer a candidate".to_owned(),
         };
+        // Without a usable interface no reset arrives, and the connections may survive the outage.
+        if self.problem.is_none() && self.reset_connections(sockets) {
+            return Some(now);
+        }
         self.release(context, sockets, &reason);
         None
     }
 
     fn report_acquired(&mut self, context: &Context, link: &Link, holding: &Holding) {
         let address = self.plan.address;
-        if context.inputs.lock().inherited_terms.remove(&address) == Some(holding.term) {
+        if context.inputs.lock().inherited_terms.remove(&address) == Some(holding.first_term) {
             return;
         }
         self.acquisitions += 1;
@@ -187,17 +274,21 @@ impl Slot {
         tracing::info!(%address, interface, term, reason, "floating IP acquired");
         let text = format!("{} acquired {address}: {reason}", context.name);
         context.events.tell(EventKind::FloatingIpAcquired, self.subject(context), text);
-        context.hooks.run(&self.plan, Action::Acquire, interface);
+        context.hooks.start_tenure(&self.plan, interface);
     }
 
     fn report(&mut self, context: &Context, problem: Problem) {
         if self.problem.as_ref() != Some(&problem) {
-            let (address, Problem { cause, fix }) = (self.plan.address, &problem);
-            tracing::warn!(%address, cause, fix, "cannot hold the floating IP");
-            let text = format!("{} cannot hold {address}: {cause}", context.name);
-            context.events.tell(EventKind::FloatingIpFailed, self.subject(context), text);
+            self.log_problem(context, &problem);
         }
         (self.link, self.problem) = (None, Some(problem));
+    }
+
+    fn log_problem(&self, context: &Context, Problem { cause, fix }: &Problem) {
+        let address = self.plan.address;
+        tracing::warn!(%address, cause, fix, "cannot hold the floating IP");
+        let text = format!("{} cannot hold {address}: {cause}", context.name);
+        context.events.tell(EventKind::FloatingIpFailed, self.subject(context), text);
     }
 
     /// The subject includes the node, so that the events of two nodes are not merged.

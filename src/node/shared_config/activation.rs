@@ -1,5 +1,6 @@
 //! Loads bundles, stores revisions, and makes the node run the revision that its replica selects.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,11 +10,13 @@ use tokio::sync::MutexGuard;
 use super::state::{ActiveRules, SharedConfig, Staged};
 use crate::base::events::EventKind;
 use crate::base::text::first_fault;
-use crate::cluster::replication::{History, Objection, Revision};
+use crate::cluster::replication::quorum::Decision;
+use crate::cluster::replication::{History, Objection, Revision, Store};
 use crate::config::Plan;
 use crate::config::bundle::{Bundle, Extraction};
 use crate::node::instance::Node;
 use crate::node::problems::LIST_ERRORS_HINT;
+use crate::upstream::Carryover;
 
 /// Maximum number of warnings that a node reports about a bundle.
 const MAX_WARNINGS: usize = 20;
@@ -76,6 +79,19 @@ impl<'a> Context<'a> {
         run_blocking(move || store.payload(&digest).map_err(|error| error.to_string())).await
     }
 
+    /// Runs `write` off the control thread, and describes its error.
+    pub(super) async fn write_store(
+        self,
+        write: impl FnOnce(&Store) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), String> {
+        let store = self.shared.store.clone();
+        run_blocking(move || {
+            write(&store)
+                .map_err(|error| format!("cannot write to {}: {error}", store.dir().display()))
+        })
+        .await
+    }
+
     /// Stores `history` and makes it the committed one, unless the node has a newer one.
     pub(super) async fn commit(
         self,
@@ -86,16 +102,12 @@ impl<'a> Context<'a> {
         if !self.shared.replica.lock().is_behind(history.head()) {
             return Ok(());
         }
-        let (store, stored, head) =
-            (self.shared.store.clone(), history.clone(), history.head().clone());
-        let result = run_blocking(move || {
-            let describe = |error| format!("cannot write to {}: {error}", store.dir().display());
-            store.save(&stored, &payload).map_err(describe)
-        });
-        let result = result.await;
+        let (stored, bytes, head) = (history.clone(), payload.clone(), history.head().clone());
+        let result = self.write_store(move |store| store.save(&stored, &bytes)).await;
         *self.shared.store_error.lock() = result.clone().err();
         result?;
         self.shared.needs_cleanup.store(true, Relaxed);
+        *self.shared.committed_payload.lock() = payload;
         let discarded = self.shared.replica.lock().adopt(history);
         tracing::info!(revision = head.number, id = %head.id, "revision stored");
         for loser in discarded {
@@ -176,11 +188,24 @@ impl<'a> Context<'a> {
         let (plan, active) = self.load_desired(Extraction::Write).await?;
         let is_committed = self.shared.replica.lock().head() == active.revision();
         let digest = plan.digest.clone();
-        Box::pin(self.node.apply_plan(plan)).await.map_err(|error| error.to_string())?;
+        let earlier = self.backends_before_probation().unwrap_or_default();
+        Box::pin(self.node.apply_plan_with(plan, earlier))
+            .await
+            .map_err(|error| error.to_string())?;
         self.node.reload_status.record_activation(&digest);
         let previous = std::mem::replace(&mut *self.shared.active.lock(), active.clone());
         self.report_activation(previous.revision(), active.revision(), is_committed);
         Ok(())
+    }
+
+    /// The backends that the running revision has replaced, unless that revision is committed.
+    fn backends_before_probation(self) -> Option<Carryover> {
+        let running = self.shared.active.lock().revision()?.id;
+        let probation = self.shared.probation.lock().clone()?;
+        let replica = self.shared.replica.lock();
+        let mut committed = replica.history().into_iter().flat_map(History::revisions);
+        let is_committed = committed.any(|revision| revision.id == running);
+        (!is_committed).then(|| Carryover::clone(&probation.backends))
     }
 
     /// Logs a change of the running rules. A revision on probation gets no event, because the
@@ -215,7 +240,10 @@ impl<'a> Context<'a> {
                 return;
             }
             let revisions = replica.history().into_iter().flat_map(History::revisions);
-            revisions.map(|revision| revision.digest.clone()).collect()
+            let acceptor = self.shared.acceptor.current();
+            let accepted = acceptor.accepted.as_ref().map(|vote| &vote.value);
+            let upcoming = acceptor.decision.iter().chain(accepted).filter_map(Decision::head);
+            revisions.chain(upcoming).map(|revision| revision.digest.clone()).collect()
         };
         let rules = match self.shared.active.lock().clone() {
             ActiveRules::Revision(_, rules) => Some(rules),

@@ -8,21 +8,22 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
 use super::activation::{Context, run_blocking};
+use super::peers::{MAX_CONCURRENT_REQUESTS, STATUS_TIMEOUT};
+use super::proposer::{Poll, Proposal};
 use super::report::{self, Recorder};
 use crate::admin::commands::CommandError;
+use crate::admin::humanize;
 use crate::admin::shared_config::{ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange};
 use crate::base::events::EventKind;
-use crate::base::{NodeId, time};
+use crate::base::time;
 use crate::cluster::MemberView;
+use crate::cluster::replication::quorum::Survey;
 use crate::cluster::replication::{
-    Coordinator, Digest, History, Mode, Objection, Phase, Progress, Request, Response, Revision,
-    RevisionId, Step,
+    Coordinator, Digest, Failure, History, Mode, Objection, Phase, Progress, Request, Response,
+    Revision, RevisionId, Step,
 };
 use crate::config::bundle::{Bundle, Extraction};
 use crate::node::instance::Node;
-
-/// Maximum number of nodes that are contacted concurrently.
-const MAX_CONCURRENT_REQUESTS: usize = 128;
 
 /// The error for a node without `cluster.shared_config`.
 pub(super) fn not_enabled() -> CommandError {
@@ -75,14 +76,17 @@ impl Context<'_> {
         }
         let local = self.local_status().map_err(unavailable)?.node;
         let mut recorder = Recorder::new(time::now());
-        let members = self.known_members();
-        let reachability = self.survey(&members).await;
-        let history = self.check_parent(options)?;
+        let Poll { statuses, survey, .. } = Box::pin(self.survey()).await;
+        let reachability: Vec<_> =
+            statuses.iter().map(|(m, status)| (m.node_id, status.clone().map(drop))).collect();
+        let members: Vec<_> = statuses.into_iter().map(|(member, _)| member).collect();
+        let history = self.check_parent(options, &survey)?;
         let (payload, restores) = match change {
             ConfigChange::Apply(bundle) => (normalize(bundle).await?, None),
             ConfigChange::Rollback(number) => {
                 let target = rollback_target(history.as_ref(), number)?;
-                (self.find_payload(target, &members).await?, Some(target.number))
+                let payload = self.find_payload(target).await.map_err(CommandError::NotFound)?;
+                (payload, Some(target.number))
             }
         };
         let digest = Digest::of(&payload);
@@ -101,6 +105,11 @@ impl Context<'_> {
         let changes = changes.await.map_err(CommandError::Conflict)?;
         // An unconfirmed node may know only a part of the members.
         let is_confirmed = self.shared.replica.lock().is_confirmed();
+        // Older nodes do not vote. If they are needed for a majority, the change has no decision.
+        let needs_decision = survey.has_quorum() || !survey.has_older_node;
+        let has_majority = is_confirmed
+            && Coordinator::has_majority(&reachability)
+            && (survey.has_quorum() || !needs_decision);
         let revision = Revision {
             number: 0,
             id: RevisionId(rand::random()),
@@ -109,20 +118,37 @@ impl Context<'_> {
             coordinator: local,
             coordinator_name: self.node.name.to_string(),
             created_ms: time::unix_ms(),
-            has_majority: is_confirmed && Coordinator::has_majority(&reachability),
+            has_majority,
             restores,
             summary: report::summarize(&changes),
         };
         let proposal = History::extend(history.as_ref(), revision);
         let revision = proposal.head().clone();
         // Repeating an apply only checks that all nodes are reachable and accept the bundle.
-        let mode = Mode { dry_run: options.dry_run || is_unchanged, force: options.force };
+        let ChangeOptions { allow_missing, force, .. } = options;
+        let mode =
+            Mode { dry_run: options.dry_run || is_unchanged, allow_missing, force, needs_decision };
         let mut coordinator = Coordinator::new(proposal, reachability, mode);
         self.shared.replica.lock().set_coordinating(Some(revision.id));
-        let result = self.drive(&mut coordinator, &members, &payload, &mut recorder).await;
+        let mut result =
+            self.drive(&mut coordinator, force, &members, &payload, &mut recorder).await;
         self.shared.replica.lock().set_coordinating(None);
+        if let Some(history) = history.as_ref().filter(|_| is_unchanged && needs_decision)
+            && result.is_ok()
+            && !options.dry_run
+        {
+            // A new decision keeps an earlier change that is in doubt from taking effect later.
+            let holders = coordinator.participants().collect();
+            result =
+                Box::pin(self.decide(Proposal { history, parent: head, holders, force })).await;
+        }
+        if result.is_ok() && !has_majority && !mode.dry_run {
+            let warning = "this change has no majority, so it is discarded if an absent node returns \
+                           with a revision of the same or a higher number";
+            recorder.add_warnings(local, vec![warning.to_owned()]);
+        }
 
-        let mut report = recorder.finish(&coordinator, result, &members);
+        let mut report = recorder.finish(&coordinator, result, &members, &survey.absent_voters());
         (report.changes, report.parent) = (changes, head.map(|head| head.number));
         match result {
             Err(_) => tracing::warn!(error = report.error, dry_run = mode.dry_run, "apply failed"),
@@ -137,79 +163,84 @@ impl Context<'_> {
         Ok(report)
     }
 
-    /// Requests the status of all `members`, and fetches the newest revision among them. Returns
-    /// whether each member responded.
-    async fn survey(self, members: &[MemberView]) -> Vec<(NodeId, Result<(), Objection>)> {
-        let requested_at = time::now();
-        let mut requests = Vec::new();
-        for member in members {
-            requests.push(async move {
-                if !member.state.is_active() {
-                    let message = "has failed; if it is gone for good, run `tidegate forget`";
-                    return Err(Objection::Unavailable(message.to_owned()));
-                }
-                self.request_status(member).await
-            });
+    /// Requests the status of all members, fetches the newest revision among them, and brings the
+    /// voters up to date.
+    async fn survey(self) -> Poll {
+        let poll = self.poll_and_catch_up().await;
+        if self.due_voters(&poll).is_none() {
+            return poll;
         }
-        let statuses: Vec<_> =
-            stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
-        let known_members = self.replicating_members().len();
-        let mut results = Vec::new();
-        for (member, status) in members.iter().zip(statuses) {
-            if let (Ok(status), false) = (&status, member.is_local) {
-                self.catch_up(requested_at, member, status, known_members).await;
+        Box::pin(self.reconcile(STATUS_TIMEOUT)).await;
+        self.poll_and_catch_up().await
+    }
+
+    async fn poll_and_catch_up(self) -> Poll {
+        let poll = Box::pin(self.poll(STATUS_TIMEOUT)).await;
+        for (member, status) in &poll.statuses {
+            if let (Ok(status), false) = (status, member.is_local) {
+                self.catch_up(poll.requested_at, member, status, poll.survey.listed.len()).await;
             }
-            results.push((member.node_id, status.map(drop)));
         }
-        results
+        self.commit_decided().await;
+        poll
     }
 
     /// Returns the history to extend, if the operator may build on it.
-    fn check_parent(self, options: ChangeOptions) -> Result<Option<History>, CommandError> {
+    fn check_parent(
+        self,
+        options: ChangeOptions,
+        survey: &Survey,
+    ) -> Result<Option<History>, CommandError> {
+        let decided = self.shared.decided_history();
         let replica = self.shared.replica.lock();
         if !replica.is_confirmed() && !options.force {
-            let message = "this node has not reached its peers since it started, so its revision may \
-                           be outdated; use another node, or `--force`";
-            return Err(CommandError::Conflict(message.to_owned()));
+            let responding = survey.responders.values().map(|(voter, _)| &voter.name);
+            if let Some(error) = report::explain_lost_votes(&survey.absent_voters(), responding) {
+                return Err(CommandError::Conflict(error));
+            }
+            let peers = match &survey.absent_voters()[..] {
+                [] => "its peers".to_owned(),
+                names => humanize::list(names),
+            };
+            return Err(CommandError::Conflict(format!(
+                "this node has not reached {peers} since it started, so it has no majority and its \
+                 revision may be outdated; start the missing nodes, use another node, or use \
+                 `--force` if they are gone for good"
+            )));
         }
-        let current = replica.head().map_or(0, |head| head.number);
+        let history = History::newest(replica.history(), decided.as_ref());
+        let current = history.map_or(0, |history| history.head().number);
         match options.expect {
             Some(expected) if expected != current => Err(CommandError::Conflict(format!(
                 "the current revision is {current}, not {expected}; see `tidegate config history`"
             ))),
-            _ => Ok(replica.history().cloned()),
+            _ => Ok(history.cloned()),
         }
-    }
-
-    /// Reads the bundle of an earlier revision from this node's store, or else from a peer.
-    async fn find_payload(
-        self,
-        revision: &Revision,
-        members: &[MemberView],
-    ) -> Result<Bytes, CommandError> {
-        for member in members {
-            if member.state.is_active()
-                && let Some(payload) = self.fetch_payload(member, &revision.digest).await
-            {
-                return Ok(payload);
-            }
-        }
-        Err(CommandError::NotFound(format!("no reachable node has the bundle of {revision}")))
     }
 
     /// Executes the coordinator's steps until the change has ended.
     async fn drive(
         self,
         coordinator: &mut Coordinator,
+        force: bool,
         members: &[MemberView],
         payload: &Bytes,
         recorder: &mut Recorder,
-    ) -> Result<(), crate::cluster::replication::Failure> {
+    ) -> Result<(), Failure> {
         let members: HashMap<_, _> =
             members.iter().map(|member| (member.node_id, member)).collect();
         loop {
             let (phase, request, to) = match coordinator.step() {
                 Step::Send { phase, request, to } => (phase, request, to),
+                Step::Decide => {
+                    let (history, holders) =
+                        (coordinator.proposal(), coordinator.participants().collect());
+                    let proposal = Proposal { history, parent: history.parent(), holders, force };
+                    let result = Box::pin(self.decide(proposal)).await;
+                    recorder.end_phase(time::now(), Phase::Decide);
+                    coordinator.record_decision(result);
+                    continue;
+                }
                 Step::Done(result) => return result,
             };
             let has_payload = matches!(request, Request::Validate(_) | Request::DryRun);

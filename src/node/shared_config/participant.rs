@@ -1,24 +1,24 @@
 //! Handles replication requests, from peers and from this node's own coordinator.
 
-use std::collections::HashSet;
-use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::activation::{Context, run_blocking};
+use super::services::{Service, fail_pending_checks, find_lost, has_pending_checks, services};
 use super::state::Probation;
-use crate::base::{ListenAddr, NodeId, RuleName, time};
+use crate::base::{NodeId, time};
 use crate::cluster::replication::{History, Objection, PeerStatus, Request, Response, RevisionId};
 use crate::config::Plan;
 use crate::config::bundle::Extraction;
 use crate::node::instance::Node;
-use crate::node::pool_group::PoolGroup;
-use crate::upstream::BackendState;
 
 /// How long a node must stay healthy with a new revision.
 const PROBATION: Duration = Duration::from_secs(2);
+/// The probation is extended up to this time while a first health check is pending.
+const MAX_PROBATION: Duration = Duration::from_secs(10);
 /// Interval between health evaluations during the probation.
 const PROBATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,8 @@ impl Context<'_> {
     /// The status that this node reports to its peers.
     pub(super) fn local_status(self) -> Result<PeerStatus, Objection> {
         let id = self.local_id().ok_or_else(starting)?;
-        Ok(self.shared.replica.lock().status(id))
+        let voter = Some(self.voter_status());
+        Ok(PeerStatus { voter, ..self.shared.replica.lock().status(id) })
     }
 
     /// Executes `request`, and returns the response with its payload.
@@ -71,6 +72,10 @@ impl Context<'_> {
                     run_blocking(move || store.payload(&digest).map_err(|e| e.to_string()));
                 let payload = payload.await.map_err(Objection::Unavailable)?;
                 return Ok((Response::Done { warnings: Vec::new() }, payload));
+            }
+            Request::Quorum(request) => {
+                let acceptor = Box::pin(self.vote(*request, payload)).await?;
+                return Ok((Response::Acceptor(Box::new(acceptor)), Bytes::new()));
             }
             _ if !self.node.serving.load(Relaxed) => return Err(starting()),
             Request::Reserve(proposal) => {
@@ -103,39 +108,29 @@ impl Context<'_> {
             self.stage(payload.clone(), Extraction::Write).await.map_err(Objection::Rejected)?;
         self.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
         let warnings = staged.warnings.clone();
+        // Writing now finds a full disk before any node activates the revision, also in a dry run.
+        self.write_store(move |store| store.prepare(&payload))
+            .await
+            .map_err(Objection::Rejected)?;
         if let Some(proposal) = proposal {
-            // Writing now finds a full disk before any node activates the revision.
-            let store = self.shared.store.clone();
-            let saved = run_blocking(move || {
-                let describe =
-                    |error| format!("cannot write to {}: {error}", store.dir().display());
-                store.save_payload(&payload).map_err(describe)
-            });
-            saved.await.map_err(Objection::Rejected)?;
             self.shared.replica.lock().accept(time::now(), proposal.head().id, staged)?;
         }
         Ok(warnings)
     }
 
-    /// Binds and releases the addresses that `plan` adds. An address that overlaps an open listener
-    /// is skipped, because the test socket would take some of that listener's connections.
+    /// Binds and releases the addresses that `plan` adds.
     async fn try_new_ports(self, plan: &Plan) -> Result<(), String> {
-        let addresses = |plan: &Plan| -> HashSet<_> {
-            plan.rules.iter().flat_map(|rule| rule.listen.iter().copied()).collect()
-        };
         let listeners = self.node.listeners.lock().await;
-        let open = addresses(&self.node.plan());
-        let wanted = addresses(plan);
-        let new = wanted.difference(&open).copied();
-        let new =
-            new.filter(|new| !open.iter().any(|open| ListenAddr(*open).overlaps(ListenAddr(*new))));
-        let bound = listeners.bind(&self.node.sockets, new, 1, &plan.tcp);
-        bound.map(drop).map_err(|error| error.to_string())
+        let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
+        let result = listeners.check_bindable(&self.node.sockets, addresses, &plan.tcp);
+        result.map_err(|error| error.to_string())
     }
 
     async fn activate(self, id: RevisionId) -> Result<(), Objection> {
         let guard = self.lock().await?;
-        let (was_ready, served) = (self.node.check_ready().is_ok(), self.served_rules());
+        let was_ready = self.node.check_ready().is_ok();
+        let services = services(&self.node.snapshot.current());
+        let backends = Arc::new(self.node.export_backends());
         self.shared.replica.lock().start_probation(time::now(), id)?;
         if let Err(error) = self.converge(&guard).await {
             self.shared.replica.lock().abort(id);
@@ -143,7 +138,8 @@ impl Context<'_> {
             let _ = self.converge(&guard).await;
             return Err(Objection::Rejected(error));
         }
-        *self.shared.probation.lock() = Some(Probation { started: time::now(), was_ready, served });
+        *self.shared.probation.lock() =
+            Some(Probation { started: time::now(), was_ready, services, backends });
         Ok(())
     }
 
@@ -152,12 +148,18 @@ impl Context<'_> {
         loop {
             self.shared.replica.lock().prepare_commit(id)?;
             let probation = self.shared.probation.lock().clone().ok_or_else(starting)?;
-            if let Some(reason) = self.probation_failure(&probation, force) {
+            let elapsed = time::now() - probation.started;
+            let mut services = services(&self.node.snapshot.current());
+            if elapsed >= MAX_PROBATION {
+                fail_pending_checks(&mut services);
+            }
+            if let Some(reason) = self.probation_failure(&probation, &services, force) {
                 tracing::warn!(reason, "probation failed");
                 self.roll_back(id).await?;
                 return Err(Objection::Rejected(format!("failed its probation: {reason}")));
             }
-            if time::now() >= probation.started + PROBATION {
+            let is_undecided = !force && has_pending_checks(&services);
+            if elapsed >= PROBATION && !is_undecided {
                 return Ok(());
             }
             tokio::time::sleep(PROBATION_POLL_INTERVAL).await;
@@ -165,37 +167,26 @@ impl Context<'_> {
     }
 
     /// Why the node is less healthy than before the activation, if it is.
-    fn probation_failure(self, before: &Probation, force: bool) -> Option<String> {
+    fn probation_failure(
+        self,
+        before: &Probation,
+        services: &[Service],
+        force: bool,
+    ) -> Option<String> {
         if let (true, Err(reasons)) = (before.was_ready, self.node.check_ready()) {
             return Some(format!("the node is not ready: {}", reasons.join("; ")));
         }
-        let unserved: HashSet<_> = self.unserved_rules().into_iter().collect();
-        let lost = before.served.iter().find(|name| !force && unserved.contains(name))?;
+        let revision = self.shared.replica.lock().desired().filter(|_| !force).cloned();
+        if let Some((owner, revision)) = self.node.state_owner.as_ref().zip(revision)
+            && owner.is_second_history(&revision)
+        {
+            return Some("a peer already has a revision; retry when it has joined".to_owned());
+        }
+        let (lost, cause) = find_lost(&before.services, services).filter(|_| !force)?;
         Some(format!(
-            "`{lost}` no longer has an available backend; use `--force` if this is intended"
+            "{cause}, so `{lost}` no longer has an available backend; fix the cause, or use \
+             `--force` if this is intended"
         ))
-    }
-
-    /// The rules and routes that have an available backend.
-    fn served_rules(self) -> Vec<RuleName> {
-        self.select_rules(|group| group.has_usable_backend(|_, _| true))
-    }
-
-    /// The rules and routes whose backends are all known to be unavailable. On a busy host, the
-    /// first health check can still be pending.
-    fn unserved_rules(self) -> Vec<RuleName> {
-        self.select_rules(|group| {
-            let backends = group.pools.iter().flat_map(|(_, pool)| pool.snapshot().backends);
-            let states: Vec<_> = backends.map(|backend| backend.state).collect();
-            let is_known = !states.is_empty() && !states.contains(&BackendState::Unchecked);
-            is_known && !group.has_usable_backend(|_, _| true)
-        })
-    }
-
-    fn select_rules(self, predicate: impl Fn(&PoolGroup<'_>) -> bool) -> Vec<RuleName> {
-        let snapshot = self.node.snapshot.current();
-        let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
-        groups.filter(predicate).map(|group| group.name.clone()).collect()
     }
 
     async fn commit_pending(self, id: RevisionId) -> Result<(), Objection> {

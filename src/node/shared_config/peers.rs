@@ -6,12 +6,16 @@ use bytes::Bytes;
 
 use super::activation::Context;
 use crate::base::Actor;
-use crate::cluster::replication::{Digest, Objection, PeerStatus, Request, Response, channel};
+use crate::cluster::replication::{
+    Digest, Objection, PeerStatus, Request, Response, Revision, channel,
+};
 use crate::cluster::{CallError, MemberState, MemberView};
 use crate::node::peer_calls::{PeerQuery, parse_envelope};
 
+/// Maximum number of nodes that are contacted concurrently.
+pub(super) const MAX_CONCURRENT_REQUESTS: usize = 128;
 /// Time limit for a status, which a node returns from memory.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for other requests, which may transfer a bundle or wait for health checks.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -80,6 +84,18 @@ impl Context<'_> {
         let request = Request::Fetch(digest.clone());
         let (_, payload) = self.send(member, &request, Bytes::new()).await.ok()?;
         (Digest::of(&payload) == *digest).then_some(payload)
+    }
+
+    /// Reads the bundle of `revision` from this node's store, or else from a peer.
+    pub(super) async fn find_payload(self, revision: &Revision) -> Result<Bytes, String> {
+        for member in self.replicating_members() {
+            if member.state.is_active()
+                && let Some(payload) = self.fetch_payload(&member, &revision.digest).await
+            {
+                return Ok(payload);
+            }
+        }
+        Err(format!("no reachable node has the bundle of {revision}"))
     }
 
     /// Finds out through a peer call, which every version either handles or ignores, whether

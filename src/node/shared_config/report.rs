@@ -1,6 +1,6 @@
 //! Describes a change for the operator: its differences, each node's verdict, and its timing.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
 use serde_json::Value;
@@ -20,6 +20,8 @@ use crate::node::changes::ConfigChanges;
 const MAX_VALUE_BYTES: usize = 300;
 /// Maximum number of rules that a revision's summary names.
 const MAX_SUMMARY_ITEMS: usize = 4;
+/// The verdicts of nodes that do not take part in a change.
+const ABSENT: [NodeResult; 2] = [NodeResult::Unreachable, NodeResult::Unsupported];
 
 /// Collects the warnings and the duration of each phase.
 pub(super) struct Recorder {
@@ -42,7 +44,9 @@ impl Recorder {
             Phase::Reserve | Phase::Validate => &mut self.timings.validate_ms,
             Phase::ActivateFirst | Phase::ActivateRest => &mut self.timings.activate_ms,
             Phase::VerifyFirst | Phase::VerifyAll => &mut self.timings.probation_ms,
-            Phase::CommitFirst | Phase::CommitRest | Phase::Abort => &mut self.timings.commit_ms,
+            Phase::Decide | Phase::CommitFirst | Phase::CommitRest | Phase::Abort => {
+                &mut self.timings.commit_ms
+            }
         };
         *total += (now - std::mem::replace(&mut self.phase_started, now)).as_millis() as u64;
     }
@@ -53,6 +57,7 @@ impl Recorder {
         coordinator: &Coordinator,
         result: Result<(), Failure>,
         members: &[MemberView],
+        absent_voters: &[String],
     ) -> ApplyReport {
         let verdicts = members.iter().filter_map(|member| {
             let (result, message) = match coordinator.nodes().get(&member.node_id)? {
@@ -69,9 +74,39 @@ impl Recorder {
         });
         let mut nodes: Vec<_> = verdicts.collect();
         nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        let activated = members.iter().filter(|m| coordinator.activated().contains(&m.node_id));
+        let mut activated: Vec<_> = activated.map(|member| member.name.to_string()).collect();
+        activated.sort();
+        // A node that dropped out may not have executed the request to activate.
+        let has_dropped_out = |name: &String| {
+            members.iter().filter(|member| *name == member.name.to_string()).any(|member| {
+                let progress = coordinator.nodes().get(&member.node_id);
+                matches!(progress, Some(Progress::Objected(Objection::Unavailable(_))))
+            })
+        };
+        let (possible, certain): (Vec<_>, Vec<_>) =
+            activated.iter().cloned().partition(has_dropped_out);
+        let error = result.err().map(|failure| {
+            let mut parts = vec![explain(failure, &nodes, absent_voters)];
+            if !certain.is_empty() {
+                parts.push(format!(
+                    "traffic was affected, because the new rules ran on {} for up to {:.1} s",
+                    humanize::list(&certain[..]),
+                    self.timings.after_validation().as_secs_f64()
+                ));
+            }
+            if !possible.is_empty() {
+                parts.push(format!(
+                    "the new rules may have run on {}",
+                    humanize::list(&possible[..])
+                ));
+            }
+            parts.join("; ")
+        });
         ApplyReport {
             outcome: ApplyOutcome::Failed,
-            error: result.err().map(|failure| explain(failure, &nodes)),
+            error,
+            activated,
             revision: None,
             parent: None,
             changes: Vec::new(),
@@ -91,7 +126,20 @@ fn classify(objection: &Objection) -> NodeResult {
 }
 
 /// One sentence that names the nodes responsible for `failure`, with a hint.
-fn explain(failure: Failure, nodes: &[NodeVerdict]) -> String {
+fn explain(failure: Failure, nodes: &[NodeVerdict], absent_voters: &[String]) -> String {
+    let without_culprit = match failure {
+        Failure::Superseded => {
+            Some("another change was committed first; check `tidegate config history` and retry")
+        }
+        Failure::InDoubt => Some(
+            "the outcome is unknown, because the majority was lost during the commit; the change \
+             can still take effect until the next successful apply",
+        ),
+        Failure::NoMajority | Failure::Objection(_) => None,
+    };
+    if let Some(explanation) = without_culprit {
+        return explanation.to_owned();
+    }
     let names = |results: &[NodeResult]| {
         let nodes = nodes.iter().filter(|node| results.contains(&node.result));
         let names: Vec<_> = nodes.map(|node| node.node.clone()).collect();
@@ -110,9 +158,52 @@ fn explain(failure: Failure, nodes: &[NodeVerdict]) -> String {
             "the change conflicts with another change on {names}; check `tidegate config history` and retry"
         );
     }
-    let absent = names(&[NodeResult::Unreachable, NodeResult::Unsupported]).unwrap_or_default();
-    let majority = if failure == Failure::NoMajority { ", so there is no majority" } else { "" };
-    format!("{absent} cannot take part{majority}; use `--force` to apply to the other nodes")
+    if failure == Failure::NoMajority {
+        let responding = nodes.iter().filter(|node| !ABSENT.contains(&node.result));
+        if let Some(explanation) = explain_lost_votes(absent_voters, responding.map(|n| &n.node)) {
+            return explanation;
+        }
+        // A voter that the member list lacks has no verdict.
+        let absent = nodes.iter().filter(|node| ABSENT.contains(&node.result));
+        let absent: BTreeSet<_> = absent.map(|node| &node.node).chain(absent_voters).collect();
+        let absent: Vec<_> = absent.into_iter().cloned().collect();
+        let cause = match &absent[..] {
+            [] => "too few of the nodes in `cluster.peers` have joined and can vote".to_owned(),
+            names => format!("{} cannot take part", humanize::list(names)),
+        };
+        return format!(
+            "{cause}, so there is no majority; restore the missing nodes, or use `--force` if they \
+             are gone for good"
+        );
+    }
+    let absent = names(&ABSENT).unwrap_or_default();
+    let option = match names(&[NodeResult::Unsupported]) {
+        Some(_) => "`--force`",
+        None => "`--allow-missing` (safer than `--force`)",
+    };
+    format!("{absent} cannot take part; use {option} to apply to the other nodes")
+}
+
+/// Explains a missing majority if some of the `absent_voters` are `responding` as new voters.
+pub(super) fn explain_lost_votes<'a>(
+    absent_voters: &[String],
+    responding: impl Iterator<Item = &'a String>,
+) -> Option<String> {
+    let responding: BTreeSet<&str> = responding.map(String::as_str).collect();
+    let (wiped, missing): (Vec<String>, Vec<String>) =
+        absent_voters.iter().cloned().partition(|name| responding.contains(name.as_str()));
+    if wiped.is_empty() {
+        return None;
+    }
+    let alternative = match &missing[..] {
+        [] => String::new(),
+        names => format!("restore {}, or ", humanize::list(names)),
+    };
+    Some(format!(
+        "the stored votes of {} were lost, so there is no majority; {alternative}check that \
+         `tidegate config history` has the latest change and apply once with `--force`",
+        humanize::list(&wiped)
+    ))
 }
 
 /// The settings that differ between two plans. Values come from the effective configuration, in

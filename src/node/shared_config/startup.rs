@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::activation::Context;
 use super::state::{ActiveRules, SharedConfigError};
-use super::{participant, sync};
+use super::{participant, sync, voters};
 use crate::base::{spawn_supervised, time};
 use crate::config::Plan;
 use crate::config::bundle::Extraction;
@@ -25,20 +25,26 @@ impl Node {
     pub(in crate::node) async fn select_first_plan(
         self: &Arc<Self>,
     ) -> Result<Plan, SharedConfigError> {
-        let Some(context) = Context::of(self) else { return Ok(self.boot_plan.clone()) };
+        let Some(context) = Context::of(self) else { return Ok(Plan::clone(&self.plan())) };
         self.serve_replication(context);
         // During an upgrade, the previous process still owns `state_dir` and the cluster sockets.
         let mode = if self.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
         if mode == Extraction::Write {
             Box::pin(context.wait_for_confirmation()).await;
+            Box::pin(context.commit_decided()).await;
         }
         let has_revision = context.shared.replica.lock().head().is_some();
-        let loaded = match context.shared.error().filter(|_| !has_revision) {
+        let loaded = match context.shared.revision_error().filter(|_| !has_revision) {
             Some(error) => Err(error),
             None => Box::pin(context.load_desired(mode)).await,
         };
         match loaded {
             Ok((plan, active)) => {
+                if plan.rules.is_empty() {
+                    tracing::warn!(
+                        "starting without rules, until a revision is applied or fetched"
+                    );
+                }
                 self.reload_status.record_activation(&plan.digest);
                 *context.shared.active.lock() = active;
                 Ok(plan)
@@ -60,7 +66,8 @@ impl Node {
     pub(in crate::node) fn follow_shared_config(self: &Arc<Self>) {
         if self.shared_config.is_some() {
             let task = spawn_supervised("shared configuration", sync::run(Arc::downgrade(self)));
-            self.tasks.lock().push(task);
+            let voters = spawn_supervised("voters", voters::run(Arc::downgrade(self)));
+            self.tasks.lock().extend([task, voters]);
         }
     }
 
@@ -79,12 +86,12 @@ impl Context<'_> {
     fn suspend_rules(self, error: String) -> Plan {
         *self.shared.active.lock() = ActiveRules::Nothing;
         self.record_activation(&Err(error));
-        self.node.boot_plan.clone().without_rules()
+        self.node.boot_plan.clone()
     }
 
     /// Fetches the cluster's newest revision, or gives up after `PEER_TIMEOUT`.
     async fn wait_for_confirmation(self) {
-        if let Some(error) = self.shared.error() {
+        if let Some(error) = self.shared.revision_error() {
             tracing::error!(error, "cannot use the stored revision");
         }
         let deadline = time::now() + PEER_TIMEOUT;

@@ -1,6 +1,7 @@
 //! The shared configuration state that a node owns.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
@@ -10,14 +11,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::{Actor, RuleName};
+use super::services::Service;
+use crate::base::Actor;
 use crate::cluster::replication::channel::Channel;
-use crate::cluster::replication::{Objection, Replica, Revision, Store};
+use crate::cluster::replication::{
+    History, Objection, Replica, Revision, RevisionId, Store, StoredAcceptor,
+};
 use crate::config::bundle::{FileDir, REPLICATION_PROTOCOL};
 use crate::config::{ConfigErrors, Plan, SharedRules};
+use crate::upstream::Carryover;
 
 /// The subdirectory of `state_dir`.
 const DIR_NAME: &str = "shared-config";
+/// An empty file in `state_dir` that shows that the subdirectory should contain a revision.
+pub(in crate::node) const REVISION_MARKER: &str = "shared-config.used";
 
 /// A shared configuration error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +41,19 @@ pub enum SharedConfigError {
 pub(in crate::node) struct SharedConfig {
     pub(super) store: Store,
     pub(super) files: FileDir,
+    /// The path of the `REVISION_MARKER` file.
+    pub(super) marker: PathBuf,
     pub(in crate::node) channel: Arc<Channel>,
     pub(super) replica: Mutex<Replica<Staged>>,
+    pub(super) acceptor: Arc<StoredAcceptor>,
+    /// The highest round of Paxos that a response has mentioned.
+    pub(super) highest_round: AtomicU64,
+    /// Why the acceptor's file cannot be written.
+    pub(super) acceptor_error: Mutex<Option<String>>,
+    /// The bundle of the committed revision, from which lost files are restored.
+    pub(super) committed_payload: Mutex<Bytes>,
+    /// A hash of the metadata that the revision's files had when they were last found intact.
+    pub(super) verified_files: Mutex<Option<u64>>,
     pub(super) active: Mutex<ActiveRules>,
     /// The plan of the node's own file, with its own rules.
     pub(super) file_plan: ArcSwap<Plan>,
@@ -44,6 +62,8 @@ pub(in crate::node) struct SharedConfig {
     pub(super) activation_error: Mutex<Option<String>>,
     /// Why the newest revision cannot be read or written.
     pub(super) store_error: Mutex<Option<String>>,
+    /// A revision that the cluster has committed and this node could not store, with the reason.
+    pub(super) unstored: Mutex<Option<(Revision, String)>>,
     /// Whether the stored history was unreadable at startup.
     pub(super) was_damaged: bool,
     /// Peer processes that do not take part, and are not contacted again.
@@ -84,8 +104,9 @@ pub(super) struct Staged {
 pub(super) struct Probation {
     pub(super) started: Instant,
     pub(super) was_ready: bool,
-    /// The rules and routes that had an available backend.
-    pub(super) served: Vec<RuleName>,
+    pub(super) services: Vec<Service>,
+    /// A rollback restores this state, so that it depends neither on DNS nor on a single check.
+    pub(super) backends: Arc<Carryover>,
 }
 
 #[derive(Default)]
@@ -104,18 +125,38 @@ impl SharedConfig {
         let Some((cluster, (keys, state_dir))) =
             cluster.and_then(|c| Some((c, c.keys.as_ref().zip(c.state_dir.as_ref())?)))
         else {
+            if plan.acme.state_dir.as_ref().is_some_and(|dir| dir.join(REVISION_MARKER).exists()) {
+                tracing::warn!(
+                    "ignoring the stored revision, because `cluster.shared_config` is off"
+                );
+            }
             return Ok(None);
         };
-        let store = Store::new(state_dir.join(DIR_NAME));
-        let (history, store_error) = match store.load() {
-            Ok(history) => (history, None),
-            Err(error) => (None, Some(error.to_string())),
+        let (store, marker) =
+            (Store::new(state_dir.join(DIR_NAME)), state_dir.join(REVISION_MARKER));
+        let (history, payload, store_error) = match store.load() {
+            Ok(Some((history, payload))) => (Some(history), payload, None),
+            Ok(None) if marker.exists() => {
+                let error = format!(
+                    "the stored revision is missing from {}; start a peer that has it, apply it \
+                     again, or delete {} and restart to use this node's own rules",
+                    store.dir().display(),
+                    marker.display()
+                );
+                (None, Bytes::new(), Some(error))
+            }
+            Ok(None) => (None, Bytes::new(), None),
+            Err(error) => (None, Bytes::new(), Some(error.to_string())),
         };
         // The node's own rules may be long outdated, so they do not replace a damaged revision.
         let has_revision = history.is_some() || store_error.is_some();
         Ok(Some(SharedConfig {
             files: FileDir::new(&store.dir().join("files"), keys.keyring.salt()),
+            acceptor: Arc::new(StoredAcceptor::open(store.dir(), rand::random())),
+            highest_round: AtomicU64::new(0),
+            acceptor_error: Mutex::default(),
             store,
+            marker,
             channel: Arc::new(Channel::new(
                 REPLICATION_PROTOCOL,
                 &cluster.label,
@@ -123,10 +164,13 @@ impl SharedConfig {
                 cluster.sync_bind.ip(),
             )?),
             replica: Mutex::new(Replica::new(history)),
+            committed_payload: Mutex::new(payload),
+            verified_files: Mutex::default(),
             active: Mutex::new(if has_revision { ActiveRules::Nothing } else { ActiveRules::File }),
             file_plan: ArcSwap::from_pointee(plan.clone()),
             probation: Mutex::default(),
             activation_error: Mutex::default(),
+            unstored: Mutex::default(),
             was_damaged: store_error.is_some(),
             store_error: Mutex::new(store_error),
             unsupported: Mutex::default(),
@@ -151,6 +195,13 @@ impl SharedConfig {
         }
     }
 
+    /// Whether a reloaded `file_plan` removes rules that no committed revision replaces. A first
+    /// revision on probation can still be rolled back to them.
+    pub(in crate::node) fn would_lose_rules(&self, file_plan: &Plan) -> bool {
+        let removes_rules = file_plan.rules.is_empty() && !self.file_plan.load().rules.is_empty();
+        removes_rules && self.replica.lock().head().is_none()
+    }
+
     /// Records the plan of the node's own file after a successful reload.
     pub(in crate::node) fn set_file_plan(&self, plan: Plan) {
         self.file_plan.store(Arc::new(plan));
@@ -161,15 +212,70 @@ impl SharedConfig {
         self.file_plan.load().reload_material().0
     }
 
+    /// Whether the node is trying a revision that is not committed yet.
+    pub(in crate::node) fn is_on_probation(&self) -> bool {
+        let replica = self.replica.lock();
+        replica.desired() != replica.head()
+    }
+
+    /// Whether the node takes part in an apply or rollback that has not ended.
+    pub(in crate::node) fn has_pending_change(&self) -> bool {
+        self.replica.lock().pending().is_some()
+    }
+
     /// Why this node cannot run the newest revision, if it cannot.
+    pub(super) fn revision_error(&self) -> Option<String> {
+        let activation_error = self.activation_error.lock().clone();
+        let unstored = || Some(self.unstored_revision()?.1);
+        activation_error.or_else(unstored).or_else(|| self.store_error.lock().clone())
+    }
+
+    /// Like [`SharedConfig::revision_error`], or else why this node cannot vote.
     pub(in crate::node) fn error(&self) -> Option<String> {
-        self.activation_error.lock().clone().or_else(|| self.store_error.lock().clone())
+        self.revision_error().or_else(|| self.acceptor_error.lock().clone())
+    }
+
+    /// The revisions in the committed and the decided history.
+    pub(in crate::node) fn revision_ids(&self) -> BTreeSet<RevisionId> {
+        let committed = self.replica.lock().history().cloned();
+        ids([committed, self.decided_history()])
+    }
+
+    /// The history of the newest known decision. The node may not have stored it yet.
+    pub(super) fn decided_history(&self) -> Option<History> {
+        self.acceptor.current().decision.as_ref()?.history.clone()
+    }
+
+    /// A committed revision that is newer than the stored one, and why it could not be stored.
+    pub(in crate::node) fn unstored_revision(&self) -> Option<(Revision, String)> {
+        let unstored = self.unstored.lock().clone();
+        unstored.filter(|(revision, _)| self.replica.lock().is_behind(revision))
+    }
+
+    /// Why the running rules are not the committed ones, if the node has failed to switch to them.
+    fn outdated_reason(&self) -> Option<String> {
+        let active = self.active.lock().revision().cloned();
+        // A revision that is finally stored still has to be activated.
+        let unstored = self.unstored.lock().clone().map(|(revision, _)| revision);
+        let unstored = unstored.filter(|revision| revision.outranks(active.as_ref()));
+        let has_failed = self.activation_error.lock().is_some();
+        let replica = self.replica.lock();
+        let is_current = [replica.head(), replica.desired()].contains(&active.as_ref());
+        let reason = match (has_failed && !is_current, replica.head()) {
+            (true, Some(head)) => format!("cannot activate {head}"),
+            (true, None) => "cannot restore the rules of this node's file".to_owned(),
+            (false, _) => format!("cannot store {}", unstored?),
+        };
+        Some(format!("outdated rules: {reason}"))
     }
 
     /// Why the node must not report ready, given that it runs `plan`.
     pub(in crate::node) fn not_ready_reason(&self, plan: &Plan) -> Option<String> {
         if !plan.rules.is_empty() {
-            return None;
+            return self.outdated_reason();
+        }
+        if self.unstored_revision().is_some() {
+            return Some("no rules: cannot store the shared configuration".to_owned());
         }
         let is_unusable = matches!(*self.active.lock(), ActiveRules::Nothing);
         let replica = self.replica.lock();
@@ -182,6 +288,18 @@ impl SharedConfig {
         };
         Some(reason.to_owned())
     }
+}
+
+/// Like [`SharedConfig::revision_ids`], for a `state_dir` that is not in use yet.
+pub(in crate::node) fn stored_revisions(state_dir: &Path) -> BTreeSet<RevisionId> {
+    let store = Store::new(state_dir.join(DIR_NAME));
+    let committed = store.load().ok().flatten().map(|(history, _)| history);
+    let decision = StoredAcceptor::open(store.dir(), 0).current().decision.clone();
+    ids([committed, decision.and_then(|decision| decision.history)])
+}
+
+fn ids(histories: [Option<History>; 2]) -> BTreeSet<RevisionId> {
+    histories.iter().flatten().flat_map(History::revisions).map(|revision| revision.id).collect()
 }
 
 impl ActiveRules {

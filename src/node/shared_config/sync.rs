@@ -1,6 +1,7 @@
 //! Keeps this node on the cluster's newest revision. The node compares revisions with a random peer
 //! every few seconds, and with the coordinator while it holds an uncommitted revision.
 
+use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::activation::{Context, run_blocking};
-use crate::base::time;
+use crate::base::{NodeId, time};
 use crate::cluster::replication::{Digest, History, PeerStatus, Request, Response};
 use crate::cluster::{MemberView, StartupSync};
 use crate::node::instance::Node;
@@ -27,6 +28,9 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Number of peers that an unconfirmed node queries at a time.
 const CONFIRMATION_PEERS: usize = 8;
+/// A node counts as alone after this time if the names of its seeds resolve only to itself. DNS may
+/// list its peers late, and lookup errors are reported only after 10 s.
+const SEED_NAME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs until the node is dropped.
 pub(super) async fn run(node: Weak<Node>) {
@@ -50,9 +54,11 @@ pub(super) async fn run(node: Weak<Node>) {
 }
 
 impl Context<'_> {
-    /// One round: compares revisions, activates the result and deletes unused files.
+    /// One round: restores lost files, compares revisions, activates the result and deletes unused files.
     async fn maintain(self) {
+        self.repair_unless_busy().await;
         let source = self.compare_with_peers(time::now() + ROUND_TIMEOUT).await;
+        self.commit_decided().await;
         self.shared.replica.lock().expire(time::now());
         let has_error = self.shared.activation_error.lock().is_some();
         let is_idle = self.shared.replica.lock().pending().is_none();
@@ -72,7 +78,12 @@ impl Context<'_> {
     pub(super) async fn compare_with_peers(self, mut deadline: Instant) -> Option<MemberView> {
         let startup_sync = self.node.cluster.as_ref()?.startup_sync();
         let members = self.replicating_members();
-        if members.len() == 1 && startup_sync == StartupSync::Complete {
+        // A starting node waits for its peers even if it is the only voter.
+        let is_only_voter = self.node.serving.load(Relaxed)
+            && self.is_majority_of_voters(&BTreeSet::new()) == Some(true);
+        let is_alone =
+            members.len() == 1 && (startup_sync == StartupSync::Complete || self.is_only_seed());
+        if is_alone || is_only_voter {
             self.shared.replica.lock().confirm();
         }
         let (was_confirmed, coordinator) = {
@@ -118,7 +129,14 @@ impl Context<'_> {
         // Nodes that restart behind a partition do not list the peers on the other side.
         let remembered = self.node.cluster.as_ref().map_or(0, |cluster| cluster.remembered_peers());
         let known_members = known_members.max(remembered + 1);
-        let observe = || self.shared.replica.lock().observe(requested_at, status, known_members);
+        self.learn_from(member, status).await;
+        let is_majority = |peers: &BTreeSet<NodeId>| match self.is_majority_of_voters(peers) {
+            Some(is_majority) if status.voter.is_some() => {
+                is_majority && !self.has_newer_decision(status)
+            }
+            _ => 2 * (peers.len() + 1) > known_members,
+        };
+        let observe = || self.shared.replica.lock().observe(requested_at, status, is_majority);
         if !observe() {
             return;
         }
@@ -127,6 +145,33 @@ impl Context<'_> {
             Ok(()) => _ = observe(),
             Err(error) => tracing::warn!(peer = %member.name, error, "cannot fetch the revision"),
         }
+    }
+
+    /// Whether `cluster.peers` lists only this node, and it knows of no other. Any nodes that use it as
+    /// their seed have had the time of its startup to contact it.
+    fn is_only_seed(self) -> bool {
+        let (Some(cluster), Some(plan)) = (&self.node.cluster, &self.node.boot_plan.cluster) else {
+            return false;
+        };
+        let is_resolved = plan.peers.iter().all(|peer| peer.literal() == Some(cluster.address().0))
+            || time::now() >= self.node.started + SEED_NAME_TIMEOUT;
+        is_resolved
+            && self.node.serving.load(Relaxed)
+            && self.shared.acceptor.current().decision.is_none()
+            && cluster.remembered_peers() == 0
+            && cluster.absent_peers().is_empty()
+            && cluster.isolation_reason().is_none()
+    }
+
+    /// Whether this node and `peers` are a majority of the voters. `None` before the first decision.
+    fn is_majority_of_voters(self, peers: &BTreeSet<NodeId>) -> Option<bool> {
+        let (acceptor, local) = (self.shared.acceptor.current(), self.local_id()?);
+        Some(
+            acceptor
+                .decision
+                .as_ref()?
+                .is_majority(|id| id.node == local || peers.contains(&id.node)),
+        )
     }
 
     async fn fetch_history(self, member: &MemberView) -> Result<(), String> {
@@ -141,7 +186,9 @@ impl Context<'_> {
                 _ => return Err("its response is invalid".to_owned()),
             };
         let guard = self.lock().await.map_err(|objection| objection.message().to_owned())?;
-        self.commit(&guard, history, payload).await
+        let head = history.head().clone();
+        let result = self.commit(&guard, history, payload).await;
+        result.inspect_err(|error| *self.shared.unstored.lock() = Some((head, error.clone())))
     }
 
     /// Fetches one earlier bundle that this node lacks, so that rollbacks keep working after all

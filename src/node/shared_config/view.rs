@@ -15,6 +15,10 @@ impl SharedConfig {
     /// The `shared_config` section of the status.
     pub(in crate::node) fn status(&self) -> SharedConfigStatus {
         let (active, error) = (self.active.lock().clone(), self.error());
+        let acceptor = self.acceptor.current();
+        let voters = acceptor.decision.iter().flat_map(|decision| &decision.voters);
+        let mut voters: Vec<_> = voters.map(|voter| voter.name.clone()).collect();
+        voters.sort();
         let replica = self.replica.lock();
         let pending = replica.pending().map(|(revision, _)| revision);
         SharedConfigStatus {
@@ -28,6 +32,7 @@ impl SharedConfig {
             stored_revision: replica.head().map(|head| head.number),
             on_probation: pending.is_some() && pending == active.revision(),
             confirmed: replica.is_confirmed(),
+            voters,
             error,
         }
     }

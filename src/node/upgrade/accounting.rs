@@ -67,6 +67,7 @@ impl Node {
     /// Stops counting the old processes, after a newer process has taken them over.
     pub(super) fn forget_old_processes(&self) {
         self.upgrade.old_processes.processes.send_replace(Vec::new());
+        self.rule_deps.permits.forget_inherited();
         self.apply_inherited_counts();
     }
 
@@ -89,6 +90,8 @@ impl Node {
             (old_processes.backends.lock(), ConnectionCounts::default());
         old_processes.list().iter().for_each(|process| counts.add(&process.state.lock().counts));
         let recount: Arc<dyn Recount> = old_processes.clone();
-        counts.apply((&self.snapshot.current(), &self.rule_deps.permits), &mut backends, &recount);
+        // A permit that is freed now could be used here, although the new process also frees it.
+        let permits = (!self.is_superseded()).then_some(&*self.rule_deps.permits);
+        counts.apply((&self.snapshot.current(), permits), &mut backends, &recount);
     }
 }

@@ -29,16 +29,17 @@ pub(super) struct ConnectionCounts {
 
 /// The permits in use for one key of a cluster-wide limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct KeyPermits {
-    limit: LimitId,
-    key: KeyHash,
-    used: u32,
+pub(super) struct KeyPermits {
+    pub(super) limit: LimitId,
+    pub(super) key: KeyHash,
+    pub(super) used: u32,
     /// The configured limit.
-    cap: u32,
+    pub(super) cap: u32,
 }
 
 impl ConnectionCounts {
-    /// Counts the connections of this process alone, of which there are `total`.
+    /// Counts the connections of this process alone, of which there are `total`. Free permits are
+    /// given up, because the current process does not count them.
     pub(super) fn measure(snapshot: &Snapshot, permits: &PermitStore, total: u64) -> Self {
         let rules = snapshot.rules.iter();
         let rules = rules.map(|rule| (rule.plan.name.to_string(), rule.stats.local_active()));
@@ -47,7 +48,7 @@ impl ConnectionCounts {
         let backends = pools.map(|pool| {
             (pool.plan().rule.to_string(), HashMap::from_iter(pool.local_connections()))
         });
-        let permits = permits.local_usage().into_iter();
+        let permits = permits.trim_to_usage().into_iter();
         let mut permits: Vec<_> = permits
             .map(|(CapKey { limit, key }, UsedPermits { used, cap })| KeyPermits {
                 limit,
@@ -82,11 +83,15 @@ impl ConnectionCounts {
         self.permits.extend(&other.permits);
     }
 
+    pub(super) fn add_permits(&mut self, permits: impl IntoIterator<Item = KeyPermits>) {
+        self.permits.extend(permits);
+    }
+
     /// Makes the counters and limits of `snapshot` include these connections, in place of the
-    /// previously applied counts.
+    /// previously applied counts. Cluster-wide limits are updated only if `permits` is given.
     pub(super) fn apply(
         mut self,
-        (snapshot, permits): (&Snapshot, &PermitStore),
+        (snapshot, permits): (&Snapshot, Option<&PermitStore>),
         backends: &mut InheritedLoad,
         recount: &Arc<dyn Recount>,
     ) {
@@ -100,6 +105,7 @@ impl ConnectionCounts {
             let counts = self.backends.get(&*pool.plan().rule.0);
             counts.and_then(|counts| counts.get(&backend)).copied().unwrap_or(0)
         });
+        let Some(permits) = permits else { return };
         let mut used_permits: HashMap<CapKey, UsedPermits> = HashMap::new();
         for KeyPermits { limit, key, used, cap } in self.permits {
             let sum = used_permits.entry(CapKey { limit, key }).or_default();

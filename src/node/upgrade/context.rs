@@ -7,8 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::command_gate::CommandGate;
 use super::delegate::TokenDelegate;
 use super::old_processes::OldProcesses;
+use super::permit_requests::PermitRequests;
 use super::takeover::Takeover;
 use crate::admin::api_types::Upgraded;
 
@@ -24,7 +26,9 @@ pub(in crate::node) struct UpgradeState {
     pub(super) in_progress: AtomicBool,
     pub(super) request: Mutex<Option<UpgradeRequest>>,
     pub(super) requested: Notify,
+    pub(super) gate: CommandGate,
     pub(super) delegate: Arc<TokenDelegate>,
+    pub(super) permit_requests: Arc<Mutex<PermitRequests>>,
     pub(in crate::node) old_processes: Arc<OldProcesses>,
 }
 

@@ -24,6 +24,14 @@ impl TokenDelegate {
         self.0.send_replace(link);
     }
 
+    pub(super) fn has_link(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<Link>>> {
+        self.0.subscribe()
+    }
+
     /// Returns `None` if the local table must decide.
     async fn request_token(&self, request: Request) -> Option<TokenReply> {
         let mut links = self.0.subscribe();

@@ -13,7 +13,7 @@ use humantime::format_duration;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
-use super::connection_counts::ConnectionCounts;
+use super::command_gate::ClosedGate;
 use super::frame::Attachments;
 use super::launch::{NewProcess, send_signal};
 use super::link::{CallError, Link, Requests};
@@ -26,6 +26,7 @@ use super::{UpgradeRequest, state};
 use crate::admin::api_types::{NodeProcess, Upgraded};
 use crate::base::events::EventKind;
 use crate::base::text::first_fault;
+use crate::base::version::version as local_version;
 use crate::base::{Draining, time};
 use crate::cluster::{Cluster, SuspendedState};
 use crate::node::instance::Node;
@@ -35,14 +36,14 @@ use crate::node::{cache, service_manager};
 /// meanwhile.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-
 /// One attempt to hand the node over to a new process.
 struct Attempt<'a> {
     node: &'a Node,
     binary: &'a Path,
     process: NewProcess,
     link: Arc<Link>,
+    /// Set once admin commands have been suspended. They continue when the attempt is dropped.
+    closed_gate: Option<ClosedGate>,
     /// Set once gossip has been suspended.
     suspended: Option<SuspendedState>,
     /// For each earlier process: the link to it, and its end of a link to the new process.
@@ -74,8 +75,9 @@ impl Node {
                     connections = upgraded.connections,
                     "handed over to the new process"
                 );
+                let retired = Retired::new(Arc::clone(self), link, requests, *pid);
                 let _ = request.result.send(Ok(upgraded));
-                Some(Retired::new(Arc::clone(self), link, requests))
+                Some(retired)
             }
             Err(reason) => {
                 reason.lines().for_each(|line| tracing::error!("upgrade failed: {line}"));
@@ -98,6 +100,9 @@ impl Node {
         limit: Duration,
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
+        let _no_config_changes = self.upgrade.gate.block_config_changes()?;
+        self.check_no_pending_change()?;
+        self.save_certificates().await?;
         tracing::info!(binary = %binary.display(), "upgrade: starting the new process");
         let (process, link, requests) = NewProcess::start(binary)
             .await
@@ -107,6 +112,7 @@ impl Node {
             binary,
             process,
             link,
+            closed_gate: None,
             suspended: None,
             links_to_switch: Vec::new(),
         };
@@ -138,15 +144,9 @@ impl Node {
         if stop.now_or_never().is_some() {
             send_signal(pid, Signal::TERM);
         }
-        let previous = NodeProcess { pid: std::process::id(), version: VERSION.to_owned() };
+        let previous = NodeProcess { pid: std::process::id(), version: local_version().to_owned() };
         let (current, connections) = (NodeProcess { pid, version }, self.workers.live());
         Ok((Upgraded { previous, current, connections }, link, requests))
-    }
-
-    /// The connections of this process alone.
-    pub(super) fn connection_counts(&self) -> ConnectionCounts {
-        let (snapshot, permits) = (self.snapshot.current(), &self.rule_deps.permits);
-        ConnectionCounts::measure(&snapshot, permits, self.workers.live())
     }
 }
 
@@ -171,6 +171,7 @@ impl Attempt<'_> {
         let groups = node.sockets.export_groups();
         let groups = groups.map_err(|error| format!("cannot duplicate the sockets: {error}"))?;
         let identity = node.cluster.as_ref().map(Cluster::identity_for_successor);
+        let backends = node.export_backends();
         let offer = Offer {
             binary: self.binary.to_owned(),
             sockets: groups.iter().map(|group| (group.description, group.sockets.len())).collect(),
@@ -178,6 +179,9 @@ impl Attempt<'_> {
             address: identity.as_ref().and_then(|identity| identity.address),
             overrides: state::export_overrides(&node.overrides),
             tickets: state::export_tickets(&node.rule_deps.tickets),
+            owner: node.state_owner.as_ref().map(|owner| owner.record()),
+            lookups: Some(backends.lookups),
+            health: Some(backends.health),
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();
@@ -191,15 +195,10 @@ impl Attempt<'_> {
     /// Stops changing the node's state, sends it, and waits until the new process has imported it.
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let node = self.node;
+        self.closed_gate = Some(node.upgrade.gate.block_commands().await?);
+        node.check_successor(prepared)?;
+        node.save_certificates().await?;
         node.floating_ips.suspend();
-        // A new process fetches a shared configuration only after it has taken over.
-        if prepared.listeners.is_empty() && !node.plan().rules.is_empty() {
-            return Err(
-                "the new process would have no rules; keep the rules in the file until the \
-                        node has received the shared configuration"
-                    .to_owned(),
-            );
-        }
         let keeps_membership = prepared.membership == node.membership();
         if let Some(cluster) = node.cluster.as_ref().filter(|_| !keeps_membership) {
             cluster.leave().await;
@@ -241,10 +240,10 @@ impl Attempt<'_> {
         }
         let sender = ProcessState {
             pid: std::process::id(),
-            version: VERSION.to_owned(),
+            version: local_version().to_owned(),
             replaced_at_ms: time::unix_ms(),
             remaining_ms: node.plan().upgrade_timeout.as_millis() as u64,
-            counts: node.connection_counts(),
+            counts: node.connection_counts().0,
             metrics: node.metric_totals(),
         };
         let cluster_state = self.suspended.as_ref().map(|suspended| suspended.state.clone());
@@ -256,7 +255,7 @@ impl Attempt<'_> {
 
     /// Makes this an old process.
     async fn commit(self, prepared: &Prepared) {
-        let Attempt { node, process, link, links_to_switch, .. } = self;
+        let Attempt { node, process, link, links_to_switch, closed_gate: _gate, .. } = self;
         let pid = process.pid;
         process.detach().await;
         service_manager::hand_over(pid);
@@ -278,7 +277,7 @@ impl Attempt<'_> {
 
     /// Kills the new process, and makes this process run the node again.
     async fn roll_back(self) {
-        let Attempt { node, process, suspended, .. } = self;
+        let Attempt { node, process, suspended, closed_gate: _gate, .. } = self;
         process.kill().await;
         if let (Some(cluster), Some(suspended)) = (&node.cluster, suspended) {
             match cluster.resume(suspended).await {

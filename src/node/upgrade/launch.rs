@@ -6,11 +6,9 @@
 //! exit of a main process whose parent is still draining.
 
 use std::env;
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -23,6 +21,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::link::{Link, Requests};
+use crate::net::executed_path;
 
 /// Set for the launcher, to the path of the new binary.
 const LAUNCH_VARIABLE: &str = "TIDEGATE_UPGRADE_LAUNCH";
@@ -67,7 +66,7 @@ impl Role {
 /// The path through which this process was started. Symbolic links are not resolved, so that an
 /// upgrade follows a link that has been changed.
 pub(super) fn startup_path() -> io::Result<PathBuf> {
-    let path = Path::new(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
+    let path = executed_path();
     // A program that was executed through a descriptor has no usable path.
     if path.as_os_str().is_empty() || path.starts_with("/dev/fd") || path.starts_with("/proc") {
         return env::current_exe();

@@ -57,10 +57,20 @@ impl MetricTotals {
         if self.0.is_empty() {
             return collect(out);
         }
-        let mut merger =
-            Merger { remaining: self.0, out, counters: HashMap::new(), subjects: HashSet::new() };
+        let mut merger = Merger {
+            inherited_names: self.0.keys().map(|series| series.name.clone()).collect(),
+            remaining: self.0,
+            out,
+            counters: HashMap::new(),
+            subjects: HashSet::new(),
+        };
         collect(&mut merger);
         merger.report_remaining();
+    }
+
+    /// The `backend` labels of all series.
+    pub(super) fn backends(&self) -> HashSet<&str> {
+        self.0.keys().filter_map(|series| series.label("backend")).collect()
     }
 
     fn add_series(&mut self, series: Series, total: Total) {
@@ -117,6 +127,10 @@ impl Series {
         Series { name: name.to_owned(), labels: labels.collect() }
     }
 
+    fn label(&self, name: &str) -> Option<&str> {
+        self.labels.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
     /// The rule, route or backend that the series describes.
     fn subject(&self) -> Vec<(String, String)> {
         self.labels.iter().filter(|(name, _)| CONFIG_LABELS.contains(&&**name)).cloned().collect()
@@ -126,6 +140,8 @@ impl Series {
 struct Merger<'a> {
     /// The series of old processes that the current process has not reported.
     remaining: HashMap<Series, Total>,
+    /// The metrics of old processes. Checking the name first avoids allocating for unused series.
+    inherited_names: HashSet<String>,
     out: &'a mut dyn Sink,
     /// The help text and label names of each counter that the current process has reported.
     counters: HashMap<&'static str, (&'static str, Vec<&'static str>)>,
@@ -152,6 +168,22 @@ impl Sink for Merger<'_> {
             (sample, _) => sample,
         };
         self.out.record(name, help, labels, sample);
+    }
+
+    fn record_if_used(
+        &mut self,
+        is_used: bool,
+        (name, help): (&'static str, &'static str),
+        labels: Labels,
+        sample: Sample,
+    ) {
+        let is_inherited = || {
+            self.inherited_names.contains(name)
+                && self.remaining.contains_key(&Series::new(name, labels))
+        };
+        if is_used || is_inherited() {
+            self.record(name, help, labels, sample);
+        }
     }
 }
 

@@ -30,12 +30,12 @@ const KILL_DELAY: Duration = Duration::from_secs(5);
 impl OldProcess {
     /// Handles the requests of the process until it exits or switches to another process.
     async fn serve(
-        &self,
+        self: &Arc<Self>,
         node: &Weak<Node>,
         (early, mut requests): (Vec<Incoming>, Requests),
         committed: &Notify,
     ) {
-        let mut early = early.into_iter();
+        let (mut early, mut last_report) = (early.into_iter(), None);
         loop {
             let incoming = match early.next() {
                 Some(incoming) => Some(incoming),
@@ -51,6 +51,9 @@ impl OldProcess {
                     let limiters = Arc::clone(&node.rule_deps.limiters);
                     tokio::spawn(grant_token(limiters, (limit, key, cost.unwrap_or(1)), responder));
                 }
+                Request::Permit { id, permit } => {
+                    tokio::spawn(node.grant_permit(Arc::clone(self), (id, permit), responder));
+                }
                 Request::Commit => {
                     node.enforce_old_process_limit();
                     committed.notify_one();
@@ -61,6 +64,12 @@ impl OldProcess {
                 }
                 Request::Exit(metrics) => {
                     self.state.lock().metrics = metrics;
+                    // The process repeats its request. A report must first fetch its last overrides.
+                    let needed = *last_report.get_or_insert_with(|| self.request_recount());
+                    if *self.recounts_done.borrow() < needed {
+                        responder.fail("a report is pending".to_owned()).await;
+                        continue;
+                    }
                     // Return without yielding, or an earlier report could replace these metrics.
                     tokio::spawn(reply_and_close(responder, Arc::clone(&self.link)));
                     return;
@@ -103,9 +112,14 @@ impl OldProcess {
         std::future::pending().await
     }
 
-    fn apply_report(&self, node: &Node, Report { counts, metrics, overrides }: Report) {
+    fn apply_report(&self, node: &Node, report: Report) {
+        let Report { mut counts, metrics, overrides, permit_requests } = report;
         state::merge_overrides(overrides.as_deref(), &node.overrides);
         let mut state = self.state.lock();
+        let mut granted = self.granted_permits.lock();
+        granted.retain(|(id, _)| !permit_requests.is_finished(*id));
+        counts.add_permits(granted.iter().map(|(_, permit)| *permit));
+        drop(granted);
         // The periodic case covers limits and backends that a reload has added.
         let should_apply = state.counts != counts || metrics.is_some();
         state.counts = counts;
@@ -159,10 +173,12 @@ impl Node {
                 biased;
                 () = process.serve(&node, requests, &committed) => {}
                 () = process.poll_reports(&node) => {}
+                () = process.send_rules(&node) => {}
                 () = process.enforce_deadline(&node) => {}
             }
             committed.notify_one();
             process.recounts_done.send_replace(u64::MAX);
+            process.rules_version.send_replace(u64::MAX);
             let Some(node) = node.upgrade() else { return };
             // During a handover, the new process has a copy of these metrics and adds them itself.
             node.wait_until_current().await;
@@ -172,7 +188,7 @@ impl Node {
     }
 
     /// Waits until a handover in progress has failed. Never returns if it succeeds.
-    async fn wait_until_current(&self) {
+    pub(super) async fn wait_until_current(&self) {
         // `self` owns the sender, so this cannot fail.
         let _ =
             self.upgrade.is_superseded.subscribe().wait_for(|is_superseded| !is_superseded).await;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::connection_counts::KeyPermits;
 use super::frame::Attachments;
 use super::link::Link;
 use super::protocol::{ProcessState, Request};
@@ -16,6 +17,9 @@ use crate::base::time;
 pub(super) struct OldProcess {
     pub(super) link: Arc<Link>,
     pub(super) state: Mutex<ProcessState>,
+    /// The permits that were granted to the process and are not in its reports yet, by request ID.
+    /// The counts in `state` include them.
+    pub(super) granted_permits: Mutex<Vec<(u64, KeyPermits)>>,
     /// When the process must have closed its connections.
     pub(super) deadline: watch::Sender<Instant>,
     /// Requests a report before the next regular one.
@@ -25,6 +29,8 @@ pub(super) struct OldProcess {
     /// The number of recounts that have been requested, and that reports have satisfied.
     pub(super) recounts_requested: AtomicU64,
     pub(super) recounts_done: watch::Sender<u64>,
+    /// The version of the node's rules that the process has received.
+    pub(super) rules_version: watch::Sender<u64>,
 }
 
 impl OldProcess {
@@ -33,11 +39,13 @@ impl OldProcess {
         OldProcess {
             link,
             state: Mutex::new(state),
+            granted_permits: Mutex::default(),
             deadline: watch::Sender::new(time::now() + remaining),
             wake: Notify::new(),
             report_requested_at: Mutex::default(),
             recounts_requested: AtomicU64::new(0),
             recounts_done: watch::Sender::new(0),
+            rules_version: watch::Sender::new(0),
         }
     }
 
@@ -57,14 +65,20 @@ impl OldProcess {
         self.deadline.send_modify(|deadline| *deadline = (*deadline).min(time::now() + limit));
     }
 
+    /// Requests a report. It has been applied when `recounts_done` reaches the returned number.
+    pub(super) fn request_recount(&self) -> u64 {
+        let number = self.recounts_requested.fetch_add(1, SeqCst) + 1;
+        self.wake.notify_one();
+        number
+    }
+
     /// Waits until a report that was requested after this call has been applied. Returns immediately
     /// if the process has already left a request without a reply for `limit`.
     pub(super) async fn recount(&self, limit: Duration) {
         if self.report_requested_at.lock().is_some_and(|since| time::now() - since >= limit) {
             return;
         }
-        let number = self.recounts_requested.fetch_add(1, SeqCst) + 1;
-        self.wake.notify_one();
+        let number = self.request_recount();
         // `self` owns the sender, so this cannot fail.
         let _ = self.recounts_done.subscribe().wait_for(|done| *done >= number).await;
     }

@@ -31,6 +31,8 @@ const OPERATION_TIMEOUT: Duration = Duration::from_millis(1700);
 pub(in crate::node) struct OldProcesses {
     /// Oldest first.
     pub(super) processes: watch::Sender<Vec<Arc<OldProcess>>>,
+    /// Counts the changes of the node's rules.
+    pub(super) rules_version: watch::Sender<u64>,
     /// The counters of processes that have exited.
     pub(super) exited: Mutex<MetricTotals>,
     /// This lock also serializes updates of the inherited counts.

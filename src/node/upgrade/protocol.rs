@@ -8,12 +8,16 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::connection_counts::ConnectionCounts;
+use super::connection_counts::{ConnectionCounts, KeyPermits};
 use super::metrics::MetricTotals;
+use super::permit_requests::PermitRequests;
 use crate::admin::connections::ConnectionOperation;
 use crate::base::{KeyHash, LimitId, NodeId};
+use crate::config::ExportedSource;
 use crate::net::socket_registry::SocketDescription;
 use crate::node::floating_ips::InheritedAddress;
+use crate::node::state_owner::OwnerRecord;
+use crate::upstream::{Lookups, SavedHealth};
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
@@ -42,6 +46,8 @@ pub(super) enum Request {
     Stop { timeout_ms: u64 },
     /// To an old process: the attached descriptor is the link to the new current process.
     Switch,
+    /// To an old process: apply the rules of this configuration. The reply is empty.
+    Configure(Box<ExportedSource>),
 
     /// From an old process: take `cost` tokens of a rate limit, by default one. Returns a
     /// [`TokenReply`].
@@ -51,6 +57,9 @@ pub(super) enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cost: Option<u32>,
     },
+    /// From an old process: acquire a permit of a cluster-wide connection limit. Returns whether
+    /// it was granted.
+    Permit { id: u64, permit: KeyPermits },
     /// From an old process: these are the final metrics. The reply is empty.
     Exit(MetricTotals),
 }
@@ -74,6 +83,15 @@ pub(super) struct Offer {
     /// The overrides, in the format of `state.json`.
     pub(super) overrides: String,
     pub(super) tickets: Tickets,
+    /// The cluster that the state belongs to. `None` from a standalone node or an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) owner: Option<OwnerRecord>,
+    /// The addresses of backend names. `None` from a version that does not pass them on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lookups: Option<Lookups>,
+    /// The health of the backends. `None` from a version that does not pass it on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) health: Option<SavedHealth>,
 }
 
 /// The TLS session ticket secrets.
@@ -92,6 +110,19 @@ pub(super) struct Prepared {
     pub(super) membership: Option<Membership>,
     /// The listen addresses of its rules.
     pub(super) listeners: Vec<SocketAddr>,
+    /// Whether it has used [`Offer::lookups`].
+    #[serde(default)]
+    pub(super) has_lookups: bool,
+    /// The number of the shared revision that it runs, or 0 if it runs none. `None` without shared
+    /// configuration, and from a version that does not report it.
+    #[serde(default)]
+    pub(super) revision: Option<u64>,
+    /// Its state directory.
+    #[serde(default)]
+    pub(super) state_dir: Option<PathBuf>,
+    /// The names for which it has found no automatic certificate.
+    #[serde(default)]
+    pub(super) missing_certificates: Vec<String>,
 }
 
 /// The settings that must stay the same for peers to regard two processes as one member.
@@ -134,8 +165,10 @@ pub(super) struct ProcessState {
 pub(super) struct Report {
     pub(super) counts: ConnectionCounts,
     pub(super) metrics: Option<MetricTotals>,
-    /// Set if the overrides have changed, since a command can arrive during the handover.
+    /// Set if the overrides have changed, for example by an automatic ban.
     pub(super) overrides: Option<String>,
+    #[serde(default)]
+    pub(super) permit_requests: PermitRequests,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
+use rustix::process::Signal;
 use tokio::time::{sleep_until, timeout};
 
+use super::launch::send_signal;
 use super::link::{Incoming, Link, Requests};
 use super::protocol::{Report, Request};
 use super::state;
@@ -23,6 +26,8 @@ pub(in crate::node) struct Retired {
     /// The link to the current process, or `None` if that has exited.
     link: Option<Arc<Link>>,
     requests: Requests,
+    /// The ID of the process that replaced this one, for as long as `link` leads to it.
+    successor: Option<u32>,
     /// When the remaining connections are closed.
     deadline: Instant,
     /// The revision of the overrides that the current process has.
@@ -30,15 +35,26 @@ pub(in crate::node) struct Retired {
 }
 
 impl Retired {
-    pub(super) fn new(node: Arc<Node>, link: Arc<Link>, requests: Requests) -> Self {
+    pub(super) fn new(
+        node: Arc<Node>,
+        link: Arc<Link>,
+        requests: Requests,
+        successor: u32,
+    ) -> Self {
         let deadline = time::now() + node.plan().upgrade_timeout;
-        Retired { node, link: Some(link), requests, deadline, reported_revision: None }
+        let (link, successor) = (Some(link), Some(successor));
+        Retired { node, link, requests, successor, deadline, reported_revision: None }
     }
 
     /// Serves the current process until all connections have finished or the deadline has passed.
     /// `stop_signal` resolves at each signal to stop. The first shortens the deadline as for a
-    /// graceful shutdown, and the second ends the process.
-    pub(in crate::node) async fn drain(mut self, mut stop_signal: impl AsyncFnMut()) {
+    /// graceful shutdown, and the second ends the process. `reload_signal` resolves at each request
+    /// to reload, including one that arrived during the upgrade.
+    pub(in crate::node) async fn drain(
+        mut self,
+        mut stop_signal: impl AsyncFnMut(),
+        mut reload_signal: impl AsyncFnMut(),
+    ) {
         let (node, mut was_signaled) = (Arc::clone(&self.node), false);
         let plan = node.plan();
         // The response to the upgrade request is still in flight.
@@ -56,6 +72,7 @@ impl Retired {
                         self.stop_within(plan.shutdown_timeout).await;
                     }
                 },
+                () = reload_signal() => self.forward_reload(),
                 () = stop_signal() => match std::mem::replace(&mut was_signaled, true) {
                     false => self.stop_within(plan.drain_delay + plan.shutdown_timeout).await,
                     true => return,
@@ -71,6 +88,16 @@ impl Retired {
             }
         }
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
+        if reload_signal().now_or_never().is_some() {
+            self.forward_reload();
+        }
+    }
+
+    /// The sender of a reload signal may not have known about the upgrade yet.
+    fn forward_reload(&self) {
+        if let Some(pid) = self.successor {
+            send_signal(pid, Signal::HUP);
+        }
     }
 
     async fn handle(&mut self, Incoming { request, mut attachments, responder }: Incoming) {
@@ -80,8 +107,15 @@ impl Retired {
                 let has_changes = self.reported_revision != Some(node.overrides.revision());
                 state::merge_overrides(overrides.as_deref(), &node.overrides);
                 self.reported_revision = Some(node.overrides.revision());
+                // A command may be waiting for this reply before it reports success.
+                if overrides.is_some() {
+                    node.apply_bans_now();
+                    node.apply_backends_now();
+                }
+                let (counts, permit_requests) = node.connection_counts();
                 tokio::spawn(responder.reply(Report {
-                    counts: node.connection_counts(),
+                    counts,
+                    permit_requests,
                     metrics: with_metrics.then(|| node.metric_totals()),
                     overrides: has_changes.then(|| state::export_overrides(&node.overrides)),
                 }));
@@ -92,6 +126,12 @@ impl Retired {
                         Ok(result) => responder.reply(result).await,
                         Err(error) => responder.fail(error.message().into_owned()).await,
                     }
+                });
+            }
+            Request::Configure(source) => {
+                tokio::spawn(async move {
+                    node.follow_rules(*source).await;
+                    responder.reply(()).await;
                 });
             }
             Request::ReopenLog => node.reopen_access_log(),
@@ -111,7 +151,7 @@ impl Retired {
 
     fn set_link(&mut self, link: Option<Arc<Link>>) {
         self.node.upgrade.delegate.set_link(link.clone());
-        self.link = link;
+        (self.link, self.successor) = (link, None);
     }
 
     async fn stop_within(&mut self, limit: Duration) {

@@ -1,6 +1,7 @@
 //! The new process's side of the handover.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -12,9 +13,11 @@ use super::protocol::{Handover, Membership, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
 use crate::base::events::EventKind;
+use crate::base::version::version;
 use crate::cluster::{Cluster, StartupSync, SuspendedState};
 use crate::node::instance::Node;
 use crate::node::startup_wait::wait_for_peers;
+use crate::upstream::Carryover;
 
 /// Maximum time for which rate limit decisions wait for this process to rejoin its peers.
 const REJOIN_TIMEOUT: Duration = Duration::from_millis(300);
@@ -24,7 +27,7 @@ impl Takeover {
     pub(in crate::node) fn complete(&self, node: &Node) {
         // Log rotation during the upgrade has signaled only the previous process.
         node.reopen_access_log();
-        let (from, to) = (self.previous_version.lock().clone(), env!("CARGO_PKG_VERSION"));
+        let (from, to) = (self.previous_version.lock().clone(), version());
         tracing::info!(from, to, "upgraded");
         let text = format!("{} was upgraded from version {from} to {to}", node.name);
         node.emit_event(EventKind::NodeUpgraded, text);
@@ -34,13 +37,22 @@ impl Takeover {
 impl Node {
     /// Reports that this process is ready, imports the state of the running process and continues
     /// its gossip. Returns when the upgrade can no longer fail, and this process must start accepting.
+    /// The caller holds the `listeners` lock.
     pub(in crate::node) async fn take_over(self: &Arc<Self>) -> Result<(), String> {
         let Some(takeover) = self.upgrade.takeover.lock().clone() else { return Ok(()) };
         self.sockets.close_unused_inherited();
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
         let listeners = self.plan().rules.iter().flat_map(|rule| rule.listen.clone()).collect();
-        responder.reply(Prepared { membership: self.membership(), listeners }).await;
+        let prepared = Prepared {
+            membership: self.membership(),
+            listeners,
+            has_lookups: true,
+            revision: self.running_revision(),
+            state_dir: self.boot_plan.acme.state_dir.clone(),
+            missing_certificates: self.acme.names(false),
+        };
+        responder.reply(prepared).await;
 
         // Token requests can arrive first, because the running process delegates before it exports.
         let mut early_requests = Vec::new();
@@ -54,11 +66,25 @@ impl Node {
             }
         };
         let Handover { state, buckets_length, sender, earlier, floating_ips } = *handover;
+        if takeover.offer.lookups.is_none() {
+            // That version does not restore the files that this process has just read.
+            let needs_files = self.shared_config.is_some() || !self.plan().acme.names.is_empty();
+            if needs_files && takeover.is_state_deleted {
+                return Err(
+                    "`state_dir` was deleted while the node was running, so shared rules or \
+                            certificates would be lost; restart the node instead"
+                        .to_owned(),
+                );
+            }
+            self.check_resolved_names(&sender.metrics)?;
+        }
         let state = state::import_state(&state, &self.overrides)?;
         let usage = data.split_off(buckets_length.min(data.len()));
         state::import_buckets(&data, &self.rule_deps.limiters)?;
         self.publish_bans();
+        self.rebuild_pools();
         self.sync_pool_overrides(&self.plan(), &self.snapshot.current());
+        *self.rule_deps.carryover.lock() = Carryover::default();
 
         let mut processes = Vec::new();
         for (process, socket) in earlier.into_iter().zip(descriptors) {
@@ -96,6 +122,9 @@ impl Node {
             responder.reply(()).await;
         }
         committed.notified().await;
+        // Commands that follow the upgrade immediately wait for the run loop, which starts soon.
+        self.accepts_reloads.store(true, SeqCst);
+        self.upgrade.accepts_requests.store(true, SeqCst);
         Ok(())
     }
 
@@ -108,10 +137,8 @@ impl Node {
 
 /// Waits until the node no longer counts as isolated, since that could reject limited requests.
 pub(super) async fn wait_for_first_peer(cluster: &Cluster) {
-    let has_peer =
-        || cluster.members().iter().any(|member| !member.is_local && member.state.is_active());
     let rejoined = async {
-        while !has_peer() && cluster.startup_sync() != StartupSync::Complete {
+        while !cluster.has_active_peer() && cluster.startup_sync() != StartupSync::Complete {
             sleep(Duration::from_millis(1)).await;
         }
     };

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,10 +13,13 @@ use super::launch::startup_path;
 use super::link::{Incoming, Link, Requests, Responder};
 use super::protocol::{HelloReply, Offer, PROTOCOL_VERSION, Request};
 use super::state;
+use crate::base::version::version;
 use crate::cluster::InheritedIdentity;
 use crate::cluster::overrides::Overrides;
 use crate::net::socket_registry::{SocketGroup, SocketRegistry};
 use crate::net::tls::TicketKeys;
+use crate::node::state_owner::OwnerRecord;
+use crate::upstream::{Carryover, SharedCarryover};
 
 pub(super) const PREDECESSOR_GONE: &str = "the running process canceled the upgrade";
 
@@ -28,6 +32,8 @@ pub(in crate::node) struct Takeover {
     pub(super) offer: Box<Offer>,
     sockets: SocketRegistry,
     state_lock: Mutex<Option<File>>,
+    /// The lock file of the running process no longer exists.
+    pub(super) is_state_deleted: bool,
     pub(super) previous_version: Mutex<String>,
 }
 
@@ -42,7 +48,7 @@ impl Takeover {
             responder.fail(reason.to_owned()).await;
             return Err(reason.to_owned());
         }
-        responder.reply(HelloReply { version: env!("CARGO_PKG_VERSION").to_owned() }).await;
+        responder.reply(HelloReply { version: version().to_owned() }).await;
         let Some(Incoming { request: Request::Prepare(offer), attachments, responder }) =
             requests.recv().await
         else {
@@ -54,13 +60,16 @@ impl Takeover {
             sockets: descriptors.by_ref().take(count).collect(),
         });
         let sockets = SocketRegistry::with_inherited(groups.collect());
+        let state_lock = descriptors.next().map(File::from);
+        let lock_metadata = state_lock.as_ref().and_then(|lock| lock.metadata().ok());
         Ok(Arc::new(Takeover {
             link,
             requests: Mutex::new(Some(requests)),
             pending: Mutex::new(Some(responder)),
             offer,
             sockets,
-            state_lock: Mutex::new(descriptors.next().map(File::from)),
+            state_lock: Mutex::new(state_lock),
+            is_state_deleted: lock_metadata.is_some_and(|metadata| metadata.nlink() == 0),
             previous_version: Mutex::default(),
         }))
     }
@@ -70,9 +79,22 @@ impl Takeover {
         takeover.map_or_else(startup_path, |takeover| Ok(takeover.offer.binary.clone()))
     }
 
+    /// The cluster that the state of the running process belongs to.
+    pub(in crate::node) fn owner_record(&self) -> Option<OwnerRecord> {
+        self.offer.owner.clone()
+    }
+
     /// A registry with the sockets of the running process.
     pub(in crate::node) fn sockets(&self) -> SocketRegistry {
         self.sockets.clone()
+    }
+
+    /// The addresses and health of the running process's backends.
+    pub(in crate::node) fn carryover(&self) -> SharedCarryover {
+        Arc::new(Mutex::new(Carryover {
+            lookups: self.offer.lookups.clone().unwrap_or_default(),
+            health: self.offer.health.clone().unwrap_or_default(),
+        }))
     }
 
     /// Copies the overrides and ticket secrets of the running process, and returns its identity.

@@ -52,6 +52,8 @@ pub(crate) struct Ca {
     api_root: String,
     /// Trusts the certificates that this CA issues.
     pub(crate) trust: Arc<ClientConfig>,
+    /// A trust store for both the API and the issued certificates.
+    pub(crate) roots_pem: String,
 }
 
 impl Ca {
@@ -117,6 +119,7 @@ impl Ca {
             api_client,
             api_root,
             trust: trusting(&issuing_root),
+            roots_pem: root.pem() + &issuing_root,
         }
     }
 
@@ -133,12 +136,15 @@ impl Ca {
         self.front.as_ref().expect("the CA is reachable")
     }
 
+    /// The URL of the directory.
+    pub(crate) fn directory(&self) -> String {
+        format!("https://{}/dir", self.address)
+    }
+
     /// The `acme` section for `names`. `extra` has further entries, each preceded by a comma.
     pub(crate) fn section(&self, names: &[&str], extra: &str) -> String {
-        let (address, root) = (self.address, &self.api_root);
-        format!(
-            "acme: {{ domains: {names:?}, directory: \"https://{address}/dir\", ca: {root:?}{extra} }}"
-        )
+        let (directory, root) = (self.directory(), &self.api_root);
+        format!("acme: {{ domains: {names:?}, directory: {directory:?}, ca: {root:?}{extra} }}")
     }
 
     /// The number of accounts, orders and certificates that have been created.

@@ -15,9 +15,9 @@ use crate::harness::{Requirement, run};
 
 const KNOT: [Requirement; 2] =
     [Requirement::Tool("knotd", "knot"), Requirement::Tool("kdig", "knot-dnsutils")];
-const PORT: u16 = 5353;
-const KEY: &str = "c2VjcmV0IGtleSBmb3IgdGhlIHRlc3RzIG9mIGRucy0wMQ==";
-const ZONE: &str = "\
+pub(super) const PORT: u16 = 5353;
+pub(super) const KEY: &str = "c2VjcmV0IGtleSBmb3IgdGhlIHRlc3RzIG9mIGRucy0wMQ==";
+pub(super) const ZONE: &str = "\
 @ 60 SOA ns hostmaster 1 60 60 60 1
 @ 60 NS ns
 @ 60 A 10.0.0.1
@@ -51,14 +51,14 @@ fn start_knot() -> Server {
 }
 
 /// The TXT values of a name in `example.test`.
-fn txt(name: &str) -> Vec<String> {
+pub(super) fn txt(name: &str) -> Vec<String> {
     let query = format!("@{GATEWAY} -p {PORT} +tcp +short TXT {name}.example.test");
     let output = run(Command::new("kdig").args(query.split(' ')), TIMEOUT);
     let values = output.lines().filter_map(|line| line.strip_prefix('"')?.strip_suffix('"'));
     values.map(str::to_owned).collect()
 }
 
-fn dns_settings(key_name: &str, key: &str) -> String {
+pub(super) fn dns_settings(key_name: &str, key: &str) -> String {
     format!(
         ", dns: {{ server: \"{GATEWAY}:{PORT}\", key_name: {key_name}, key: \"{key}\", \
          propagation_delay: 0s }}"

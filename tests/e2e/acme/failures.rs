@@ -216,11 +216,84 @@ fn untrusted_directory_and_oversized_response_are_reported() {
         let (start, _) = acme.split_once("ca: ").unwrap();
         site.start(&rules(&format!("{start}ca: {:?} }}", certs.path("ca.crt")), REDIRECT));
         site.wait_for_error(0, "a.test", "the certificate is not trusted");
+        site.wait_for_error(0, "a.test", "set `acme.ca`");
+        let event = wait_for("the event", || {
+            let events = site.nodes[0].api_view("events").to_string();
+            events.split('"').find(|text| text.contains("not trusted")).map(str::to_owned)
+        });
+        assert_eq!(event.matches("cannot register an account").count(), 1, "{event}");
         assert!(ca.front().calls("/").is_empty());
 
         let huge = || Action::Respond { status: 201, retry_after: None, body: " ".repeat(1 << 20) };
         intercept(&ca, 0, NEW_ACCOUNT, huge);
         site.reload(&rules(&acme, REDIRECT));
         site.wait_for_error(0, "a.test", "exceeds 256 KiB");
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn pages_of_a_proxy_do_not_discard_the_order() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let polls = AtomicUsize::new(0);
+        let page = |status| Action::Respond { status, retry_after: None, body: "<html>".into() };
+        // The first page interrupts the order, and the second arrives when it is resumed.
+        ca.front().set_rule(move |call| {
+            match call.is(ORDER).then(|| polls.fetch_add(1, Ordering::Relaxed)) {
+                Some(0) => page(200),
+                Some(1) => page(403),
+                _ => Action::Forward,
+            }
+        });
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!(ca.counts(), [1, 1, 1]);
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn account_is_replaced_only_if_the_ca_rejects_the_account_itself() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        intercept(&ca, 0, NEW_ORDER, || {
+            Action::problem(403, "unauthorized", "deactivated-account.test is blocked", None)
+        });
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_error(0, "a.test", "is blocked");
+        assert_eq!(site.entry(0, "a.test")["error"]["reason"], "rejected");
+
+        let is_replaced = AtomicBool::new(false);
+        ca.front().set_rule(move |call| {
+            let is_old = !is_replaced.fetch_or(call.is(NEW_ACCOUNT), Ordering::Relaxed);
+            match is_old && (call.is(NEW_ORDER) || call.is("/my-account/")) {
+                true => Action::problem(403, "unauthorized", "Konto gesperrt", None),
+                false => Action::Forward,
+            }
+        });
+        site.run(0, "certificates renew a.test");
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!(ca.counts(), [2, 1, 1]);
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn rate_limited_new_names_do_not_delay_a_renewal() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        let serial = site.wait_for_certificate(&ca, "a.test");
+        ca.front().set_rule(|call| match call.name().starts_with("new") {
+            true => Action::problem(429, "rateLimited", "Too many", Some(10_800)),
+            false => Action::Forward,
+        });
+        let names: Vec<_> = (0..200).map(|number| format!("new{number}.test")).collect();
+        let names: Vec<_> = names.iter().map(String::as_str).chain(["a.test"]).collect();
+        site.reload(&rules(&ca.section(&names, ""), REDIRECT));
+        wait_for("a new name is rejected", || site.nodes[0].log().find("Too many"));
+        site.run(0, "certificates renew a.test");
+        site.wait_for_renewal(&ca, "a.test", &serial);
     });
 }

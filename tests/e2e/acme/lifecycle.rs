@@ -45,10 +45,16 @@ fn single_node_serves_its_stored_certificate_after_a_restart_without_the_ca() {
             entry["expires_s"].as_f64().unwrap() - entry["next_renewal_s"].as_f64().unwrap();
         assert!((left_s - 7.0 * 86_400.0 / 3.0).abs() < 60.0, "{entry:#}");
 
+        let store = site.nodes[0].config_path().with_file_name("state/acme");
+        let ca_dir = fs::read_dir(&store).unwrap().next().unwrap().unwrap().path();
+        let file = ca_dir.join("certificates/a.test.json");
+        wait_for("the certificate is stored", || fs::remove_file(&file).ok());
+        wait_for("the deleted file is restored", || file.exists().then_some(()));
+
         ca.set_reachable(false);
         site.restart(0, true);
         assert_eq!(served(0, &ca, "a.test").as_ref(), Some(&serial));
-        assert_private(&site.nodes[0].config_path().with_file_name("state/acme"));
+        assert_private(&store);
         let log = site.nodes[0].log();
         assert!(!log.lines().any(|line| line.contains("WARN") && line.contains("expire")), "{log}");
 
@@ -100,6 +106,12 @@ fn upgrade_keeps_certificates_and_finishes_the_order_in_flight() {
         site.wait_for_certificate(&ca, "b.test");
         assert_eq!(connection.get("/").unwrap().0, 200);
         assert_eq!(ca.counts(), [1, 2, 2]);
+
+        // The running process must write its certificates again for the new one.
+        let state = site.nodes[0].config_path().with_file_name("state");
+        std::fs::rename(&state, state.with_file_name("lost")).unwrap();
+        site.run(0, "upgrade");
+        assert_eq!(site.wait_for_certificate(&ca, "a.test"), serial);
     });
 }
 
@@ -124,7 +136,9 @@ fn apply_orders_once_and_a_dry_run_or_rollback_orders_nothing() {
                 let status = site.run(index, "status --json");
                 let status: serde_json::Value = serde_json::from_str(&status).unwrap();
                 let is_confirmed = status["shared_config"]["confirmed"] != false;
-                (status["gossip"]["alive"] == 3 && is_confirmed).then_some(())
+                // A node orders nothing in its first 2 s.
+                let may_order = status["uptime_s"].as_f64() > Some(2.0);
+                (status["gossip"]["alive"] == 3 && is_confirmed && may_order).then_some(())
             });
         }
         site.write("both.yaml", &rules(&ca.section(&["a.test", "b.test"], ""), REDIRECT));
@@ -132,6 +146,8 @@ fn apply_orders_once_and_a_dry_run_or_rollback_orders_nothing() {
         site.run(0, "apply both.yaml --dry-run");
         assert!(ca.front().calls("/").is_empty());
 
+        // The CA validates through a node that opens its ports later than the coordinator.
+        site.point_dns_at(2);
         site.run(0, "apply both.yaml");
         let serials = |site: &Site| ["a.test", "b.test"].map(|n| site.wait_for_certificate(&ca, n));
         let before = serials(&site);

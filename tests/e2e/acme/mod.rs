@@ -1,21 +1,31 @@
-//! Automatic certificates, with real nodes against Pebble and Knot.
+//! Automatic certificates, with real nodes against Pebble, Caddy, Knot and BIND.
 //!
 //! Each test has its own network namespaces without a route to the outside, so it cannot reach a
 //! public CA. `PEBBLE_BIN` selects another Pebble binary. With Pebble 2.10 or later, the test of
 //! Pebble's own renewal information and profiles also runs.
 
+mod bind;
 mod ca;
+mod caddy;
 mod challenges;
 mod client;
+mod clocks;
 mod cluster;
 mod dns;
 mod failures;
 mod front;
+mod hooks;
+mod init;
 mod lifecycle;
 mod measurements;
+mod production;
 mod renewal;
+mod selection;
 mod site;
 
+pub(crate) use self::ca::{Ca, CaOptions};
+pub(crate) use self::client::Connection;
+pub(crate) use self::site::{Site, TIMEOUT};
 use crate::harness::{Requirement, acquire_permit};
 use crate::namespace::isolated;
 

@@ -154,3 +154,22 @@ fn renewal_information_and_profiles_of_a_recent_pebble() {
         assert_eq!(renewal["profile"], "test");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn node_that_cannot_reach_the_ca_blocks_no_renewal_information() {
+    scenario(&[], || {
+        let mut site = Site::new(2);
+        let ca = Ca::start(&CaOptions { extensions: Extensions::Mocked, ..CaOptions::default() });
+        let blocked = OnceLock::new();
+        ca.front().set_rule(move |call| match call.is(RENEWAL_INFO) {
+            true if *blocked.get_or_init(|| call.client) == call.client => {
+                Action::Respond { status: 403, retry_after: None, body: String::new() }
+            }
+            true => window(time::unix_ms() + 86_400_000),
+            false => Action::Forward,
+        });
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_entry(0, "a.test", |entry| entry["renewal_source"] == "ca");
+    });
+}

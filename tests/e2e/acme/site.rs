@@ -13,6 +13,7 @@ use tidegate::cli::keys;
 
 use super::ca::Ca;
 use super::client::Connection;
+use crate::harness::host::Host;
 use crate::harness::namespace::Namespace;
 use crate::harness::node::Node;
 use crate::harness::server::{Server, path_string, temp_dir};
@@ -90,6 +91,11 @@ impl Site {
         let resolv_conf = site.write("resolv.conf", "nameserver 10.0.0.254\n");
         run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
         site
+    }
+
+    /// The network of the host with this index.
+    pub(crate) fn host(&self, index: usize) -> Host {
+        self.namespaces[index].host()
     }
 
     /// Writes a file that all hosts can read, and returns its path.

@@ -15,8 +15,7 @@ use super::{start_node, wait_for_metric};
 use crate::harness::node::Node;
 use crate::harness::server::{free_loopback_addr, temp_dir};
 
-#[path = "../../support/ocsp.rs"]
-mod ocsp;
+use tidegate_test_support::ocsp;
 
 const SERIAL: &[u8] = &[7];
 

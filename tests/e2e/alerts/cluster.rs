@@ -124,6 +124,17 @@ pub(super) fn state_directory_breaks() -> Replay {
     })
 }
 
+pub(super) fn floating_ip_lists_no_node() -> Replay {
+    let (_dir, keys) = generate_keys();
+    let mut node = Member::start("a", &[], &keys).node;
+    let timeline = Timeline::from_healthy(&[&node]);
+    let section = "floating_ips: [{ address: 192.0.2.1, nodes: b }]";
+    node.replace_config(&format!("{section}\n{}", node.config_text()));
+    node.signal(libc::SIGHUP);
+    wait_for_metric(&node, "tidegate_floating_ip_ok", &[], |is_ok| is_ok == 0.0);
+    timeline.finish_steady(&[&node])
+}
+
 struct Member {
     node: Node,
     gossip: SocketAddr,

@@ -161,7 +161,6 @@ pub(super) fn clients_overflow_the_limit_table() -> Replay {
         client.read_to_end(&mut Vec::new()).unwrap();
     };
     let timeline = Timeline::from_healthy(&[&node]);
-    // A new client cannot evict one that has used more of its quota.
     (0..64).flat_map(|key| [key, key]).for_each(request);
     timeline.finish_repeating(&[&node], || (64..96).for_each(request))
 }

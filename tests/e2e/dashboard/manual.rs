@@ -67,8 +67,8 @@ fn navigation_search_and_released_links_lead_to_the_right_section() {
 
     browser.click("nav a[href=tls]");
     wait_for_location("tls");
-    browser.click("nav a[href='#session-resumption']");
-    wait_for_location("tls#session-resumption");
+    browser.click("nav a[href='#mutual-tls-mtls']");
+    wait_for_location("tls#mutual-tls-mtls");
     let top = "document.querySelector(':target').getBoundingClientRect().top";
     let header = "document.querySelector('header').getBoundingClientRect().bottom";
     browser.wait_until(
@@ -81,18 +81,18 @@ fn navigation_search_and_released_links_lead_to_the_right_section() {
     browser.click(".results a[href='load-balancing#sticky-sessions']");
     wait_for_location("load-balancing#sticky-sessions");
 
-    // One section moved to another page, and one was renamed on its page.
+    // The first page was replaced and the second still exists. Both sections moved to other pages.
     browser.navigate(&format!("{url}http#circuit-breakers"));
     wait_for_location("retries#circuit-breakers");
     browser.navigate(&format!("{url}operations#what-happened"));
-    wait_for_location("operations#events");
+    wait_for_location("reference-cluster#events");
 
     // A phone has no sidebar, so the header leads to the table of contents.
     set_viewport(&browser, PHONE, "dark");
     browser.click("header a[href='./']");
     wait_for_location("");
-    browser.click("main a[href=timeouts]");
-    wait_for_location("timeouts");
+    browser.click("main a[href=reference-tls]");
+    wait_for_location("reference-tls");
 
     // Violations of the Content-Security-Policy and failed requests would be logged here.
     assert_eq!(browser.log("browser"), Vec::<String>::new());

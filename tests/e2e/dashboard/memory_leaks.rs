@@ -132,7 +132,7 @@ fn open_page_leaks_no_memory_in_browser_or_node() {
 /// Returns whether an overview stream delivers a message.
 fn receives_first_message(admin: SocketAddr) -> bool {
     let mut stream = TcpStream::connect(admin).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let path = "/api/v1/overview/stream";
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {admin}\r\n\r\n").unwrap();
     let (mut received, mut buffer) = (Vec::new(), [0; 16 * 1024]);

@@ -1,4 +1,4 @@
-//! Dashboard screenshots, for docs/dashboard.md and for reviewing UI changes:
+//! Dashboard screenshots, for the manual and for reviewing UI changes:
 //!
 //! ```text
 //! PICTURES=docs/pictures cargo test --test e2e -- --ignored screenshot_small_cluster

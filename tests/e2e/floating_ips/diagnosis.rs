@@ -68,3 +68,21 @@ fn node_without_capabilities_serves_but_is_no_candidate() {
     site.client.run(&format!("ip address add {V4}/32 dev eth0"));
     site.wait("doctor finds the other host", || site.cli(1, "doctor").1.contains("already uses"));
 }
+
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn address_without_a_candidate_is_reported_everywhere() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::new(1);
+    site.start("");
+    let config = site.config(0, &format!("{{ address: {V4}, nodes: other }}"));
+    site.nodes[0].replace_config(&config);
+    let (node, text) = (&site.nodes[0], "no node can hold the address");
+    for command in ["ips", "status", "doctor", "events", "check"] {
+        site.wait(command, || site.cli(0, command).1.contains(text));
+    }
+    site.wait("the overview", || node.api_view("overview")["verdict"].to_string().contains(text));
+    site.wait("the log", || node.log().contains(text));
+    site.nodes[0].kill();
+    assert!(site.cli(0, "check").1.contains("`nodes` does not list this node (n0)"));
+}

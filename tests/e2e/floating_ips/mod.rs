@@ -4,6 +4,7 @@ mod client;
 mod diagnosis;
 mod failover;
 mod operations;
+mod partial_failures;
 pub(crate) mod site;
 
 use self::site::{Site, V4, V6};

@@ -1,6 +1,8 @@
 //! Moves, reloads, hooks and binary upgrades.
 
 use std::fs;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Instant;
 
@@ -178,4 +180,82 @@ fn failed_upgrade_keeps_the_address() {
     let failed = Instant::now();
     site.wait("the old process renews the lease", || client.responses_since(failed).len() > 300);
     assert_eq!((client.finish().0, site.term(0), site.holders(V4)), (0, term, vec![0]));
+}
+
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn holder_repeats_its_hook_after_a_late_call_of_the_previous_holder() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::new(2);
+    let old = start_with_hook(&mut site);
+    let slow = 1 - old;
+    let script = format!(
+        r#"[ $1 = acquire ] || exit 0
+        echo "started $4" >>"$0.log"
+        while [ $4 = n{slow} -a -e "$0" -a ! -e "$0.go" ]; do sleep 0.05; done
+        echo "routed $4" >>"$0.log""#
+    );
+    install_script(&site, "hook", &script);
+    let has_logged = |line: String| hook_calls(&site).contains(&line);
+    for (node, line) in [(slow, "started"), (old, "routed")] {
+        site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{node}")).0);
+        site.wait(line, || has_logged(format!("{line} n{node}")));
+    }
+    fs::write(site.dir.path().join("hook.go"), "").unwrap();
+    site.wait("the late call ends", || has_logged(format!("routed n{slow}")));
+    site.wait("the route ends at the holder", || {
+        hook_calls(&site).pop() == Some(format!("routed n{}", site.wait_holder(V4, |_| true)))
+    });
+}
+
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn waiting_clients_are_reset_by_a_move_and_by_a_stop() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::new(2);
+    let _backend = site.client.host.run_inside(|| TcpListener::bind("10.0.0.50:81")).unwrap();
+    let rules = "rules:\n  - { name: app, listen: '[::]:81', backends: ['10.0.0.50:81'] }";
+    site.start_with(&format!("{{ address: {V4} }}, {{ address: '{V6}' }}"), |config| {
+        config.replace("rules:", rules)
+    });
+    for (address, stops) in [(V6, false), (V4, true)] {
+        let mut client = site.client.host.run_inside(|| TcpStream::connect((address, 81))).unwrap();
+        let holder = site.wait_holder(address, |_| true);
+        if stops {
+            site.nodes[holder].signal(libc::SIGTERM);
+        } else {
+            let command = format!("ips move {address} n{}", 1 - holder);
+            site.wait("the address moves", || site.cli(0, &command).0);
+        }
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let result = client.read(&mut [0]).map_err(|error| error.kind());
+        assert!(matches!(result, Ok(0) | Err(ErrorKind::ConnectionReset)), "{result:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn last_node_keeps_the_address_until_the_kernel_has_delivered_a_response() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let (mut site, body) = (Site::new(1), "x".repeat(8000));
+    site.start_with(&format!("{{ address: {V4} }}"), |config| {
+        config.replace("body: n0", &format!("body: {body}")) + "shutdown_timeout: 5m\n"
+    });
+    site.wait("the node has the address", || site.hosts[0].has(V4));
+    // The response fits into the node's send buffer, but not into the client's receive buffer.
+    let mut client = site.client.host.run_inside(|| {
+        fs::write("/proc/sys/net/ipv4/tcp_rmem", "4096 4096 4096").unwrap();
+        TcpStream::connect((V4, 80)).unwrap()
+    });
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    client.peek(&mut [0]).unwrap();
+    site.nodes[0].signal(libc::SIGTERM);
+    site.wait("the node closes the socket", || {
+        !site.hosts[0].run("ss -Htnp sport = :80").contains("pid=")
+    });
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    assert!(response.ends_with(&body));
+    assert!(site.nodes[0].wait_exit(TIMEOUT).0.success());
 }

@@ -22,7 +22,7 @@ pub(crate) const V6: &str = "fd00::100";
 /// A network namespace, which disappears with its last user.
 pub(crate) struct Namespace {
     pub(crate) host: Host,
-    path: String,
+    pub(crate) path: String,
     _file: File,
 }
 
@@ -107,8 +107,13 @@ floating_ips: [{floating_ips}]
 
     /// Starts a node on every host, and waits until each node could hold every address.
     pub(crate) fn start(&mut self, floating_ips: &str) {
+        self.start_with(floating_ips, |config| config);
+    }
+
+    /// Like `start`, but passes each configuration through `edit`.
+    pub(crate) fn start_with(&mut self, floating_ips: &str, edit: impl Fn(String) -> String) {
         for (index, namespace) in self.hosts.iter().enumerate() {
-            let config = self.config(index, floating_ips);
+            let config = edit(self.config(index, floating_ips));
             self.nodes.push(Node::launch(namespace.host.clone(), &format!("n{index}"), &config));
         }
         self.wait_settled();

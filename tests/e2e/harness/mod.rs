@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 
 use schedule::{Lane, TestPermit};
 
-pub(crate) use crate::ports::free_port;
+pub(crate) use tidegate_test_support::ports::free_port;
+use tidegate_test_support::wait::poll_for;
 
 /// The path of the binary under test, independent of the working directory.
 pub(crate) fn binary() -> PathBuf {
@@ -43,9 +44,10 @@ pub(crate) fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The Markdown files in docs/, sorted by name.
+/// The Markdown files in docs/ and docs/reference/, sorted by path.
 pub(crate) fn manual_pages() -> Vec<PathBuf> {
-    let files = std::fs::read_dir(repo_root().join("docs")).unwrap();
+    let list = |directory| std::fs::read_dir(repo_root().join(directory)).unwrap();
+    let files = ["docs", "docs/reference"].into_iter().flat_map(list);
     let mut pages: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.sort();
@@ -170,17 +172,14 @@ pub(crate) fn wait_until<T>(
 #[track_caller]
 pub(crate) fn wait_until_with_message<T>(
     timeout: Duration,
-    mut poll: impl FnMut() -> Option<T>,
+    poll: impl FnMut() -> Option<T>,
     message: impl FnOnce() -> String,
 ) -> (T, Duration) {
     let start = Instant::now();
-    loop {
-        if let Some(value) = poll() {
-            return (value, start.elapsed());
-        }
-        assert!(start.elapsed() < timeout, "not within {timeout:?}: {}", message());
-        thread::sleep(Duration::from_millis(10));
-    }
+    let Some(value) = poll_for(timeout, poll) else {
+        panic!("not within {timeout:?}: {}", message());
+    };
+    (value, start.elapsed())
 }
 
 /// Runs a tool to completion.

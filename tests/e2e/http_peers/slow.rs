@@ -41,14 +41,20 @@ impl Drop for SlowClients {
 #[test]
 #[ignore = "needs slowhttptest: run with cargo test --test e2e -- --ignored"]
 fn slow_clients_time_out_without_affecting_others() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("slowhttptest", "slowhttptest")]) else {
+    let Some(_permit) =
+        acquire_permit(&[Requirement::Tool("slowhttptest", "slowhttptest"), Requirement::IdleHost])
+    else {
         return;
     };
     let backend = Backend::http("b");
     let log = tempfile::NamedTempFile::new().unwrap();
     let web = free_loopback_addr();
-    let timeouts = "http: { header_timeout: 2s, first_byte_timeout: 2s }";
-    let settings = ["protocol: http", "idle_timeout: 2s", timeouts];
+    // Only uploads get this timeout, because the downloads keep the backend busy for a while.
+    let uploads = format!(
+        "routes: [{{ match: {{ method: POST }}, backends: [\"{}\"], http: {{ first_byte_timeout: 2s }} }}]",
+        backend.address()
+    );
+    let settings = ["protocol: http", "idle_timeout: 2s", "http: { header_timeout: 2s }", &uploads];
     let config = format!(
         "access_log: {{ output: \"{}\", format: json }}\nrules:\n{}",
         log.path().display(),

@@ -1,4 +1,4 @@
-//! Rate limit scenarios as in `tests/cluster/scenarios.rs`, but with real connections. Each
+//! Rate limit scenarios as in `crates/cluster/tests/cluster/scenarios.rs`, but with real connections. Each
 //! function runs one scenario and returns its measurements.
 
 use std::time::Duration;

@@ -76,7 +76,8 @@ fn every_example_and_sample_configuration_is_valid() {
     let samples = fs::read_dir(repo_root().join("cluster-configs")).unwrap();
     let mut files: Vec<_> = samples.map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
-    files.extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repo_root().join(file)));
+    let shipped = ["deploy/system/lb.yaml", "deploy/vm/lb.yaml", "deploy/vm/rules.yaml"];
+    files.extend(shipped.map(|file| repo_root().join(file)));
     files.push(generated.path().join("lb.yaml"));
     for file in files {
         add(file.display().to_string(), &fs::read_to_string(&file).unwrap());

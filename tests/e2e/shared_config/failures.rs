@@ -18,9 +18,10 @@ fn nodes_agree_after_the_coordinator_is_killed() {
     site.nodes[1].kill();
     let output = apply.join().unwrap();
     // On a slow host, the kill can come after the commit.
-    let stored =
-        fs::read_to_string(site.nodes[1].dir.path().join("state/shared-config/history.json"));
-    let is_committed = stored.unwrap().contains("\"number\": 2");
+    let is_committed = site.nodes.iter().any(|node| {
+        let votes = fs::read_to_string(node.state_path("shared-config/quorum.json"));
+        votes.unwrap().contains("\"number\": 2")
+    });
     if !is_committed {
         output.expect(false, &["check whether the change was committed"]);
         for index in [0, 2] {

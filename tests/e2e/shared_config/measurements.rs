@@ -1,4 +1,4 @@
-//! Prints the figures in docs/shared-config.md. The sizes come from the environment, and the
+//! Prints the figures in docs/internals/benchmarks.md. The sizes come from the environment, and the
 //! defaults are small enough for every test run. No duration is asserted.
 
 use std::fmt::Write as _;

@@ -1,9 +1,14 @@
 //! `tidegate apply` with real processes in network namespaces.
 
 mod failures;
+mod guards;
 mod measurements;
+mod model;
+mod moves;
+mod quorum;
 mod quotas;
 mod site;
+mod storage;
 
 use std::fs;
 use std::net::TcpListener;
@@ -55,7 +60,7 @@ fn apply_dry_run_history_and_rollback() {
     lb3.host().run_inside(|| client.open(([127, 0, 0, 1], 8443).into())).unwrap();
     site.wait_for_revision(2, "green");
     shown += &lb3.run("config show").expect(true, &["name: tls", "shared_config: true"]);
-    assert_eq!(count_private_files(&lb3.dir.path().join("state/shared-config")), 5);
+    assert_eq!(count_private_files(&lb3.dir.path().join("state/shared-config")), 6);
 
     shown += &lb3.run("config rollback").expect(true, &["- rule tls", "revision 3 is active"]);
     load.stop().assert_no_failures(started, 3);
@@ -174,6 +179,23 @@ fn upgraded_node_keeps_its_revision_and_takes_part_in_the_next_change() {
     site.wait_for_revision(1, "blue");
     site.nodes[0].wait_for_output("apply green.yaml", "revision 2 is active on 2 of 2");
     site.wait_for_revision(2, "green");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn upgrade_does_not_interrupt_an_apply() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    let apply = std::thread::spawn(site.nodes[0].command("apply blue.yaml"));
+    site.nodes[0].wait_for(|status| status["shared_config"]["revision"] == 1);
+    // On a slow host, the probation may already be over.
+    for node in site.nodes.iter_mut().rev() {
+        if let Err(output) = node.try_upgrade() {
+            output.expect(false, &["an apply or rollback is in progress"]);
+        }
+    }
+    apply.join().unwrap().expect(true, &[]);
+    site.wait_for_revision(1, "blue");
 }
 
 #[test]

@@ -64,6 +64,13 @@ impl Member {
         self.process = Some(self.host().run_inside(|| command.spawn().unwrap()));
     }
 
+    /// Sends SIGTERM, and waits for the process to exit.
+    pub(super) fn stop(&mut self) {
+        let mut process = self.process.take().unwrap();
+        signal(process.id(), libc::SIGTERM);
+        assert!(process.wait().unwrap().success());
+    }
+
     /// Sends SIGKILL.
     pub(super) fn kill(&mut self) {
         self.successor.take().into_iter().for_each(|pid| signal(pid, libc::SIGKILL));
@@ -75,10 +82,33 @@ impl Member {
 
     /// Replaces the process, and returns the new one's first status.
     pub(super) fn upgrade(&mut self) -> Value {
-        self.run("upgrade").expect(true, &[]);
+        self.try_upgrade().unwrap_or_else(|output| panic!("{}", output.text))
+    }
+
+    /// Like [`Member::upgrade`], but returns the command's output if it fails.
+    pub(super) fn try_upgrade(&mut self) -> Result<Value, Output> {
+        let output = self.run("upgrade");
+        if !output.succeeded {
+            return Err(output);
+        }
         let status = self.wait_for(|status| status["pid"].is_u64());
         self.successor = status["pid"].as_u64().map(|pid| pid as u32);
-        status
+        Ok(status)
+    }
+
+    /// A path in the node's state directory.
+    pub(super) fn state_path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("state").join(name)
+    }
+
+    /// Makes every write of a revision fail, as on a full disk, or lets it succeed again.
+    pub(super) fn set_store_writable(&self, is_writable: bool) {
+        let temp_file = self.state_path("shared-config/write.new");
+        let change = || match is_writable {
+            true => fs::remove_dir(&temp_file),
+            false => fs::create_dir_all(&temp_file),
+        };
+        wait_until_with_message(TIMEOUT, || change().ok(), || format!("{:?}", change()));
     }
 
     pub(super) fn edit_config(&self, from: &str, to: &str) {
@@ -248,6 +278,15 @@ impl Site {
                     && status["gossip"]["alive"] == self.nodes.len()
                     && is_confirmed
             });
+        }
+    }
+
+    /// Waits until the nodes with these indexes agree that exactly they are the voters.
+    #[track_caller]
+    pub(super) fn wait_for_voters(&self, indexes: &[usize]) {
+        let names: Value = indexes.iter().map(|index| format!("lb{}", index + 1)).collect();
+        for index in indexes {
+            self.nodes[*index].wait_for(|status| status["shared_config"]["voters"] == names);
         }
     }
 

@@ -28,8 +28,9 @@ fn tls_examples_work_as_documented() {
     let page_examples = |page: &'static str| {
         examples(&repo_root().join(page)).into_iter().map(move |(line, text)| (page, line, text))
     };
-    for (page, line, text) in
-        ["docs/tls.md", "docs/client-ip.md"].into_iter().flat_map(page_examples)
+    for (page, line, text) in ["docs/tls.md", "docs/reference/tls.md", "docs/protocols.md"]
+        .into_iter()
+        .flat_map(page_examples)
     {
         let is_relevant = ["tls:", "proxy_protocol:"].iter().any(|key| text.contains(key));
         // Examples with several rules are loaded by another test.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use serde_json::Value;
@@ -12,19 +12,23 @@ use tidegate::cli::keys;
 use super::traffic::{SetOnDrop, run_client};
 use super::{HttpConnection, TIMEOUT, UpgradableNode, get, wait_for_exit};
 use crate::harness::backend::Backend;
+use crate::harness::echo_connection::EchoConnection;
 use crate::harness::server::free_loopback_addr;
 use crate::harness::test_cluster::NODE_NAMES;
 use crate::harness::{Requirement, acquire_permit, binary, repo_root, wait_until};
 
 const QUOTA: usize = 30;
+const CONNECTIONS: usize = 6;
 
 /// Three nodes with keys and state directories. `/quota` has an exact daily limit, and all other
-/// paths have a high limit that rejects every request on an isolated node.
+/// paths have a high limit that rejects every request on an isolated node. The `tcp` addresses share
+/// a connection limit.
 struct Cluster {
     nodes: [UpgradableNode; 3],
     web: [SocketAddr; 3],
+    tcp: [SocketAddr; 3],
     gossip: [SocketAddr; 3],
-    _resources: (Backend, TempDir),
+    _resources: ([Backend; 2], TempDir),
 }
 
 impl Cluster {
@@ -32,7 +36,8 @@ impl Cluster {
         let (backend, dir) = (Backend::http("b"), tempfile::tempdir().unwrap());
         let keys_file = dir.path().join("cluster.keys");
         keys::generate(&keys_file).unwrap();
-        let [web, gossip] = [(); 2].map(|()| [(); 3].map(|()| free_loopback_addr()));
+        let echo = Backend::echo("e");
+        let [web, tcp, gossip] = [(); 3].map(|()| [(); 3].map(|()| free_loopback_addr()));
         let nodes = [0, 1, 2].map(|index| {
             let config = format!(
                 "workers: 1
@@ -43,16 +48,19 @@ rules:
     protocol: http
     routes:
       - {{ match: {{ path: /quota }}, backends: ['{backend}'], rate_limit: {{ limit: {QUOTA}, window: 1d, consistency: strict }} }}
-      - {{ backends: ['{backend}'], rate_limit: {{ requests_per_second: 100000, on_isolated: deny }} }}",
+      - {{ backends: ['{backend}'], rate_limit: {{ requests_per_second: 100000, on_isolated: deny }} }}
+  - {{ name: tcp, listen: '{}', backends: ['{}'], connection_limit: {{ total: {CONNECTIONS}, scope: cluster }} }}",
                 NODE_NAMES[index],
                 gossip[index],
                 gossip[0],
                 web[index],
+                tcp[index],
+                echo.address(),
                 backend = backend.address()
             );
             UpgradableNode::start(NODE_NAMES[index], &config)
         });
-        let cluster = Cluster { nodes, web, gossip, _resources: (backend, dir) };
+        let cluster = Cluster { nodes, web, tcp, gossip, _resources: ([backend, echo], dir) };
         cluster.wait_converged();
         cluster
     }
@@ -166,4 +174,34 @@ fn node_leaves_the_cluster_if_the_new_configuration_has_none() {
     wait_until("n3 has left", TIMEOUT, || {
         (cluster.nodes[0].member_state("n3") == "left").then_some(())
     });
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let cluster = Cluster::start();
+    let open = |index: usize| EchoConnection::open(cluster.tcp[index]).ok();
+    let wait_for_admission = |index| wait_until("a permit is free", TIMEOUT, || open(index)).0;
+    // The third node stays below its equal share.
+    let mut held: Vec<_> = (0..CONNECTIONS).map(|count| wait_for_admission(count % 2)).collect();
+    let (stop, excess) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(&stop);
+        for index in 0..3 {
+            let (stop, excess, open) = (&stop, &excess, &open);
+            scope.spawn(move || {
+                while !stop.load(SeqCst) {
+                    excess.fetch_add(open(index).is_some().into(), SeqCst);
+                }
+            });
+        }
+        for node in &cluster.nodes {
+            node.upgrade();
+            cluster.wait_converged();
+        }
+    });
+    assert_eq!(excess.into_inner(), 0);
+    held.pop();
+    wait_for_admission(2);
 }

@@ -1,8 +1,12 @@
 //! `tidegate upgrade` with real processes.
 
 mod cluster;
+mod concurrent;
+mod dns;
+mod environment;
 mod failures;
 mod old_processes;
+mod revocations;
 mod state;
 mod traffic;
 
@@ -33,13 +37,22 @@ struct UpgradableNode {
 
 impl UpgradableNode {
     fn start(name: &str, config_text: &str) -> UpgradableNode {
+        UpgradableNode::start_with(name, config_text, Command::new)
+    }
+
+    /// `command` builds the command that runs the binary at the given path with further arguments.
+    fn start_with(
+        name: &str,
+        config_text: &str,
+        command: impl FnOnce(PathBuf) -> Command,
+    ) -> UpgradableNode {
         // This configuration is invalid, so only the relaunch below starts a node.
         let mut node = Node::launch(Host::local(), name, "rules: none");
         node.kill();
         node.rewrite_config(config_text);
         let link = node.config_path().with_file_name("tidegate");
         symlink(binary(), &link).unwrap();
-        let mut command = Command::new(link);
+        let mut command = command(link);
         command.process_group(0);
         let node = UpgradableNode { process_group: node.relaunch_with(command), node };
         wait_until("the node is ready", TIMEOUT, || (node.get("/readyz")?.0 == 200).then_some(()));
@@ -87,7 +100,8 @@ impl UpgradableNode {
     fn upgrade(&self) -> u32 {
         let previous = self.pid();
         let output = self.command("upgrade").unwrap();
-        let (version, current) = (env!("CARGO_PKG_VERSION"), self.pid());
+        let current = self.pid();
+        let version = self.status()["version"].as_str().unwrap().to_owned();
         let expected =
             format!("upgraded from {version} (pid {previous}) to {version} (pid {current})\n");
         assert!(output.starts_with(&expected) && current != previous, "{output}");
@@ -170,7 +184,12 @@ impl HttpConnection {
     }
 
     fn get(&mut self, path: &str) -> io::Result<Response> {
-        let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
+        self.get_with(path, "")
+    }
+
+    /// `headers` are complete lines.
+    fn get_with(&mut self, path: &str, headers: &str) -> io::Result<Response> {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{headers}\r\n");
         self.0.get_ref().write_all(request.as_bytes())?;
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {

@@ -65,3 +65,47 @@ fn tls_sessions_resume_in_the_new_process() {
     node.upgrade();
     assert!(run_handshake(&certs, web, &["-sess_in", &session]).is_resumed());
 }
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn metrics_of_idle_routes_and_backends_carry_over() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (backend, web) = (Backend::http("b"), free_loopback_addr());
+    let config = format!(
+        "rules: [{{ listen: '{web}', protocol: http, routes: [{{ match: {{ path: /a }}, backends: ['{}'] }}] }}]",
+        backend.address()
+    );
+    let node = UpgradableNode::start("n", &config);
+    assert_eq!([get(web, "/a"), get(web, "/b")], [200, 404]);
+    for _ in 0..2 {
+        node.upgrade();
+        node.wait_for_old_processes(&[]);
+    }
+    let names = ["requests_total", "route_seconds_count", "backend_seconds_count"];
+    let values = names.map(|name| node.metric(&format!("tidegate_{name}"), &[]));
+    assert_eq!(values, [2.0, 2.0, 1.0].map(Some));
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn one_result_changes_backend_health_only_if_the_check_has_changed() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (backend, mut checked) = (Backend::http("b"), Backend::http("checked"));
+    let (web, address, port) = (free_loopback_addr(), backend.address(), checked.address().port());
+    let config = |path: &str| {
+        format!(
+            "rules: [{{ listen: '{web}', protocol: http, backends: ['{address}'], health_check: \
+             {{ type: http, path: {path}, port: {port}, interval: 10m, timeout: 30s, rise: 5, fall: 5 }} }}]"
+        )
+    };
+    let mut node = UpgradableNode::start("n", &config("/a"));
+    checked.kill();
+    node.upgrade();
+    assert_eq!(get(web, "/"), 200);
+    node.replace_config(&config("/b"));
+    node.upgrade();
+    assert_eq!(get(web, "/"), 503);
+    checked.restart();
+    node.upgrade();
+    assert_eq!(get(web, "/"), 503);
+}

@@ -1,11 +1,12 @@
 //! Recent traffic per backend. A node can have thousands of backends, so it keeps no time series for
 //! them, only the counter increases of the last few steps.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use super::{RECENT_STEPS, TrafficCounters, TrafficRates};
+use crate::base::stable_hash;
 
 /// Upper estimate of the JSON size of one backend without its address and latency buckets.
 const ENTRY_BYTES: usize = 160;
@@ -43,6 +44,8 @@ impl BackendReport {
 pub struct BackendHistory {
     steps: usize,
     pools: BTreeMap<String, HashMap<String, Window>>,
+    /// Hashes of the pool and address of the backends whose counters are zero. They need no window.
+    unused: HashSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -60,25 +63,31 @@ impl BackendHistory {
         let is_first_step = self.steps == 0;
         self.steps = RECENT_STEPS.min(self.steps + 1);
         let mut previous_pools = std::mem::take(&mut self.pools);
+        let previous_unused = std::mem::take(&mut self.unused);
         for (pool, backends) in pools {
             let mut previous_windows = previous_pools.remove(&pool).unwrap_or_default();
-            let windows = backends.into_iter().map(|(address, totals)| {
-                let mut window = previous_windows.remove(&address).unwrap_or_else(|| Window {
-                    previous: if is_first_step {
-                        TrafficCounters::default()
-                    } else {
-                        totals.clone()
-                    },
-                    increases: VecDeque::new(),
-                });
+            let mut windows = HashMap::new();
+            for (address, totals) in backends {
+                let id = stable_hash(stable_hash(0, pool.as_bytes()), address.as_bytes());
+                let mut window = match previous_windows.remove(&address) {
+                    Some(window) => window,
+                    None if totals == TrafficCounters::default() => {
+                        self.unused.insert(id);
+                        continue;
+                    }
+                    None if is_first_step || previous_unused.contains(&id) => Window::default(),
+                    None => Window { previous: totals.clone(), increases: VecDeque::new() },
+                };
                 if window.increases.len() == RECENT_STEPS {
                     window.increases.pop_front();
                 }
                 window.increases.push_back(totals.increase_since(&window.previous));
                 window.previous = totals;
-                (address, window)
-            });
-            self.pools.entry(pool).or_insert_with(|| windows.collect());
+                windows.insert(address, window);
+            }
+            if !windows.is_empty() {
+                self.pools.entry(pool).or_insert(windows);
+            }
         }
     }
 
@@ -185,5 +194,14 @@ mod tests {
         assert_eq!(rates(&history), []);
         history.record([pool("web", 6060), pool("new", 60)]);
         assert_eq!(rates(&history), [(10.0, 1.0, [0.0, 9.0, 0.0, 0.0, 1.0]); 2]);
+    }
+
+    #[test]
+    fn unused_backend_has_no_window_but_its_first_requests_count() {
+        let mut history = BackendHistory::default();
+        history.record([pool("web", 0)]);
+        assert!(history.pools.is_empty());
+        history.record([pool("web", 20)]);
+        assert_eq!(rates(&history)[0].0, 5.0);
     }
 }

@@ -1,6 +1,6 @@
 //! Problems caused by unavailable backends. A backend that several rules share is reported once.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{Problem, Severity};
 use crate::admin::overview::BackendRow;
@@ -24,15 +24,12 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
         let members = pools.get(pool).into_iter().flatten();
         members.filter(|backend| backend.state == "up" && backend.weight > 0).count()
     };
-    let has_outage = |pool: &str| {
-        let serves_route = |route: &&BTreeMap<String, u32>| {
-            route.contains_key(pool)
-                && any_group_available(
-                    route.iter().map(|(name, weight)| (*weight, usable_count(name))),
-                )
-        };
-        usable_count(pool) == 0 && !groups.iter().any(serves_route)
-    };
+    let served_routes = groups.iter().filter(|route| {
+        any_group_available(route.iter().map(|(name, weight)| (*weight, usable_count(name))))
+    });
+    let covered: HashSet<&str> =
+        served_routes.flat_map(|route| route.keys()).map(String::as_str).collect();
+    let has_outage = |pool: &str| usable_count(pool) == 0 && !covered.contains(pool);
     let mut problems: Vec<Problem> = group_incidents(&pools)
         .iter()
         .map(|failed| incident_problem(failed, &pools, &has_outage))

@@ -1,6 +1,7 @@
 //! Checks the servers that a node contacts for an order: the CA and the DNS update server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -8,7 +9,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::directory::{FetchError, connect, fetch};
-use crate::acme::{AcmePlan, ChallengeKind, IssuerPlan};
+use crate::acme::{AcmePlan, ChallengeKind, DnsProvider, IssuerPlan, is_executable};
 use crate::admin::humanize::short_list;
 use crate::base::Endpoint;
 use crate::base::text::printable;
@@ -23,12 +24,16 @@ const MAX_TEXT_CHARS: usize = 300;
 /// Probes each distinct directory and DNS server once. It creates no account and sends no update.
 pub(super) async fn check(plan: &AcmePlan, resolver: &Resolver, limit: Duration) -> Vec<Finding> {
     let mut directories: BTreeMap<&str, (&IssuerPlan, BTreeSet<&str>)> = BTreeMap::new();
-    let mut dns_servers = BTreeSet::new();
+    let (mut dns_servers, mut hooks) = (BTreeSet::new(), BTreeSet::new());
     for issuer in plan.names.values() {
         let entry = directories.entry(&issuer.directory);
         entry.or_insert_with(|| (&**issuer, BTreeSet::new())).1.extend(issuer.profile.as_deref());
         let dns = issuer.dns.as_ref().filter(|_| issuer.challenges.contains(&ChallengeKind::Dns01));
-        dns_servers.extend(dns.map(|dns| &dns.server));
+        match dns.map(|dns| &dns.provider) {
+            Some(DnsProvider::Server(plan)) => _ = dns_servers.insert(&plan.server),
+            Some(DnsProvider::Hook { program, .. }) => _ = hooks.insert(program.as_path()),
+            None => {}
+        }
     }
     let directories = stream::iter(directories.into_values())
         .map(|(issuer, profiles)| check_directory(issuer, profiles, resolver, limit))
@@ -39,7 +44,18 @@ pub(super) async fn check(plan: &AcmePlan, resolver: &Resolver, limit: Duration)
         .buffered(CONCURRENCY)
         .collect::<Vec<_>>();
     let (directories, dns_servers) = tokio::join!(directories, dns_servers);
-    directories.into_iter().flatten().chain(dns_servers.into_iter().flatten()).collect()
+    let providers = dns_servers.into_iter().chain(hooks.into_iter().map(check_hook));
+    directories.into_iter().flatten().chain(providers.flatten()).collect()
+}
+
+fn check_hook(program: &Path) -> Option<Finding> {
+    (!is_executable(program)).then(|| Finding {
+        measured: format!("the DNS hook {} is not an executable file", program.display()),
+        needed: "the path of a program in `dns_hooks`".to_owned(),
+        why: "the dns-01 challenge fails on this node".to_owned(),
+        command: format!("ls -l {}", shell_quote(&program.display().to_string())),
+        ..Finding::default()
+    })
 }
 
 async fn check_directory(

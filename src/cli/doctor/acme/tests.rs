@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
 use super::*;
 use crate::acme::ChallengeKind::{self, Dns01, Http01, TlsAlpn01};
-use crate::acme::{DnsPlan, IssuerPlan, Secret, TsigAlgorithm};
+use crate::acme::{DnsPlan, DnsProvider, IssuerPlan, Secret, TsigAlgorithm, UpdateServer};
 
 /// Starts a name server. Names that start with `gone` do not exist, `broken` names return SERVFAIL,
 /// `old` names have the address 127.0.0.2, and all others 127.0.0.1.
@@ -137,13 +137,13 @@ async fn silent_name_server_does_not_delay_the_report_for_every_name() {
 #[tokio::test]
 async fn unreachable_directory_and_dns_server_are_reported_once() {
     let (_socket, closed) = closed_port();
-    let dns = DnsPlan {
+    let server = UpdateServer {
         server: closed.into(),
         key_name: "acme".to_owned(),
         key: Secret::new(vec![1]),
         algorithm: TsigAlgorithm::HmacSha256,
-        propagation_delay: Duration::ZERO,
     };
+    let dns = DnsPlan { provider: DnsProvider::Server(server), propagation_delay: Duration::ZERO };
     let directory = format!("https://{closed}/dir");
     let plan =
         plan(&["a.test", "b.test"], IssuerPlan { directory, dns: Some(dns), ..issuer(&[Dns01]) });

@@ -21,7 +21,8 @@ fn routes(sections: &[&str]) -> String {
 fn route_inherits_or_replaces_the_section_but_shares_the_size() {
     let routes = routes(&["", "cache: { max_object: 1MiB }", "cache: false"]);
     let rule = settings(&format!("cache: {{ max_size: 16MiB, default_ttl: 5s }}\n{routes}"));
-    let summary = |index| rule.route(index).cache.map(|c| (c.max_object, c.defaults.ttl.as_secs()));
+    let summary =
+        |index| rule.route(index).cache.as_ref().map(|c| (c.max_object, c.defaults.ttl.as_secs()));
     assert_eq!([0, 1, 2].map(summary), [Some((4 * MIB, 5)), Some((MIB, 0)), None]);
     assert_eq!(rule.cache_size, Some(16 * MIB));
 }
@@ -80,5 +81,7 @@ fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
     assert!(loaded.warnings[0].message.contains("does not see the `Cache-Control`"));
     let loaded = load_rule("backends: [\"b:1\"]\nsticky: cookie\ncache: { scope: cluster }");
     assert!(loaded.warnings[0].message.contains("coalesced per node"), "{:?}", loaded.warnings);
-    assert!(!loaded.plan.filters.values().next().unwrap().rule.cache.unwrap().is_cluster_wide);
+    assert!(
+        !loaded.plan.filters.values().next().unwrap().rule.cache.as_ref().unwrap().is_cluster_wide
+    );
 }

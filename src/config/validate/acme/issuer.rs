@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret, TsigAlgorithm};
-use crate::config::file::{self, ChallengeType, KeyAlgorithm};
+use crate::acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret};
+use crate::config::file::{self, ChallengeType};
 use crate::config::schema::acme::{decode_key, directory_url};
 use crate::config::validate::Diagnostics;
 use crate::net::tls::{TlsMode, TlsPlan};
@@ -69,6 +69,7 @@ impl Listeners {
 /// Builds the issuer. Returns `None` if one of its settings is invalid, which has been reported.
 pub(super) fn plan(
     acme: &file::Acme,
+    dns: Option<DnsPlan>,
     listeners: &Listeners,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
@@ -96,29 +97,15 @@ pub(super) fn plan(
             None => None,
         },
         dns: match &acme.dns {
-            Some(dns) => Some(dns_plan(dns)?),
+            Some(_) => Some(dns?),
             None => None,
         },
         challenges: challenges(acme, listeners, field, diagnostics),
     })
 }
 
-fn key(text: Option<&String>) -> Option<Secret> {
+pub(super) fn key(text: Option<&String>) -> Option<Secret> {
     decode_key(text?).map(Secret::new)
-}
-
-fn dns_plan(dns: &file::AcmeDns) -> Option<DnsPlan> {
-    Some(DnsPlan {
-        server: dns.server.clone()?.0,
-        key_name: dns.key_name.clone()?,
-        key: key(dns.key.as_ref())?,
-        algorithm: match dns.algorithm {
-            KeyAlgorithm::Sha256 => TsigAlgorithm::HmacSha256,
-            KeyAlgorithm::Sha384 => TsigAlgorithm::HmacSha384,
-            KeyAlgorithm::Sha512 => TsigAlgorithm::HmacSha512,
-        },
-        propagation_delay: dns.propagation_delay.0,
-    })
 }
 
 /// The challenge types to attempt. The default omits types that cannot succeed, because CAs limit

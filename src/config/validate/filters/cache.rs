@@ -1,7 +1,10 @@
 //! Validation of `cache:`.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use crate::config::error::quote;
-use crate::config::file::{self, Cache, CacheScope, File};
+use crate::config::file::{self, Cache, CacheScope, File, LimitKey};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::cache::directives::Directives;
@@ -18,6 +21,10 @@ pub(super) struct CacheContext<'a> {
     rule: &'a RulePlan,
     /// The node is in a cluster, but other nodes cannot fetch from it.
     lacks_cache_addr: bool,
+    /// See [`CacheSettings::key_headers`].
+    key_headers: Option<Arc<str>>,
+    /// The lowercase names of the headers that select a route. Each route has its own responses.
+    matched_headers: BTreeSet<String>,
 }
 
 /// The properties of a route, or of the rule's own backends, that limit its use of the cache.
@@ -43,10 +50,20 @@ impl<'a> CacheContext<'a> {
             let hint = "write a size with its unit, such as `256MiB`";
             diagnostics.error(&context.field("cache.max_size"), "is less than 1MiB", hint);
         }
+        // The `cluster` section of a bundle is implied. Each node checks its own address.
         let lacks_cache_addr =
             file.cluster.as_ref().is_some_and(|cluster| cluster.cache_addr.is_none())
+                && diagnostics.positions.has("cluster")
                 && !diagnostics.positions.is_rejected("cluster.cache_addr");
-        let cache = CacheContext { max_size: max_size.max(MIN_SIZE), rule, lacks_cache_addr };
+        let routes = context.rule.routes.iter().flatten();
+        let matched_headers = routes.flat_map(|route| route.matches.headers.keys());
+        let cache = CacheContext {
+            max_size: max_size.max(MIN_SIZE),
+            rule,
+            lacks_cache_addr,
+            key_headers: key_headers(context.rule),
+            matched_headers: matched_headers.map(|name| name.to_ascii_lowercase()).collect(),
+        };
         config.into_iter().for_each(|config| cache.check(config, context, diagnostics));
         cache
     }
@@ -150,7 +167,7 @@ impl<'a> CacheContext<'a> {
         }
         let edits = restrictions.response_headers;
         if let Some((name, _)) =
-            edits.set.iter().chain(&edits.add).find(|edit| restricts_caching(edit))
+            edits.set.iter().chain(&edits.add).find(|edit| self.restricts_caching(edit))
         {
             let message = format!(
                 "the cache does not see the {} that `response_headers` writes, and shares the responses anyway",
@@ -172,14 +189,32 @@ impl<'a> CacheContext<'a> {
             },
             is_cluster_wide: config.scope == CacheScope::Cluster && !is_bound_to_client,
             honors_client_directives: config.client_directives,
+            key_headers: self.key_headers.clone().filter(|_| !config.default_ttl.0.is_zero()),
         })
+    }
+
+    /// Whether a response header tells shared caches to separate clients that this cache does not.
+    fn restricts_caching(&self, (name, value): &(String, String)) -> bool {
+        if name.eq_ignore_ascii_case("vary") {
+            let mut names = value.split(',').map(|name| name.trim().to_ascii_lowercase());
+            // An encoded response always varies by `Accept-Encoding`.
+            return names
+                .any(|name| name != "accept-encoding" && !self.matched_headers.contains(&name));
+        }
+        let mut directives = Directives::default();
+        directives.add_line(value.as_bytes());
+        name.eq_ignore_ascii_case("cache-control") && (directives.private || directives.no_store)
     }
 }
 
-/// Whether a response header tells shared caches not to give one response to every client.
-fn restricts_caching((name, value): &(String, String)) -> bool {
-    let mut directives = Directives::default();
-    directives.add_line(value.as_bytes());
-    name.eq_ignore_ascii_case("vary")
-        || name.eq_ignore_ascii_case("cache-control") && (directives.private || directives.no_store)
+/// The headers by which the rate limits of `rule` and of its routes count, joined by commas.
+fn key_headers(rule: &file::Rule) -> Option<Arc<str>> {
+    let route_limits = rule.routes.iter().flatten().flat_map(|route| route.rate_limit.iter());
+    let limits = rule.rate_limit.iter().chain(route_limits).chain(rule.shared_limits.values());
+    let parts = limits.flatten().flat_map(|limit| limit.key.parts());
+    let names = BTreeSet::from_iter(parts.filter_map(|part| match part {
+        LimitKey::Header(name) => Some(name.as_str()),
+        _ => None,
+    }));
+    (!names.is_empty()).then(|| Vec::from_iter(names).join(",").into())
 }

@@ -23,7 +23,7 @@ pub(super) fn rewrite(
         capture_patterns(&plan.matches, rewrite.max_group())?;
         Ok(rewrite)
     });
-    let hint = "see docs/routing.md for the syntax";
+    let hint = "see docs/reference/routes.md for the syntax";
     checked.map_err(|error| diagnostics.error(&field, error.to_string(), hint)).ok()
 }
 

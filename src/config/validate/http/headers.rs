@@ -21,7 +21,7 @@ pub(super) fn plan(
         remove: config.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
     };
     if let Err(error) = HttpRule::validate_edits(&edits) {
-        let hint = "see docs/routing.md for the syntax";
+        let hint = "see docs/reference/routes.md for the syntax";
         diagnostics.error(&context.field(key), error.to_string(), hint);
         return HeaderEdits::default();
     }

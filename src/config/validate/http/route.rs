@@ -236,7 +236,7 @@ fn backend_groups(
         Some(config) => backends::default_tls(config, &context.field("backend_tls"), diagnostics),
         None => base.tls.clone(),
     };
-    let mut pool = PoolPlan { backends: Vec::new(), tls: tls.plan.clone(), ..base.pool.clone() };
+    let mut pool = PoolPlan { tls: tls.plan.clone(), ..base.pool.clone() };
     if bandwidth.backend != Rates::default() {
         (pool.bandwidth, pool.shared_bandwidth) = (bandwidth.backend, bandwidth.shared);
     }
@@ -244,7 +244,7 @@ fn backend_groups(
     if let Some(protocol) = route.http.backend_protocol {
         pool.protocol = protocol.into();
     }
-    let mut groups = Vec::new();
+    let mut groups = Vec::with_capacity(route.groups.as_ref().map_or(1, Vec::len));
     let mut add_group =
         |weight, backends: &Items<_>, path: &str, diagnostics: &mut Diagnostics<'_>| {
             let list_path = format!("{path}.backends");

@@ -1,9 +1,9 @@
-//! Checks that the rate limits of an HTTP rule fit its authentication.
+//! Checks that the limit and sticky keys of an HTTP rule fit its authentication and header edits.
 
-use crate::config::file::{Auth, Items, LimitKey, RateLimit};
+use crate::config::file::{Auth, Headers, Items, LimitKey, RateLimit, Sticky, StickyBy};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::field_name::names_equal;
+use crate::http::field_name::is_alias;
 
 /// A destination of requests: a route, or the rule's own backends.
 struct Destination<'a> {
@@ -12,6 +12,44 @@ struct Destination<'a> {
     /// The field path in the configuration.
     path: String,
     auth: Option<&'a Auth>,
+    /// The `request_headers` of the rule and of the route.
+    edits: Vec<&'a Headers>,
+    rewrite: Option<&'a str>,
+}
+
+impl Destination<'_> {
+    /// The name in `key`, and the setting that gives the backend another value for it than the client
+    /// sent. Returns `None` if the backend receives the client's value.
+    fn writer<'k>(&self, key: &'k LimitKey) -> Option<(&'k str, &'static str)> {
+        let mut headers = self.edits.iter().flat_map(|edits| edits.set.iter().chain(&edits.add));
+        let assigns = |list: &str, separator: char, name: &str| {
+            list.split(separator)
+                .filter_map(|pair| pair.split_once('='))
+                .any(|(found, _)| found.trim() == name)
+        };
+        let (name, writer, is_written) = match key {
+            LimitKey::Header(name) if self.auth.is_some_and(|auth| sets_header(auth, name)) => {
+                (name, "the auth service", true)
+            }
+            LimitKey::Header(name) => {
+                (name, "`request_headers`", headers.any(|(header, _)| is_alias(header, name)))
+            }
+            LimitKey::Cookie(name) => {
+                let is_written = headers
+                    .any(|(header, value)| is_alias(header, "cookie") && assigns(value, ';', name));
+                (name, "`request_headers`", is_written)
+            }
+            LimitKey::Query(name) => {
+                (name, "`rewrite`", assigns(self.rewrite?.split_once(['?', '&'])?.1, '&', name))
+            }
+            LimitKey::Client
+            | LimitKey::Rule
+            | LimitKey::Identity
+            | LimitKey::User
+            | LimitKey::Combination(_) => return None,
+        };
+        is_written.then_some((name.as_str(), writer))
+    }
 }
 
 /// Checks each limit against the authentication of every route that it applies to.
@@ -24,13 +62,19 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
             name,
             path,
             auth: rule.auth.as_ref().filter(|auth| auth.enabled),
+            edits: vec![&rule.request_headers],
+            rewrite: None,
         });
+        check_sticky(rule.sticky.as_ref(), &destinations[0], diagnostics);
     }
     for (index, route) in rule.routes.iter().enumerate() {
         let Some(route) = route else { continue };
         let name = format!("routes[{index}]");
         let auth = route.auth.as_ref().or(rule.auth.as_ref()).filter(|auth| auth.enabled);
-        let route_only = [Destination { path: context.field(&name), name, auth }];
+        let edits = vec![&rule.request_headers, &route.request_headers];
+        let rewrite = route.rewrite.as_deref();
+        let route_only = [Destination { path: context.field(&name), name, auth, edits, rewrite }];
+        check_sticky(route.sticky.as_ref().or(rule.sticky.as_ref()), &route_only[0], diagnostics);
         check_limits(&route.rate_limit, &route_only[0].path, &route_only, context, diagnostics);
         for name in route.use_limits.iter().flatten() {
             if let Some(Some(limit)) = rule.shared_limits.get(name) {
@@ -104,9 +148,44 @@ fn check_key(
                 let hint = "write `key: user`, and name the header in `auth.user_header`";
                 diagnostics.warn(field, problem, hint);
             }
-            _ => {}
+            _ => {
+                if let Some(written) =
+                    destinations.iter().find_map(|destination| destination.writer(part))
+                {
+                    warn_read_before_set("the limit", written, field, diagnostics);
+                }
+            }
         }
     }
+}
+
+fn check_sticky(
+    sticky: Option<&Sticky>,
+    destination: &Destination<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let key = match sticky.map(|sticky| &sticky.by) {
+        Some(StickyBy::Header(name)) => LimitKey::Header(name.clone()),
+        Some(StickyBy::SessionCookie(name)) => LimitKey::Cookie(name.clone()),
+        Some(StickyBy::Cookie | StickyBy::Client | StickyBy::None) | None => return,
+    };
+    if let Some(written) = destination.writer(&key) {
+        let field = format!("{}.sticky", destination.path);
+        warn_read_before_set("`sticky`", written, &field, diagnostics);
+    }
+}
+
+fn warn_read_before_set(
+    reader: &str,
+    (name, writer): (&str, &str),
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let problem = format!(
+        "{reader} reads `{name}` before {writer} sets it, so it uses the client's own value or IP \
+         address"
+    );
+    diagnostics.warn(field, problem, "use a key that the backend receives unchanged, or `client`");
 }
 
 /// Returns an error and a hint if requests to `destination` never have an authenticated user.
@@ -136,7 +215,7 @@ fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(Strin
 /// service verifies, so counting them is intended even if it replaces them.
 fn sets_header(auth: &Auth, header: &str) -> bool {
     let mut names = auth.backend_headers.iter().flatten().chain(&auth.user_header);
-    !matches!(header, "authorization" | "cookie") && names.any(|name| names_equal(name, header))
+    !matches!(header, "authorization" | "cookie") && names.any(|name| is_alias(name, header))
 }
 
 #[cfg(test)]
@@ -193,6 +272,47 @@ mod tests {
             for keys in [format!("{AUTH}, {limit}"), format!("{limit}, {}", route(AUTH))] {
                 let loaded = load(&format!("protocol: http, {keys}")).unwrap();
                 assert_eq!(loaded.warnings.len(), warnings, "{keys}");
+            }
+        }
+    }
+
+    #[test]
+    fn warns_about_every_kind_of_key_that_is_set_later() {
+        let limit = |key: &str| LIMIT.replace("user", &format!("\"{key}\""));
+        let sticky = |key: &str| format!("sticky: \"{key}\"");
+        let cookie = "request_headers: { add: { Cookie: 'a=1; id=2' } }";
+        for (key, writer, count) in [
+            (limit("cookie:id"), cookie, 1),
+            (limit("cookie:d"), cookie, 0),
+            (sticky("cookie:id"), cookie, 1),
+            (limit("query:id"), "rewrite: '/b?a=1&id=2'", 1),
+            (limit("query:d"), "rewrite: '/b?id=2'", 0),
+            (limit("header:x-id"), "request_headers: { set: { X.Id: a } }", 1),
+            (sticky("header:X-Tenant"), AUTH, 1),
+        ] {
+            let keys =
+                route(&format!("{key}, {writer}")).replace("respond: 200", "backends: [b:1]");
+            let warnings = load(&format!("protocol: http, {keys}")).unwrap().warnings;
+            assert_eq!(warnings.len(), count, "{keys}: {warnings:?}");
+        }
+    }
+
+    #[test]
+    fn warns_about_key_on_header_that_is_set_later() {
+        let edit = "request_headers: { set: { X_Account: a } }";
+        let route = |keys: &str| route(keys).replace("respond: 200", "backends: [\"b:1\"]");
+        let limit = LIMIT.replace("user", "[client, \"header:X-Account\"]");
+        for key in [&*limit, "sticky: \"header:X-Account\""] {
+            for keys in [
+                format!("{edit}, {key}"),
+                format!("{edit}, {}", route(key)),
+                format!("{key}, {}", route(edit)),
+            ] {
+                let warnings = load(&format!("protocol: http, {keys}")).unwrap().warnings;
+                assert!(
+                    warnings.iter().any(|warning| warning.message.contains("`x-account` before")),
+                    "{keys}"
+                );
             }
         }
     }

@@ -1,6 +1,8 @@
 use std::fs;
 use std::path::Path;
 
+use tidegate_test_support::wait::block_until;
+
 use super::*;
 
 /// Creates a hook that runs `script` in `dir`.
@@ -14,20 +16,12 @@ fn plan(dir: &Path, address: &str, script: &str) -> FloatingIpPlan {
 }
 
 fn start(timeout: Duration) -> Arc<Hooks> {
-    let hooks = Hooks::new("n 1; $HOME".into(), EventSink::default(), timeout);
+    let hooks = Hooks::new("n 1; $HOME".into(), EventSink::default(), Arc::default(), timeout);
     hooks.start().unwrap();
     hooks
 }
 
 #[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = time::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(time::now() < deadline, "timed out");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 #[test]
 fn hooks_run_one_at_a_time_with_literal_arguments_and_skip_outdated_calls() {
     let (dir, hooks) = (tempfile::tempdir().unwrap(), start(HOOK_TIMEOUT));
@@ -38,7 +32,7 @@ fn hooks_run_one_at_a_time_with_literal_arguments_and_skip_outdated_calls() {
     hooks.run(&second, Action::Acquire, "eth0");
     hooks.run(&first, Action::Release, "eth0");
     hooks.set_paused(false);
-    wait_until(|| hooks.is_idle());
+    block_until("the hooks have ended", || hooks.is_idle());
     assert_eq!(
         fs::read_to_string(dir.path().join("log")).unwrap(),
         "[acquire][fd00::2][eth0][n 1; $HOME][release][10.0.0.1][eth0][n 1; $HOME]"
@@ -51,12 +45,23 @@ fn slow_hook_is_killed_and_only_acquire_is_retried() {
     let (dir, hooks) = (tempfile::tempdir().unwrap(), start(Duration::from_millis(50)));
     let plan = plan(dir.path(), "10.0.0.1", "sleep 600");
     hooks.run(&plan, Action::Acquire, "eth0");
-    wait_until(|| hooks.results(plan.address).failures > 0);
+    block_until("a hook has failed", || hooks.results(plan.address).failures > 0);
     let error = hooks.results(plan.address).error.unwrap();
     assert!(error.ends_with("acquire` was killed after 50ms"), "{error}");
     assert!(hooks.is_pending(plan.address));
     hooks.run(&plan, Action::Release, "eth0");
-    wait_until(|| hooks.is_idle());
+    block_until("the hooks have ended", || hooks.is_idle());
     assert!(hooks.results(plan.address).error.unwrap().contains("release`"));
     hooks.stop();
+}
+
+#[test]
+fn only_a_holder_that_never_got_the_route_is_demoted() {
+    let now = time::now();
+    let mut results = HookResults { unrouted_attempts: Some(0), ..HookResults::default() };
+    let demotions = [true, true, true, false, true, true, true].map(|has_failed| {
+        results.record_acquire(now, has_failed);
+        results.is_demoted(now)
+    });
+    assert_eq!(demotions, [false, false, true, false, false, false, false]);
 }

@@ -99,3 +99,51 @@ fn host_prefix_shadows_route_that_matches_at_any_depth() {
         assert_eq!(warnings(blocked, served, ""), [""; 0], "{blocked}");
     }
 }
+
+#[test]
+fn reports_every_kind_of_route_that_takes_protected_requests() {
+    for (blocked, served) in [
+        ("path_prefix: /admin", "path_regex: '^/([^/]+)/(.*)$'"),
+        ("path_prefix: /admin", "path_regex: '^(/.*)\\.php$'"),
+        ("path_prefix: /admin", "path_regex: '^/(?:(?:en|de)/)?(.*)$'"),
+        ("path_prefix: /admin", "path_regex: '^/(admin|shop)/(.*)$'"),
+        ("path_prefix: /admin", "path_regex: '^/shop|(?i)^/ADMIN/[0-9]{4}$'"),
+        ("path_prefix: /admin", "path_regex: '^/admin/(.*)$'"),
+        ("path_prefix: /admin", "host: a.example, path_regex: '^/(\\w+)/edit$'"),
+        ("path_regex: '/\\.git'", "path_regex: '^/files/(.+)$', method: GET"),
+        ("path_regex: '^/(v1|v2)/keys'", "host: a.example, path_prefix: /v2"),
+        ("method: DELETE", "path_prefix: /api"),
+        ("headers: { x-debug: '1' }", "path: /login"),
+        ("path_prefix: /api, query: { do: delete }", "path_prefix: /api, method: GET"),
+    ] {
+        let found = warnings(blocked, served, "");
+        let [warning] = &*found else { panic!("{blocked} and {served}: {found:?}") };
+        assert!(warning.contains("is shadowed by routes[1]"), "{warning}");
+    }
+    for served in
+        ["^/(en|de)/(.*)$", "^/admin([0-9]+)/(.*)$", "^/([^/]+)\\.php$", "^/(admin)/ping$"]
+    {
+        let served = format!("path_regex: '{served}'");
+        assert_eq!(warnings("path_prefix: /admin", &served, ""), [""; 0], "{served}");
+    }
+}
+
+#[test]
+fn regex_is_reported_only_if_it_lacks_the_protection() {
+    let (narrow, wide) = ("access: { allow: [10.0.0.0/16] }", "access: { allow: [10.0.0.0/8] }");
+    let limit = "rate_limit: { limit: 5, window: 1m }";
+    let repair = "{ match: { path_regex: '^/admin/.*\\.php$' }, respond: 403 },";
+    for (protected, winner, earlier, count) in [
+        (narrow, wide, "", 1),
+        (narrow, wide, repair, 0),
+        (wide, narrow, "", 0),
+        (limit, wide, "", 1),
+        (limit, limit, "", 0),
+    ] {
+        let routes = format!(
+            "routes: [{earlier} {{ match: {{ path_prefix: /admin }}, backends: [b:1], {protected} }}, \
+             {{ match: {{ path_regex: '\\.php$' }}, backends: [b:1], {winner} }}]"
+        );
+        assert_eq!(load_valid(&http_rule(&routes)).warnings.len(), count, "{routes}");
+    }
+}

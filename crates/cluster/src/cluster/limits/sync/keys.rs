@@ -1,0 +1,106 @@
+//! Operations on single keys of the owner tables: inspecting, resetting and moving usage.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::{KeyHash, LimitId};
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::owner_table::KeyCopy;
+use crate::traffic::LevelSink;
+use crate::traffic::cluster_api::MovedKey;
+
+/// How long after a reload the usage that peers report under a key's previous limit is copied.
+const MOVE_RETENTION: Duration = Duration::from_secs(600);
+
+/// The keys that recent reloads have moved to another limit.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The new limit of each key, by its previous limit.
+    targets: HashMap<LimitedKey, LimitId>,
+    expires_at: Option<Instant>,
+}
+
+impl LimitSync {
+    /// The tokens that `key` has used according to this node's owner table.
+    pub fn tokens_used(
+        &self,
+        now: Instant,
+        (limit, key): (LimitId, KeyHash),
+        levels: &dyn LevelSink,
+    ) -> f64 {
+        let used = self
+            .meter(limit, levels)
+            .and_then(|meter| Some(meter.burst() - self.level(now, limit, key, &meter)?));
+        used.unwrap_or(0.0)
+    }
+
+    /// Refills the bucket of `key` in this node's owner table.
+    pub fn reset_key(
+        &mut self,
+        now: Instant,
+        (limit, key): (LimitId, KeyHash),
+        levels: &dyn LevelSink,
+    ) {
+        let (meter, table_time) = (self.meter(limit, levels), self.table_time(now));
+        if let Some((table, meter)) = self.tables.get_mut(&limit).zip(meter) {
+            table.keys.reset(table_time, &meter, key);
+        }
+        // The usage file also has the local tables, so it must be rewritten in any case.
+        self.change_count += 1;
+    }
+
+    /// Copies the usage of keys whose override has changed to their new limit and its owners.
+    pub(super) fn move_keys(&mut self, now: Instant, levels: &dyn LevelSink) {
+        for MovedKey { key, from, to, used } in levels.take_moved_keys() {
+            self.moves.targets.remove(&(to, key));
+            self.moves.targets.insert((from, key), to);
+            self.moves.expires_at = Some(now + MOVE_RETENTION);
+            self.follow_move(now, (from, key), levels);
+            // The key's previous owners may not have reloaded yet.
+            if used > 0.0 {
+                self.merge_moved(now, to, &KeyCopy { key, used, totals: Vec::new() }, levels);
+            }
+        }
+    }
+
+    /// If `key` has moved to another limit, copies its usage there. Nodes that have not reloaded
+    /// yet still report to the previous limit, so this runs after each such report.
+    pub(super) fn follow_move(
+        &mut self,
+        now: Instant,
+        (from, key): LimitedKey,
+        levels: &dyn LevelSink,
+    ) {
+        let Some(&to) = self.moves.targets.get(&(from, key)) else { return };
+        let Some(copy) = self.copy_for_tier(now, (from, key), to) else { return };
+        self.merge_moved(now, to, &copy, levels);
+    }
+
+    /// Restores the usage that was set aside for the limits whose change has been undone.
+    pub(super) fn restore_former_usage(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let meter_of = |limit| Some(levels.limit_spec(limit, self.started_at)?.meter);
+        for (limit, key, used) in self.former.restore(now, meter_of) {
+            self.merge_moved(
+                now,
+                limit,
+                &KeyCopy { key, used: used as f32, totals: Vec::new() },
+                levels,
+            );
+        }
+    }
+
+    /// Stops following moved keys once every node has had time to reload.
+    pub(super) fn expire_moves(&mut self, now: Instant) {
+        if self.moves.expires_at.is_some_and(|at| now >= at) {
+            self.moves = Moves::default();
+        }
+    }
+
+    fn merge_moved(&mut self, now: Instant, to: LimitId, copy: &KeyCopy, levels: &dyn LevelSink) {
+        if let Some(meter) = self.ensure_table(now, to, None, levels) {
+            self.merge_copy(now, (to, &meter), copy, levels);
+            self.forward_to_owners((to, copy.key), None);
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Manages the owner table of each limit, including its algorithm and capacity.
+//!
+//! A foreign limit is one that only other nodes have, and it is counted with the parameters that
+//! they report. This also covers a starting node, which can receive a handover before it has loaded
+//! its own limits.
+
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::LimitId;
+use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
+use crate::cluster::wire::limits::WireAlgorithm;
+use crate::cluster::wire::usage::LimitInfo;
+use crate::traffic::limiter::former_usage::FormerUsage;
+use crate::traffic::limiter::meter::Meter;
+use crate::traffic::{LevelSink, LimitSpec};
+
+/// Maximum number of foreign limits.
+pub(super) const MAX_FOREIGN_LIMITS: usize = 4096;
+/// Maximum number of keys across all foreign limits.
+const MAX_FOREIGN_KEYS: usize = 1 << 18;
+/// The same bound for limits whose `max_keys` a peer or the usage file has declared.
+const MAX_DECLARED_FOREIGN_KEYS: usize = 1 << 24;
+/// A foreign limit's table is dropped once it is empty and has had no report for this long.
+pub(super) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
+/// If peers disagree about a foreign limit, the first spec applies until no node has reported it
+/// for this long.
+pub(super) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Owner table of one limit.
+#[derive(Debug)]
+pub(super) struct LimitTable {
+    pub(super) keys: OwnerTable,
+    /// The limit's algorithm, from the local configuration or else from reports.
+    pub(super) algorithm: WireAlgorithm,
+    pub(super) meter: Meter,
+    /// This node has served claims for the limit.
+    pub(super) exact: bool,
+    /// The limit's `max_keys` on another node.
+    declared_max_keys: usize,
+    /// Set for a foreign limit.
+    reported: Option<ReportedSpec>,
+}
+
+/// When peers last reported a foreign limit.
+#[derive(Clone, Copy, Debug)]
+struct ReportedSpec {
+    /// Last report of any key.
+    last_report: Instant,
+    /// Last report whose parameters matched the table's.
+    last_matching_report: Instant,
+}
+
+/// The number of foreign limits, and of their keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ForeignLimits {
+    limits: usize,
+    keys: usize,
+}
+
+impl ForeignLimits {
+    /// Counts the table of a limit that only other nodes have configured.
+    fn add(&mut self, table: &LimitTable) {
+        self.limits += 1;
+        self.keys += table.keys.capacity();
+    }
+}
+
+impl LimitTable {
+    /// Applies the local configuration of `limit`, and keeps the usage that no longer fits in `former`.
+    fn configure(
+        &mut self,
+        (limit, spec): (LimitId, &LimitSpec),
+        (now, origin): (TableTime, Instant),
+        former: &mut FormerUsage,
+    ) {
+        let algorithm = WireAlgorithm::from(spec.algorithm);
+        if self.algorithm != algorithm {
+            former
+                .set_aside((limit, self.meter, origin), Some(&spec.meter), || self.keys.buckets());
+        }
+        self.set_algorithm(now, algorithm, spec.meter);
+    }
+
+    /// Applies new parameters after a reload, or after lost members have reduced the rate.
+    fn set_algorithm(&mut self, now: TableTime, algorithm: WireAlgorithm, meter: Meter) {
+        if self.meter != meter {
+            self.keys.convert_meter(now, &self.meter, &meter);
+        }
+        (self.algorithm, self.meter) = (algorithm, meter);
+    }
+}
+
+impl LimitSync {
+    /// Creates the owner table of `limit` if needed, and returns its meter. The local configuration
+    /// takes precedence over the algorithm that a peer `reported`. Returns `None` if neither gives
+    /// a valid algorithm, or if there are too many limits that only other nodes have (foreign
+    /// limits).
+    pub(super) fn ensure_table(
+        &mut self,
+        now: Instant,
+        limit: LimitId,
+        reported: Option<WireAlgorithm>,
+        levels: &dyn LevelSink,
+    ) -> Option<Meter> {
+        let local_spec = levels.limit_spec(limit, self.started_at);
+        let (algorithm, meter) = match &local_spec {
+            Some(spec) => (spec.algorithm.into(), spec.meter),
+            None => {
+                let reported = reported?;
+                (reported, Meter::new(reported.to_algorithm()?, self.unix_ms))
+            }
+        };
+        let table_time = self.table_time(now);
+        if !self.tables.contains_key(&limit) {
+            let keys = OwnerTable::new(0, self.hash_seed ^ limit.0, self.interval);
+            let table = LimitTable {
+                keys,
+                algorithm,
+                meter,
+                exact: false,
+                declared_max_keys: 0,
+                reported: None,
+            };
+            if local_spec.is_none() {
+                if self.foreign.limits >= MAX_FOREIGN_LIMITS {
+                    return None;
+                }
+                self.foreign.add(&table);
+            }
+            self.tables.insert(limit, table);
+            for (tier, parent) in self.find_parents([limit].into_iter()) {
+                self.owners.parents_mut().insert(tier, parent);
+            }
+        }
+        let table = self.tables.get_mut(&limit)?;
+        if let Some(spec) = local_spec {
+            table.keys.set_capacity(spec.keys);
+            table.configure((limit, &spec), (table_time, self.started_at), &mut self.former);
+            return Some(meter);
+        }
+        let available =
+            |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
+        let max_keys = available(MAX_FOREIGN_KEYS)
+            .max(available(MAX_DECLARED_FOREIGN_KEYS).min(table.declared_max_keys));
+        table.keys.set_capacity(max_keys);
+        let reported = table
+            .reported
+            .get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
+        reported.last_report = now;
+        if table.algorithm == algorithm
+            || now.saturating_duration_since(reported.last_matching_report) > FOREIGN_SPEC_TIMEOUT
+        {
+            reported.last_matching_report = now;
+            table.set_algorithm(table_time, algorithm, meter);
+        }
+        Some(table.meter)
+    }
+
+    /// Like [`LimitSync::ensure_table`], for a limit that a peer or the usage file describes.
+    pub(super) fn ensure_table_from_info(
+        &mut self,
+        now: Instant,
+        info: &LimitInfo,
+        levels: &dyn LevelSink,
+    ) -> Option<(LimitId, Meter)> {
+        let limit = self.resolve_limit_id(info.id);
+        let meter = self.ensure_table(now, limit, Some(info.algorithm), levels)?;
+        self.tables.get_mut(&limit)?.declared_max_keys = info.max_keys as usize;
+        Some((limit, meter))
+    }
+
+    /// Describes a limit that this node has, or has a table for.
+    pub(super) fn limit_info(
+        &self,
+        now: Instant,
+        limit: LimitId,
+        levels: &dyn LevelSink,
+    ) -> Option<LimitInfo> {
+        let (algorithm, meter, max_keys) = match levels.limit_spec(limit, self.started_at) {
+            Some(spec) => (spec.algorithm.into(), spec.meter, spec.keys),
+            None => self
+                .tables
+                .get(&limit)
+                .map(|table| (table.algorithm, table.meter, table.keys.max_keys()))?,
+        };
+        let window_left = meter.window_left(self.table_time(now).ticks).as_millis() as u64;
+        Some(LimitInfo {
+            id: limit.0,
+            algorithm,
+            max_keys: max_keys.try_into().unwrap_or(u32::MAX),
+            window_left_ms: window_left,
+        })
+    }
+
+    /// The meter of a limit, from the local configuration or else from its table.
+    pub(super) fn meter(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Meter> {
+        match levels.limit_spec(limit, self.started_at) {
+            Some(spec) => Some(spec.meter),
+            None => Some(self.tables.get(&limit)?.meter),
+        }
+    }
+
+    /// Drops tables, keys and reporters that are not needed any more.
+    pub(super) fn sweep(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let (table_time, node_count) = (self.table_time(now), self.owners.members().len());
+        let (mut newly_configured, mut foreign) = (Vec::new(), ForeignLimits::default());
+        self.tables.retain(|limit, table| {
+            match levels.limit_spec(*limit, self.started_at) {
+                Some(spec) => {
+                    if table.reported.take().is_some() {
+                        newly_configured.push(*limit);
+                    }
+                    table.configure(
+                        (*limit, &spec),
+                        (table_time, self.started_at),
+                        &mut self.former,
+                    );
+                }
+                // The limit is not configured here, but other nodes may still have it.
+                None => {
+                    let reported = table.reported.get_or_insert(ReportedSpec {
+                        last_report: now,
+                        last_matching_report: now,
+                    });
+                    let silent = now.saturating_duration_since(reported.last_report)
+                        > FOREIGN_TABLE_RETENTION;
+                    if silent && table.keys.counts().0 == 0 {
+                        return false;
+                    }
+                    foreign.add(table);
+                }
+            }
+            if table.keys.take_has_evicted() {
+                levels.report_full_table(now, *limit);
+            }
+            table.keys.sweep(table_time, &table.meter, node_count);
+            true
+        });
+        self.foreign = foreign;
+        self.prune_tier_keys(now);
+        let tables = &self.tables;
+        self.reporters.release_idle(now, |number| {
+            tables.values().any(|table| table.keys.has_rows_of(number))
+        });
+        newly_configured
+            .into_iter()
+            .for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
+    }
+}

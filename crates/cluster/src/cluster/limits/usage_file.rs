@@ -1,0 +1,256 @@
+//! The format of `usage.bin`, which preserves rate limit usage across restarts.
+//!
+//! ```text
+//!   file    | "tidegate usage 1\n" | block … | SipHash of all preceding bytes 8 |
+//!   block   | table 1 | Unix milliseconds 8 | length 2 | UsageRecords, or resets |
+//! ```
+//!
+//! Numbers are big-endian. A reader skips blocks of an unknown table.
+
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use crate::base::id::stable_hash;
+use crate::base::{KeyHash, LimitId};
+use crate::cluster::wire::encoding::{decode, encode};
+use crate::cluster::wire::limits::WireAlgorithm;
+use crate::cluster::wire::usage::{LimitInfo, MAX_RESET_ROWS, ResetRow, UsageRecords, UsageRow};
+use crate::traffic::cluster_api::SavedBuckets;
+
+const MAGIC: &[u8] = b"tidegate usage 1\n";
+/// The table number of a block of resets.
+const RESETS: u8 = 3;
+/// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
+const LOCAL_ROWS_PER_BLOCK: usize = 128;
+
+/// The table that a block belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Table {
+    /// The cluster's usage of the keys that the node owns.
+    Owned = 1,
+    /// The node's local buckets.
+    Local = 2,
+}
+
+/// The reason why a usage file cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UsageFileError {
+    /// The first line is wrong.
+    #[error("not a usage file of format version 1")]
+    UnknownFormat,
+    /// The checksum or a block is wrong.
+    #[error("the file is truncated or corrupt")]
+    Corrupt,
+}
+
+/// A usage file under construction.
+#[derive(Debug)]
+pub struct UsageFile(Vec<u8>);
+
+impl Default for UsageFile {
+    fn default() -> Self {
+        UsageFile(MAGIC.to_vec())
+    }
+}
+
+impl UsageFile {
+    /// Appends records that were current at `unix_ms`.
+    pub fn push(&mut self, table: Table, unix_ms: u64, records: &UsageRecords) {
+        self.push_block(table as u8, unix_ms, records);
+    }
+
+    /// Appends resets whose lifetimes were current at `unix_ms`.
+    pub fn push_resets(&mut self, unix_ms: u64, rows: &[ResetRow]) {
+        rows.chunks(MAX_RESET_ROWS).for_each(|rows| self.push_block(RESETS, unix_ms, &rows));
+    }
+
+    fn push_block(&mut self, table: u8, unix_ms: u64, content: &impl Serialize) {
+        let mut body = Vec::new();
+        encode(content, &mut body);
+        self.0.push(table);
+        self.0.extend(unix_ms.to_be_bytes());
+        self.0.extend((body.len() as u16).to_be_bytes());
+        self.0.extend(body);
+    }
+
+    /// Appends local buckets that were current at `unix_ms`.
+    pub fn push_local(&mut self, unix_ms: u64, saved: &SavedBuckets) {
+        let window_left = saved.window_left.as_millis() as u64;
+        let counts = saved.algorithm.into();
+        let limit = LimitInfo {
+            id: saved.limit.0,
+            algorithm: counts,
+            max_keys: 0,
+            window_left_ms: window_left,
+        };
+        for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
+            let rows = chunk.iter().map(|(key, used)| UsageRow {
+                key: key.0.to_be_bytes(),
+                used: *used,
+                totals: Vec::new(),
+            });
+            let records = UsageRecords { limit, actors: Vec::new(), rows: rows.collect() };
+            self.push(Table::Local, unix_ms, &records);
+        }
+    }
+
+    /// Returns the complete file.
+    pub fn finish(mut self) -> Vec<u8> {
+        let checksum = stable_hash(0, &self.0);
+        self.0.extend(checksum.to_be_bytes());
+        self.0
+    }
+}
+
+/// Passes each block to `restore`, aged to `unix_ms`: refill is subtracted, and blocks of past
+/// windows are skipped.
+///
+/// # Errors
+/// The file is damaged or has another format.
+pub fn read(
+    bytes: &[u8],
+    unix_ms: u64,
+    restore: impl FnMut(Table, UsageRecords),
+) -> Result<(), UsageFileError> {
+    read_with_resets(bytes, unix_ms, restore).map(drop)
+}
+
+/// Like [`read`], and returns the resets that have not expired.
+pub(super) fn read_with_resets(
+    bytes: &[u8],
+    unix_ms: u64,
+    mut restore: impl FnMut(Table, UsageRecords),
+) -> Result<Vec<ResetRow>, UsageFileError> {
+    use UsageFileError::{Corrupt, UnknownFormat};
+    if !bytes.starts_with(MAGIC) {
+        return Err(if MAGIC.starts_with(bytes) { Corrupt } else { UnknownFormat });
+    }
+    let (content, checksum) = bytes.split_last_chunk::<8>().ok_or(Corrupt)?;
+    if stable_hash(0, content) != u64::from_be_bytes(*checksum) {
+        return Err(Corrupt);
+    }
+    let mut rest = content.strip_prefix(MAGIC).ok_or(Corrupt)?;
+    let mut resets = Vec::new();
+    while let Some((table, tail)) = rest.split_first() {
+        let (saved_ms, tail) = tail.split_first_chunk::<8>().ok_or(Corrupt)?;
+        let (length, tail) = tail.split_first_chunk::<2>().ok_or(Corrupt)?;
+        let (body, tail) =
+            tail.split_at_checked(u16::from_be_bytes(*length).into()).ok_or(Corrupt)?;
+        rest = tail;
+        // If the clock went backward, no time has passed.
+        let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
+        if *table == RESETS {
+            let rows: Vec<ResetRow> = decode(body).map_err(|_| Corrupt)?;
+            resets.extend(rows.into_iter().filter_map(|row| {
+                let ttl_secs = row.ttl_secs.checked_sub(elapsed.as_secs().try_into().ok()?)?;
+                Some(ResetRow { ttl_secs, ..row })
+            }));
+        }
+        let known = [Table::Owned, Table::Local].into_iter().find(|known| *known as u8 == *table);
+        let Some(table) = known else { continue };
+        if let Some(records) = age_records(decode(body).map_err(|_| Corrupt)?, elapsed) {
+            restore(table, records);
+        }
+    }
+    Ok(resets)
+}
+
+/// Converts a block of [`Table::Local`] to buckets that are current at `now`. Returns `None` if the
+/// block has an invalid algorithm.
+pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBuckets> {
+    Some(SavedBuckets {
+        limit: LimitId(records.limit.id),
+        algorithm: records.limit.algorithm.to_algorithm()?,
+        at: now,
+        window_left: Duration::from_millis(records.limit.window_left_ms),
+        used: records.rows.iter().map(|row| (KeyHash::from_be_bytes(row.key), row.used)).collect(),
+    })
+}
+
+/// Subtracts the refill during `elapsed`. Returns `None` if the records' window has ended.
+fn age_records(mut records: UsageRecords, elapsed: Duration) -> Option<UsageRecords> {
+    match records.limit.algorithm {
+        WireAlgorithm::Bucket { rate, .. } => {
+            let refill = (rate * elapsed.as_secs_f64()) as f32;
+            records.rows.iter_mut().for_each(|row| row.used -= refill);
+        }
+        WireAlgorithm::Window { .. } => {
+            let remaining_ms =
+                records.limit.window_left_ms.saturating_sub(elapsed.as_millis() as u64);
+            records.limit.window_left_ms =
+                Some(remaining_ms).filter(|remaining_ms| *remaining_ms > 0)?;
+        }
+    }
+    records.rows.retain(|row| row.used > 0.0);
+    Some(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::base::{KeyHash, LimitId, time};
+    use crate::traffic::{Algorithm, Quota};
+
+    const SAVED_MS: u64 = 1_000_000;
+
+    /// A file in which one key has used 10 tokens of a bucket and 10 of a window that ends in a
+    /// minute.
+    fn sample_file() -> Vec<u8> {
+        let bucket = Algorithm::TokenBucket(Quota { rate: 0.1, burst: 100.0 });
+        let window =
+            WireAlgorithm::Window { limit: 100, window_ms: 3_600_000 }.to_algorithm().unwrap();
+        let mut file = UsageFile::default();
+        for (algorithm, seconds_left) in [(bucket, 0), (window, 60)] {
+            let (window_left, used) = (Duration::from_secs(seconds_left), vec![(KeyHash(7), 10.0)]);
+            let at = time::now();
+            file.push_local(
+                SAVED_MS,
+                &SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used },
+            );
+        }
+        file.finish()
+    }
+
+    fn usage_at(bytes: &[u8], unix_ms: u64) -> Result<Vec<f32>, UsageFileError> {
+        let mut used = Vec::new();
+        read(bytes, unix_ms, |_, records| used.extend(records.rows.iter().map(|row| row.used)))?;
+        Ok(used)
+    }
+
+    #[test]
+    fn downtime_refills_buckets_and_ends_windows() {
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 50_000), Ok(vec![5.0, 10.0]));
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 60_000), Ok(vec![4.0]));
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 200_000), Ok(vec![]));
+        assert_eq!(usage_at(&sample_file(), 0), Ok(vec![10.0, 10.0]));
+    }
+
+    #[test]
+    fn every_truncation_and_bit_flip_is_detected() {
+        let file = sample_file();
+        for index in 0..file.len() {
+            assert_eq!(usage_at(&file[..index], SAVED_MS), Err(UsageFileError::Corrupt));
+            let mut flipped = file.clone();
+            flipped[index] ^= 1;
+            assert!(usage_at(&flipped, SAVED_MS).is_err(), "byte {index}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn corruption_with_valid_checksum_yields_only_positive_usage(
+            edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
+        ) {
+            let mut content = sample_file();
+            content.truncate(content.len() - 8);
+            for (index, byte) in edits {
+                *index.get_mut(&mut content[MAGIC.len()..]) = byte;
+            }
+            let used = usage_at(&UsageFile(content).finish(), SAVED_MS).unwrap_or_default();
+            prop_assert!(used.iter().all(|used| *used > 0.0));
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The cluster half of tidegate: membership, gossip and replicated state.
+//!
+//! This crate has no stable API.
+
+use tidegate_core::{balance, base, cache, health, net, traffic};
+
+#[doc(hidden)]
+pub mod cluster;
+#[doc(hidden)]
+pub mod crdt;

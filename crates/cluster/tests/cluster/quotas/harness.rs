@@ -1,0 +1,403 @@
+//! HTTP routes with exact limits on simulated nodes, checked against an exact reference counter.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidegate_cluster::cluster::limits::requests::RequestId;
+use tidegate_cluster::cluster::limits::sync::Snapshot;
+use tidegate_cluster::cluster::machine::Input;
+use tidegate_core::base::LimitId;
+use tidegate_core::traffic::request_limits::{
+    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, RequestDecision,
+    RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
+};
+use tidegate_core::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
+
+use crate::fabric::{EPOCH_MS, Fabric, Links};
+
+pub(super) const STEP: Duration = Duration::from_millis(1);
+
+/// A route's index and a client.
+pub(super) type Client = (usize, u32);
+
+pub(super) struct Harness {
+    pub(super) fabric: Fabric,
+    pub(super) routes: Vec<Vec<LimitPlan>>,
+    nodes: Vec<Node>,
+    waiting: BTreeMap<RequestId, PendingRequest>,
+    last_id: u64,
+    /// For each client and limit of its route: the tokens used, and when.
+    reference: BTreeMap<Client, Vec<(f64, Instant)>>,
+    pub(super) totals: Totals,
+    /// The costs that requests have in turn.
+    pub(super) costs: &'static [u32],
+    /// The number of requests so far.
+    requests: usize,
+    /// The overrides that a reload gives to every limit.
+    overrides: Option<Arc<OverridePlan>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    pub(super) admitted: u64,
+    pub(super) rejected: u64,
+    /// Rejections of clients that had a token left in every limit.
+    pub(super) falsely_rejected: u64,
+    /// Admissions beyond a quota.
+    pub(super) over_admitted: u64,
+    /// Rejections with more than 5% of every quota left, and admissions more than 3% beyond a
+    /// quota.
+    pub(super) violations: Vec<String>,
+    pub(super) longest_wait: Duration,
+}
+
+#[derive(Default)]
+struct Node {
+    limits: Vec<Vec<Arc<RequestLimit>>>,
+    routes: Vec<&'static RequestLimits>,
+    /// The process accepts no requests before this time.
+    paused_until: Option<Instant>,
+    serving: bool,
+    usage_file: Option<Vec<u8>>,
+}
+
+struct PendingRequest {
+    node: usize,
+    client: Client,
+    cost: u32,
+    since: Instant,
+    request: PendingAdmission<'static>,
+    query: (usize, OwnerRequest),
+}
+
+impl Harness {
+    pub(super) fn new(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
+        let mut fabric = Fabric::new(seed, links);
+        fabric.with_disks = true;
+        let (waiting, reference, totals) = Default::default();
+        let mut harness = Harness {
+            fabric,
+            routes,
+            nodes: Vec::new(),
+            waiting,
+            last_id: 0,
+            reference,
+            totals,
+            costs: &[1],
+            requests: 0,
+            overrides: None,
+        };
+        (0..nodes).for_each(|_| _ = harness.add_node());
+        harness.run_until("the cluster forms", |harness| harness.is_fully_serving());
+        harness
+    }
+
+    pub(super) fn add_node(&mut self) -> usize {
+        self.nodes.push(Node::default());
+        let node = self.fabric.add_host();
+        self.start(node);
+        node
+    }
+
+    /// Starts a process, which restores the usage file that its predecessor saved.
+    pub(super) fn start(&mut self, node: usize) {
+        self.start_without_limits(node);
+        self.reload(node, false);
+    }
+
+    /// A real process joins the cluster before it has loaded its limits.
+    pub(super) fn start_without_limits(&mut self, node: usize) {
+        let seeds = self.fabric.hosts.iter().map(|host| host.source).collect();
+        self.fabric.hosts[node].seeds = seeds;
+        self.fabric.hosts[node].registry = Some(Arc::new(LimiterRegistry::new()));
+        self.fabric.start(node);
+        let usage_file = self.nodes[node].usage_file.take();
+        if let Some((bytes, machine)) =
+            usage_file.as_ref().zip(self.fabric.hosts[node].machine.as_mut())
+        {
+            machine.restore_usage(self.fabric.now, bytes).expect("a valid file");
+        }
+        self.nodes[node] = Node { usage_file, ..Node::default() };
+    }
+
+    /// Loads the limits of `node`, optionally with each list reversed.
+    pub(super) fn reload(&mut self, node: usize, reversed: bool) {
+        let at = self.fabric.now;
+        let origin = ClockOrigin {
+            at,
+            unix_ms: EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64,
+        };
+        let previous = std::mem::take(&mut self.nodes[node].limits);
+        let previous = previous.iter().flatten().collect();
+        let load = |(route, limits): (usize, &Vec<LimitPlan>)| {
+            let mut limits = limits.clone();
+            if reversed {
+                limits.reverse();
+            }
+            let plan = |(position, limit): (usize, LimitPlan)| RequestLimitPlan {
+                name: position.to_string().into(),
+                limit: LimitPlan { id: LimitId((100 * route + position) as u64), ..limit },
+                header: None,
+                per_user: false,
+                advertise_quota: false,
+                status: 429,
+            };
+            let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
+            load_limits(&plans, &previous, origin, |plan| {
+                RequestLimit::new(plan, (7, node as u64), origin, |_| {})
+            })
+        };
+        let with_overrides = |limits: Vec<Arc<RequestLimit>>| {
+            limits
+                .into_iter()
+                .map(|limit| limit.with_overrides(self.overrides.as_ref(), origin))
+                .collect()
+        };
+        let limits: Vec<Vec<Arc<RequestLimit>>> =
+            self.routes.iter().enumerate().map(load).map(with_overrides).collect();
+        let limiters =
+            limits.iter().flatten().flat_map(|limit| limit.limiters()).cloned().collect();
+        self.fabric.hosts[node].registry.as_ref().expect("a started node").replace(limiters);
+        // Waiting requests borrow their route for longer than any scope here.
+        let leak = |limits: &Vec<_>| &*Box::leak(Box::new(RequestLimits::new(limits.clone())));
+        self.nodes[node].routes = limits.iter().map(leak).collect();
+        self.nodes[node].limits = limits;
+    }
+
+    /// Makes later reloads give the first `clients` clients an override with `algorithm`.
+    pub(super) fn set_overrides(&mut self, clients: u32, algorithm: Algorithm) {
+        let quota = Some(Arc::new(OverrideQuota { algorithm, text: String::new() }));
+        let key = |client: u32| IpAddr::V4(client.into()).to_string().into();
+        let inline =
+            (0..clients).map(|client| KeyOverride { key: key(client), quota: quota.clone() });
+        let syntax = OverrideSyntax {
+            is_fixed_window: false,
+            window: STEP,
+            is_address: vec![true],
+            ipv6_prefix: 64,
+        };
+        let plan =
+            OverridePlan { inline: inline.collect(), file: None, from_file: Vec::new(), syntax };
+        self.overrides = Some(Arc::new(plan));
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
+        self.fabric.kill(node);
+        self.nodes[node].serving = false;
+        self.waiting.retain(|_, waiting| waiting.node != node);
+    }
+
+    pub(super) fn freeze(&mut self, node: usize, duration: Duration) {
+        self.fabric.stall(node, duration);
+        self.nodes[node].paused_until = Some(self.fabric.now + duration);
+    }
+
+    /// Closes the listeners of `node`. Returns `true` once it has handed over its usage and exited.
+    pub(super) fn try_exit(&mut self, node: usize) -> bool {
+        self.nodes[node].paused_until = None;
+        self.nodes[node].routes.clear();
+        if self.fabric.hosts[node].machine.is_none() {
+            return true;
+        }
+        let is_idle = self.waiting.values().all(|waiting| waiting.node != node);
+        if !is_idle || !self.fabric.machine(node).limits_synced() {
+            return false;
+        }
+        self.fabric.input(node, Input::Leave);
+        self.save(node);
+        self.kill(node);
+        true
+    }
+
+    pub(super) fn save(&mut self, node: usize) {
+        let mut snapshot = Snapshot::default();
+        while !self.fabric.machine(node).extend_snapshot(self.fabric.now, &mut snapshot) {}
+        self.nodes[node].usage_file = Some(snapshot.file.finish());
+    }
+
+    /// Resets the first `clients` clients of the first limit on the nodes that are serving.
+    pub(super) fn reset(&mut self, clients: u32) {
+        self.last_id += 1;
+        for node in self.serving_nodes() {
+            let limiter = self.nodes[node].limits[0][0].limiter();
+            let keys =
+                (0..clients).rev().filter_map(|client| limiter.key(IpAddr::V4(client.into())));
+            let keys: Vec<_> = keys.map(|key| (limiter.plan().id, key)).collect();
+            let machine = self.fabric.hosts[node].machine.as_mut().expect("a running node");
+            machine.reset_keys(self.fabric.now, self.last_id, &keys);
+        }
+        self.reference.retain(|(route, client), _| *route != 0 || *client >= clients);
+    }
+
+    pub(super) fn discard_usage_file(&mut self, node: usize) {
+        self.nodes[node].usage_file = None;
+    }
+
+    /// Whether all running nodes see each other and serve requests.
+    pub(super) fn is_fully_serving(&self) -> bool {
+        self.fabric.has_converged()
+            && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
+    }
+
+    /// The indexes of the nodes that currently accept requests.
+    pub(super) fn serving_nodes(&self) -> Vec<usize> {
+        let accepts = |node: &Node| {
+            node.serving && !node.routes.is_empty() && !node.is_paused(self.fabric.now)
+        };
+        (0..self.nodes.len()).filter(|node| accepts(&self.nodes[*node])).collect()
+    }
+
+    /// Evaluates the local limits for a request now. Returns a function that continues the request
+    /// later, by querying the key's owner if that is required.
+    pub(super) fn delayed_request(
+        &mut self,
+        node: usize,
+        client: Client,
+    ) -> impl FnOnce(&mut Self) + use<> {
+        let (now, mut limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
+        let cost = self.costs[self.requests % self.costs.len()];
+        self.requests += 1;
+        if cost > 1 {
+            limits = Box::leak(Box::new(limits.clone().with_cost(cost)));
+        }
+        let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
+        let (request, decision) = (limits.wait_for_owners(&keys, now), limits.admit(&keys, now));
+        move |harness| harness.handle_decision((node, client, cost, now), request, decision)
+    }
+
+    /// Sends one request from `client` to `node`.
+    pub(super) fn request(&mut self, node: usize, client: Client) {
+        self.delayed_request(node, client)(self);
+    }
+
+    /// Advances the simulation by one step, and passes the owners' replies to their requests.
+    pub(super) fn step(&mut self) {
+        self.fabric.run(STEP);
+        let now = self.fabric.now;
+        for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
+            if self.nodes[node].is_paused(now) {
+                self.fabric.owner_replies.push((node, id, reply));
+            } else if let Some(PendingRequest { client, cost, since, mut request, query, .. }) =
+                self.waiting.remove(&id)
+            {
+                let decision = request.apply_reply(query.0, query.1, reply, now);
+                self.handle_decision((node, client, cost, since), request, decision);
+            }
+        }
+        for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
+            let is_ready = |machine: &tidegate_cluster::cluster::machine::GossipMachine| {
+                machine.alive_count() > 1 && machine.limit_sync().is_ready()
+            };
+            node.serving = node.serving || host.machine.as_ref().is_some_and(is_ready);
+        }
+    }
+
+    pub(super) fn run_until(&mut self, description: &str, mut done: impl FnMut(&mut Self) -> bool) {
+        let deadline = self.fabric.now + Duration::from_secs(60);
+        while !done(self) {
+            assert!(
+                self.fabric.now < deadline,
+                "timeout: {description}\n{}",
+                self.fabric.describe_views()
+            );
+            (0..10).for_each(|_| self.step());
+        }
+    }
+
+    pub(super) fn finish_requests(&mut self) {
+        self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
+    }
+
+    /// Sends the query to the key's owner if `decision` requires one. Otherwise, records the wait
+    /// and checks the final decision against the reference counter.
+    fn handle_decision(
+        &mut self,
+        (node, client, cost, since): (usize, Client, u32, Instant),
+        request: PendingAdmission<'static>,
+        decision: RequestDecision,
+    ) {
+        if let RequestDecision::QueryOwner { limit, request: query } = decision {
+            self.last_id += 1;
+            let id = RequestId(self.last_id);
+            self.waiting.insert(
+                id,
+                PendingRequest { node, client, cost, since, request, query: (limit, query) },
+            );
+            return self.fabric.input(node, Input::WeightedRequest { id, request: query, cost });
+        }
+        drop(request);
+        self.fabric.wake_if_urgent(node);
+        // A request that was frozen with its node was decided for an earlier time.
+        let was_frozen = self.nodes[node].is_paused(since);
+        if !was_frozen {
+            self.totals.longest_wait = self.totals.longest_wait.max(self.fabric.now - since);
+        }
+        self.check_against_reference(
+            node,
+            (client, cost),
+            (decision == RequestDecision::Admit, was_frozen),
+        );
+    }
+
+    /// Compares a decision with an exact reference counter, which also counts the admission.
+    /// Records a violation if an admission exceeds a quota by more than 3%, or if a rejection
+    /// leaves more than 5% of every quota unused.
+    fn check_against_reference(
+        &mut self,
+        node: usize,
+        (client, cost): (Client, u32),
+        (admitted, was_frozen): (bool, bool),
+    ) {
+        let (now, limits) = (self.fabric.now, &self.routes[client.0]);
+        let counters =
+            self.reference.entry(client).or_insert_with(|| vec![(0.0, now); limits.len()]);
+        let mut remaining = Vec::new();
+        for (limit, (used, at)) in limits.iter().zip(counters) {
+            let (rate, quota) = match limit.algorithm {
+                Algorithm::TokenBucket(quota) => (quota.rate, quota.burst),
+                Algorithm::FixedWindow { limit, .. } => (0.0, limit.get().into()),
+            };
+            *used = (*used - rate * (now - *at).as_secs_f64()).max(0.0)
+                + f64::from(u32::from(admitted) * cost);
+            *at = now;
+            // The owner decides slightly before the request learns the result.
+            let tolerance = rate * 0.2 + 0.01;
+            // A rejection is correct if less than the whole cost is left.
+            let margin = if admitted { tolerance } else { -tolerance - f64::from(cost - 1) };
+            remaining.push((quota - *used + margin, quota));
+        }
+        let (inexact, violation) = if admitted {
+            self.totals.admitted += 1;
+            let exceeds_by =
+                |share: f64| remaining.iter().any(|(remaining, quota)| *remaining < -share * quota);
+            self.totals.over_admitted += u64::from(exceeds_by(0.0));
+            (exceeds_by(0.0), exceeds_by(0.03))
+        } else {
+            self.totals.rejected += 1;
+            let has_remaining = |share: f64| {
+                !was_frozen
+                    && remaining
+                        .iter()
+                        .all(|(remaining, quota)| *remaining >= 0.98 && *remaining > share * quota)
+            };
+            self.totals.falsely_rejected += u64::from(has_remaining(0.0));
+            (has_remaining(0.0), has_remaining(0.05))
+        };
+        if inexact {
+            let text = format!(
+                "{:?}: node {node}, client {client:?}, admitted {admitted}, left {remaining:.2?}",
+                now - self.fabric.started_at
+            );
+            println!("{text}");
+            self.totals.violations.extend(violation.then_some(text));
+        }
+    }
+}
+
+impl Node {
+    fn is_paused(&self, at: Instant) -> bool {
+        self.paused_until.is_some_and(|until| at < until)
+    }
+}

@@ -1,0 +1,48 @@
+//! The TLS channel on loopback.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use tidegate_cluster::cluster::replication::channel::{Channel, accept};
+use tidegate_cluster::cluster::transport::keyring::{Key, KeyId, Keyring};
+use tokio::net::TcpListener;
+
+fn channel(label: &str, secret: u8) -> Channel {
+    channel_for(b"test/1", label, secret)
+}
+
+fn channel_for(protocol: &'static [u8], label: &str, secret: u8) -> Channel {
+    let keyring = Keyring::new([1; _], Key::new(KeyId::MIN, [secret; _]));
+    Channel::new(protocol, label, &keyring, Ipv4Addr::LOCALHOST.into()).unwrap()
+}
+
+#[tokio::test]
+async fn only_a_peer_with_the_same_key_label_and_protocol_is_served() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (sender, incoming) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            sender.send(socket.into_std().unwrap()).await.unwrap();
+        }
+    });
+    let served = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&served);
+    let echo = move |request: Option<u8>, payload| {
+        counter.fetch_add(1, Relaxed);
+        std::future::ready((request, payload))
+    };
+    let [other, server] = [channel_for(b"other/1", "a", 1), channel("a", 1)].map(Arc::new);
+    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into()));
+    tokio::spawn(async move { server.serve(echo).await });
+
+    let (payload, timeout) = (vec![7; 100_000], Duration::from_secs(60));
+    for client in [channel("a", 2), channel("b", 1), channel_for(b"unknown/1", "a", 1)] {
+        assert!(client.request::<u8>(address, &5, &payload, timeout).await.is_err());
+    }
+    let response = channel("a", 1).request::<u8>(address, &5, &payload, timeout).await.unwrap();
+    assert_eq!(response, (5, payload.into()));
+    assert_eq!(served.load(Relaxed), 1);
+}

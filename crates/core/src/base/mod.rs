@@ -1,0 +1,54 @@
+//! Types that all modules share: typed addresses and IDs, the clock, published values and the drain
+//! signal. This module imports no other module.
+
+pub mod addr;
+#[doc(hidden)]
+pub mod backend_name;
+pub mod cell;
+pub mod drain;
+pub mod duration;
+pub mod events;
+pub mod file;
+#[doc(hidden)]
+pub mod file_kind;
+pub mod hex;
+mod histogram;
+pub mod id;
+pub mod identity;
+#[doc(hidden)]
+pub mod memory;
+#[doc(hidden)]
+pub mod metrics;
+pub(crate) mod percent;
+pub mod ratio;
+#[doc(hidden)]
+pub mod redact;
+mod renamed;
+pub mod secrecy;
+pub mod tasks;
+pub mod text;
+pub mod time;
+#[doc(hidden)]
+pub mod timer;
+#[doc(hidden)]
+pub mod unix_address;
+#[doc(hidden)]
+pub mod version;
+#[doc(hidden)]
+pub mod weak_map;
+pub mod whole_file;
+
+pub use self::hex::hex;
+pub use addr::{BackendAddr, ClientAddr, Endpoint, EndpointError, GossipAddr, Host, ListenAddr};
+pub use cell::{Publisher, View, publish_and_view};
+pub use drain::{DrainWatch, Draining, drain_signal};
+pub use duration::{DurationError, parse_duration};
+pub use histogram::PhaseHistogram;
+pub use id::{
+    Actor, BackendKey, BootId, KeyHash, LimitId, NodeId, NodeName, RuleName, stable_hash,
+};
+pub use identity::Identity;
+pub use ratio::Ratio;
+#[doc(hidden)]
+pub use renamed::*;
+pub use tasks::spawn_supervised;

@@ -1,0 +1,162 @@
+//! Remembers the URLs whose last response was not stored, so that their requests do not wait for each
+//! other, and so that `tidegate cache explain` can name the reason.
+//!
+//! One client's response says little about those of other clients. It therefore affects only identical
+//! requests, until a different request has also had an uncacheable response.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use quick_cache::sync::Cache;
+
+use super::key::CacheKey;
+use crate::base::stable_hash;
+use crate::http::cache::freshness::is_error_status;
+use crate::http::cache::request::is_condition_or_range;
+use crate::http::cache::storable::Uncacheable;
+use crate::http::field_name::is_alias;
+use crate::http::header_list::Fields;
+
+/// Maximum number of URLs. They take about 2 MiB, which does not count toward `max_size`.
+const MAX_URLS: usize = 8192;
+/// How long after an uncacheable response requests are not coalesced.
+const DURATION: Duration = Duration::from_secs(60);
+
+/// Headers that differ in every request.
+const UNIQUE_HEADERS: [&str; 2] = ["x-request-id", "traceparent"];
+
+/// The properties of a request that predict whether its response is uncacheable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestProfile {
+    /// The request has cookies or an API key.
+    pub is_personal: bool,
+    /// A hash of these headers, or else of all headers.
+    values: u64,
+    /// One bit for each header name. Several names share a bit.
+    names: u64,
+}
+
+impl RequestProfile {
+    /// Reads the backend `request` headers. `key_headers` are the names of API keys, joined by commas.
+    pub fn new(request: Fields<'_>, key_headers: &str) -> Self {
+        let identifies = |name: &str| {
+            key_headers.split(',').chain(["cookie"]).any(|known| is_alias(name, known))
+        };
+        let is_personal = request.clone().any(|field| identifies(field.name));
+        let is_relevant = |name: &str| match is_personal {
+            true => identifies(name),
+            false => {
+                !is_condition_or_range(name)
+                    && !UNIQUE_HEADERS.iter().any(|known| is_alias(name, known))
+            }
+        };
+        let mut profile = RequestProfile { is_personal, values: 0, names: 0 };
+        for field in request.filter(|field| is_relevant(field.name)) {
+            let name = stable_hash(0, field.name.to_ascii_lowercase().as_bytes());
+            profile.values = stable_hash(profile.values ^ name, field.value);
+            profile.names |= 1 << (name % 64);
+        }
+        profile
+    }
+}
+
+/// A response that was not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UncacheableResponse {
+    /// Why it was not stored.
+    pub reason: Uncacheable,
+    /// Its status.
+    pub status: u16,
+    /// When it arrived.
+    pub at: Instant,
+    /// The request had credentials, a range or `no-store`, unlike the other requests for the URL.
+    pub is_special_request: bool,
+    /// The other properties of the request.
+    pub profile: RequestProfile,
+}
+
+impl UncacheableResponse {
+    /// Whether other requests are likely to get an uncacheable response too. That does not follow
+    /// from a failure, or from a response to one client's credentials, conditions, range or rate.
+    pub fn is_representative(&self) -> bool {
+        !self.is_special_request
+            && !matches!(self.reason, Uncacheable::NoRoom | Uncacheable::Truncated)
+            && !matches!(self.status, 206 | 304 | 400 | 408 | 412 | 416 | 429 | 431)
+            && !is_error_status(self.status)
+    }
+
+    /// Whether the stored response that it was to replace is obsolete.
+    pub(super) fn supersedes_stored(&self) -> bool {
+        self.is_representative() && !self.profile.is_personal
+    }
+}
+
+/// The requests for a URL that are expected to get an uncacheable response.
+#[derive(Clone, Copy, Debug)]
+struct Prediction {
+    /// The hash of their key's context.
+    context: u64,
+    /// Their [`RequestProfile::values`], as long as all observed requests agree.
+    values: Option<u64>,
+    /// The [`RequestProfile::names`] that all observed requests had.
+    names: u64,
+    until: Instant,
+}
+
+/// The last uncacheable response for each URL, and predictions for anonymous and personal requests.
+#[derive(Debug)]
+pub(super) struct UncacheableUrls {
+    hasher: RandomState,
+    responses: Cache<u64, ([Option<Prediction>; 2], UncacheableResponse)>,
+}
+
+impl UncacheableUrls {
+    pub(super) fn new() -> Self {
+        UncacheableUrls { hasher: RandomState::new(), responses: Cache::new(MAX_URLS) }
+    }
+
+    pub(super) fn record(&self, key: &CacheKey, response: UncacheableResponse) {
+        let (url, context) = (self.hash(&key.url), self.hasher.hash_one(&key.context));
+        let UncacheableResponse { profile, at, .. } = response;
+        let mut predictions = self.responses.peek(&url).map_or([None; 2], |(earlier, _)| earlier);
+        let slot = &mut predictions[usize::from(profile.is_personal)];
+        let earlier = slot.filter(|earlier| earlier.context == context && at < earlier.until);
+        if response.is_representative() {
+            let is_same_request =
+                earlier.is_none_or(|earlier| earlier.values == Some(profile.values));
+            *slot = Some(Prediction {
+                context,
+                values: is_same_request.then_some(profile.values),
+                names: earlier.map_or(profile.names, |earlier| earlier.names & profile.names),
+                until: at + DURATION,
+            });
+        } else if earlier.is_some() {
+            // The earlier response explains better why the URL is not stored.
+            return;
+        }
+        self.responses.insert(url, (predictions, response));
+    }
+
+    pub(super) fn forget(&self, url: &str) {
+        self.responses.remove(&self.hash(url));
+    }
+
+    /// Whether a request with `key` can be expected to get an uncacheable response.
+    pub(super) fn contains(&self, key: &CacheKey, profile: RequestProfile, now: Instant) -> bool {
+        let Some((predictions, _)) = self.responses.get(&self.hash(&key.url)) else { return false };
+        predictions[usize::from(profile.is_personal)].is_some_and(|prediction| {
+            prediction.context == self.hasher.hash_one(&key.context)
+                && now < prediction.until
+                && prediction.values.is_none_or(|values| values == profile.values)
+                && prediction.names & !profile.names == 0
+        })
+    }
+
+    pub(super) fn last_response(&self, url: &str) -> Option<UncacheableResponse> {
+        self.responses.peek(&self.hash(url)).map(|(_, response)| response)
+    }
+
+    fn hash(&self, url: &str) -> u64 {
+        self.hasher.hash_one(url)
+    }
+}

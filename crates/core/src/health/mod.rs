@@ -1,0 +1,53 @@
+//! Backend health: turns check and request results into verdicts, and verdicts into the set of
+//! usable backends. The logic is pure: it takes `now` and uses no sockets.
+//!
+//! ```text
+//!                     ┌────────────── HealthTracker ──────────────┐
+//! checks ─────────────┼→ RiseFall → local verdict ─┐              │
+//! peers' votes ───────┼────────────────────────────┴→ join ───────┼→ CombinedVerdict ─┐
+//! cluster members ────┼→ CheckSharing ─→ whether to check at all  │                   │
+//! connect failures ───┴→ check immediately ───────────────────────┘                   │
+//! connect failures ───→ Ejection ─────────────────────────────────────────────────────┼→ Condition
+//! requests, peers ────→ Circuit ──────────────────────────────────────────────────────┤      │
+//! slow start, doubt ──→ percent of the weight ────────────────────────────────────────┘      ↓
+//!                                                                           select → Selection
+//! ```
+
+mod backups;
+mod breaker;
+mod check_sharing;
+mod circuit;
+mod circuit_table;
+mod dialogue;
+mod ejection;
+mod error_rate;
+mod peers;
+mod plan;
+mod rise_fall;
+mod selection;
+mod slow_start;
+mod tracker;
+mod verdicts;
+mod votes;
+
+#[doc(hidden)]
+pub use backups::BackupPolicy;
+pub use breaker::{AnswerFault, BreakerPlan};
+pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
+pub use circuit::{Circuit, CircuitState, Stance};
+pub use circuit_table::{CircuitTable, SharedCircuit};
+pub use dialogue::{
+    Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
+};
+#[doc(hidden)]
+pub use dialogue::{MysqlLogin, MysqlTlsRequest};
+pub use ejection::{Ejection, may_eject, most_out};
+pub use error_rate::{ErrorRate, RequestTotals};
+pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};
+pub use plan::{CheckKind, CheckPlan, OutlierPlan, Password};
+pub use rise_fall::RiseFall;
+pub use selection::{Condition, Eligibility, Selection, select};
+pub use slow_start::SlowStart;
+pub use tracker::{CheckEffect, HealthTracker, Transition, VoteEffect};
+pub use verdicts::{CheckResult, HealthReport, LocalVerdicts, OwnVerdict, Verdict};
+pub use votes::{Vote, majority};

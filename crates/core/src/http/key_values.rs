@@ -1,0 +1,257 @@
+//! Headers, cookies and query parameters that identify a client, such as an API key.
+//!
+//! Backends disagree on which of several values applies, on how names are compared, and on what
+//! separates two values. These functions find every value that a common backend could read.
+
+mod padding;
+
+use std::borrow::Cow;
+
+use self::padding::trim_unicode_spaces;
+use super::cookie::{is_cookie_header, split_cookie};
+use super::field_name::{Role, fold_alias, is_alias};
+use super::forward::listed_in_connection;
+use super::message::Field;
+use crate::base::percent::percent_decode;
+use crate::base::redact::MASK;
+
+/// The different values that a request has for one name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyValues<'v> {
+    /// The name does not appear.
+    Absent,
+    /// Every occurrence has this value.
+    One(&'v [u8]),
+    /// A backend may read either value. Browsers send two cookies with one name if they were set for
+    /// different paths or domains, and backends disagree on where some values end. An empty value
+    /// counts as no key.
+    Two([&'v [u8]; 2]),
+    /// The values conflict in any other way.
+    Ambiguous,
+}
+
+impl KeyValues<'_> {
+    /// Adds the reading of a backend that finds no value, unless the request has the exact name.
+    fn or_absent(self, has_exact_name: bool) -> Self {
+        match self {
+            KeyValues::One(value) if !has_exact_name => KeyValues::Two([value, b""]),
+            KeyValues::Two(_) if !has_exact_name => KeyValues::Ambiguous,
+            values => values,
+        }
+    }
+}
+
+/// The values of the header `name` that are forwarded, under any spelling of the name.
+pub fn header_values<'f>(fields: &[Field<'f>], name: &str) -> KeyValues<'f> {
+    let hop_by_hop = listed_in_connection(fields);
+    let is_forwarded = |index, field: &Field<'_>| match Role::of(field.name) {
+        Role::EndToEnd => !hop_by_hop.contains(index),
+        Role::Alias => field.name.eq_ignore_ascii_case(name),
+        _ => true,
+    };
+    let named = fields
+        .iter()
+        .enumerate()
+        .filter(|(index, field)| is_alias(field.name, name) && is_forwarded(*index, field));
+    let mut has_exact_name = false;
+    let values = only_value(named.map(|(_, field)| {
+        has_exact_name |= field.name.eq_ignore_ascii_case(name);
+        trim_unicode_spaces(field.value)
+    }));
+    match values {
+        KeyValues::One(value) if name == "authorization" && has_inner_padding(value) => {
+            KeyValues::Ambiguous
+        }
+        _ => values.or_absent(has_exact_name),
+    }
+}
+
+/// The values of the cookie `name`.
+pub fn cookie_values<'f>(fields: &[Field<'f>], name: &str) -> KeyValues<'f> {
+    let headers = fields.iter().copied().filter(is_cookie_header);
+    let cookies = headers.flat_map(|field| field.value.split(|byte| *byte == b';'));
+    let mut has_exact_name = false;
+    let mut values = cookies.flat_map(|cookie| {
+        let after_name = cookie.trim_ascii_start().strip_prefix(name.as_bytes());
+        has_exact_name |= after_name.is_some_and(|rest| rest.starts_with(b"="));
+        // Many real values contain commas, so the text before a comma is not a cookie by itself.
+        let readings = [cookie].into_iter().chain(cookie.split(|byte| *byte == b',').skip(1));
+        let named = readings.filter_map(split_cookie).filter(|(other, _)| is_spelling(other, name));
+        named
+            .map(|(_, value)| value)
+            .chain(space_separated_values(cookie, name))
+            .flat_map(|value| [value, trim_cookie_value(value)])
+    });
+    let Some(first) = values.next() else { return KeyValues::Absent };
+    let values = match only_value(values.filter(|value| *value != first)) {
+        KeyValues::Absent => KeyValues::One(first),
+        KeyValues::One(second) => KeyValues::Two([first, second]),
+        _ => KeyValues::Ambiguous,
+    };
+    values.or_absent(has_exact_name)
+}
+
+/// The values of the parameter `name`, still percent-encoded. Some backends also split at `;`.
+pub fn query_values<'q>(query: &'q str, name: &str) -> KeyValues<'q> {
+    let split_at = |separators: &[char]| {
+        only_value(query.split(separators).filter_map(|part| parameter_value(part, name)))
+    };
+    let is_exact = |part: &str| {
+        let other = part.split_once('=').map_or(part, |(other, _)| other);
+        *percent_decode(other.as_bytes()) == *name.as_bytes()
+    };
+    let values = match (split_at(&['&']), query.contains(';').then(|| split_at(&['&', ';']))) {
+        (KeyValues::One(long), Some(KeyValues::One(short))) if long != short => {
+            KeyValues::Two([long, short])
+        }
+        (KeyValues::Ambiguous, _) => KeyValues::Ambiguous,
+        (values, None | Some(KeyValues::Absent)) | (_, Some(values)) => values,
+    };
+    values.or_absent(query.split('&').any(is_exact))
+}
+
+/// Masks the values of the parameters with one of `names` in `query`.
+pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
+    if names.is_empty() {
+        return query.into();
+    }
+    let is_secret = |part| names.iter().any(|name| parameter_value(part, name).is_some());
+    let mask = |part: &'q str| match part.split_once('=') {
+        Some((name, _)) if part.split(';').any(is_secret) => Cow::Owned(format!("{name}={MASK}")),
+        _ => Cow::Borrowed(part),
+    };
+    query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
+}
+
+/// Whether `Basic` credentials continue after a `=`. Some base64 decoders stop there, and others
+/// skip the character.
+fn has_inner_padding(value: &[u8]) -> bool {
+    value.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic"))
+        && value.get(5).is_some_and(|byte| !byte.is_ascii_graphic())
+        && value.iter().skip_while(|byte| **byte != b'=').any(|byte| *byte != b'=')
+}
+
+/// Removes Unicode spaces, and the quotes that they enclose.
+fn trim_cookie_value(value: &[u8]) -> &[u8] {
+    match trim_unicode_spaces(value) {
+        [b'"', content @ .., b'"'] if content.len() + 2 < value.len() => content,
+        trimmed => trimmed,
+    }
+}
+
+fn parameter_value<'q>(parameter: &'q str, name: &str) -> Option<&'q [u8]> {
+    let (other, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+    is_spelling(other.as_bytes(), name).then_some(value.as_bytes())
+}
+
+/// The values of `name` for a backend that also ends a cookie at whitespace, and allows whitespace
+/// around `=`, as Python's `http.cookies` does.
+fn space_separated_values<'c>(cookie: &'c [u8], name: &str) -> impl Iterator<Item = &'c [u8]> {
+    let cookie = cookie.trim_ascii();
+    let mut end = 0;
+    cookie.split_inclusive(|byte| *byte == b'=').filter_map(move |part| {
+        let is_first_part = end == 0;
+        end += part.len();
+        let mut words = part.strip_suffix(b"=")?.trim_ascii_end().rsplit(u8::is_ascii_whitespace);
+        let (other, is_embedded) = (words.next()?, words.next().is_some());
+        if !(is_first_part || is_embedded) || !is_spelling(other, name) {
+            return None;
+        }
+        let text = cookie[end..].trim_ascii_start();
+        quoted_prefix(text).or_else(|| {
+            let word = text.split(u8::is_ascii_whitespace).next()?;
+            // A word with quotes inside, as in JSON, is not a value for such a backend.
+            let is_value =
+                is_embedded || (!word.contains(&b'"') && ends_value(&text[word.len()..]));
+            is_value.then(|| word.strip_suffix(b",").unwrap_or(word))
+        })
+    })
+}
+
+/// The content of the quoted string at the start of `text`, still escaped.
+fn quoted_prefix(text: &[u8]) -> Option<&[u8]> {
+    let (content, mut end) = (text.strip_prefix(b"\"")?, 0);
+    loop {
+        match content.get(end)? {
+            b'"' => return Some(&content[..end]),
+            b'\\' => end += 2,
+            _ => end += 1,
+        }
+    }
+}
+
+/// Whether a backend could take the word before `rest` for the complete value. None does so before
+/// a plain word, so values such as `Bearer abc` do not share the quota of their first word.
+fn ends_value(rest: &[u8]) -> bool {
+    const FLAGS: [&[u8]; 3] = [b"secure", b"httponly", b"partitioned"];
+    let next = rest.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    FLAGS.iter().any(|flag| next.eq_ignore_ascii_case(flag))
+        || rest.iter().any(|byte| !byte.is_ascii() || b"=$\"\\[]".contains(byte))
+}
+
+/// Whether a backend could take `encoded` for `name`. Some ignore letter case, leading spaces or
+/// the text after a NUL, convert punctuation to `_`, or read `name[]` as `name`.
+fn is_spelling(encoded: &[u8], name: &str) -> bool {
+    let decoded = percent_decode(trim_unicode_spaces(encoded));
+    let start = decoded.iter().take_while(|byte| b" +".contains(byte)).count();
+    let Some((stem, suffix)) = decoded[start..].split_at_checked(name.len()) else { return false };
+    let fold = |byte| fold_alias(if byte == b' ' { b'_' } else { byte });
+    matches!(suffix, [] | [0, ..] | b"[]" | [b'[', b'0'..=b'9', ..])
+        && stem.iter().copied().map(fold).eq(name.bytes().map(fold))
+}
+
+fn only_value<'v>(mut values: impl Iterator<Item = &'v [u8]>) -> KeyValues<'v> {
+    let Some(first) = values.next() else { return KeyValues::Absent };
+    if values.all(|value| value == first) { KeyValues::One(first) } else { KeyValues::Ambiguous }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_conflicts_with_every_spelling_of_its_name() {
+        assert_eq!(query_values("a=1&k%65y=b&key=b&monkey=c&keys=d", "key"), KeyValues::One(b"b"));
+        assert_eq!(query_values("key=a;b", "key"), KeyValues::Two([b"a;b", b"a"]));
+        for other in [
+            "&a_k=2",
+            "&a_k",
+            "&A_K=2",
+            "&a.k=2",
+            "&+a%20k=2",
+            "&a_k[]=2",
+            "&x=1;a_k=2",
+            ";x&a_k=1;y",
+        ] {
+            assert_eq!(
+                query_values(&format!("a_k=1{other}"), "a_k"),
+                KeyValues::Ambiguous,
+                "{other}"
+            );
+        }
+    }
+
+    #[test]
+    fn cookie_is_found_under_other_spellings_and_separators() {
+        let values = |text: &'static str| {
+            cookie_values(&[Field { name: "Cookie", value: text.as_bytes() }], "k")
+        };
+        for text in ["k=a; k=b; k=a", "k=a; K=b", "k=a; %6b=b", "k=a; x=1 k=b", "k=a; x=1,k=b"] {
+            assert_eq!(values(text), KeyValues::Two([b"a", b"b"]), "{text}");
+        }
+        assert_eq!(values("k=a x=1"), KeyValues::Two([b"a x=1", b"a"]));
+        assert_eq!(values("x=1; k=v=1,u=a b"), KeyValues::One(b"v=1,u=a b"));
+        for text in ["k=a Secure", "k= a x=1", "k=a $x", "k=a [1", "k=d; x=1 k =a", "k=\"a\" x=1"] {
+            assert!(matches!(values(text), KeyValues::Two([_, b"a"])), "{text}");
+        }
+        assert_eq!(values(r#"x=1 k = "a\" b" y=2"#), KeyValues::Two([br#"a\" b"#, b""]));
+        assert_eq!(values(r#"k={"id": "a"}"#), KeyValues::One(br#"{"id": "a"}"#));
+        assert_eq!(values("k=a; k=b; k=c"), KeyValues::Ambiguous);
+    }
+
+    #[test]
+    fn every_occurrence_of_a_parameter_is_masked() {
+        let masked = mask_query("key=a&b=c&k%65y=d=e&key&x=1;KEY=f", &["key".into()]);
+        assert_eq!(masked, format!("key={MASK}&b=c&k%65y={MASK}&key&x={MASK}"));
+    }
+}

@@ -1,0 +1,214 @@
+//! Routes that lose requests to a broader route, for `tidegate check`.
+//!
+//! The host is compared before the path, and a regular expression before a prefix. So a route for a
+//! whole host takes `/admin` away from a route that protects `/admin` on every host.
+
+#![expect(clippy::mutable_key_type, reason = "a regex is hashed by its text, not by its cache")]
+
+use std::collections::{HashMap, HashSet};
+
+use crate::http::route::condition::contains_host;
+use crate::http::route::{Condition, HostPattern, MatchPlan, PathPattern};
+
+/// Maximum number of comparisons, of which each route gets an equal share. It bounds the time for very
+/// large configurations.
+const MAX_COMPARISONS: usize = 4_000_000;
+
+/// The host, path, methods, headers and other conditions of a match.
+type MatchKey<'p> = (
+    &'p Option<HostPattern>,
+    (&'p str, &'p str),
+    &'p [String],
+    &'p [(String, Vec<String>)],
+    &'p [Condition],
+);
+
+impl MatchPlan {
+    /// Finds routes that lose requests to a route with a more specific host but a broader path or
+    /// fewer conditions, as `/admin` on every host loses to `a.example/`. Returns `(shadowed, winner)`
+    /// indexes into `plans`. A host that declares its own copy of the shadowed route is not reported.
+    pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
+        let mut by_host_and_path: HashMap<_, Vec<usize>> = HashMap::new();
+        let mut prefixes: HashMap<_, Vec<usize>> = HashMap::new();
+        for (index, plan) in plans.iter().enumerate() {
+            for host in plan.host.iter().flat_map(broader_hosts) {
+                if matches!(plan.path, PathPattern::Prefix(_)) {
+                    prefixes.entry(host.clone()).or_default().push(index);
+                }
+                by_host_and_path.entry((host, index_key(&plan.path))).or_default().push(index);
+            }
+        }
+        let max_candidates = MAX_COMPARISONS.div_ceil(plans.len().max(1));
+        let declared: HashSet<_> = plans.iter().map(|plan| match_key(&plan.host, plan)).collect();
+        let find = |(index, plan): (usize, &MatchPlan)| {
+            let lists = covering_keys(&plan.path)
+                .filter_map(|key| by_host_and_path.get(&(plan.host.clone(), key)));
+            let winner = lists.flatten().take(max_candidates).find(|competitor| {
+                let competitor = &plans[**competitor];
+                is_broader(competitor, plan)
+                    && !declared.contains(&match_key(&competitor.host, plan))
+            });
+            let winner = winner.or_else(|| {
+                let mut candidates = prefixes.get(&plan.host)?.iter().take(max_candidates);
+                let scope = scope_at_any_depth(plan)?;
+                candidates.find(|competitor| {
+                    shadows_subtree(&plans[**competitor], plan, scope, &declared)
+                })
+            });
+            Some((index, *winner?))
+        };
+        plans.iter().enumerate().filter_map(find).collect()
+    }
+}
+
+/// The patterns that match every request for `host` but have a lower precedence.
+pub(super) fn broader_hosts(host: &HostPattern) -> Vec<Option<HostPattern>> {
+    let parents = host.name.match_indices('.').map(|(dot, _)| (&host.name[dot + 1..], true));
+    let mut all = vec![None];
+    for (name, wildcard) in [(&*host.name, host.wildcard)].into_iter().chain(parents) {
+        for port in [None].into_iter().chain(host.port.map(Some)) {
+            let pattern = HostPattern { name: name.to_owned(), wildcard, port };
+            all.extend((pattern != *host).then_some(Some(pattern)));
+        }
+    }
+    all
+}
+
+/// The key under which a path is indexed: its literal text, or `None` for a regular expression.
+fn index_key(path: &PathPattern) -> Option<&str> {
+    match path {
+        PathPattern::Any => Some(""),
+        PathPattern::Exact(path) | PathPattern::Prefix(path) => Some(path),
+        PathPattern::Regex(_) => None,
+    }
+}
+
+/// The index keys of the routes that may match `path` too: each parent prefix, the path itself, and
+/// `None` for regex routes. A regex `path` is represented by its literal prefix.
+fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
+    let text = match path {
+        PathPattern::Regex(regex) => literal_prefix(regex.0.as_str()).map_or("", |(text, _)| text),
+        _ => index_key(path).unwrap_or_default(),
+    };
+    let parents = text.match_indices('/').map(move |(slash, _)| &text[..slash]);
+    parents.chain([text]).map(Some).chain([None])
+}
+
+/// The key that `plan` would have if it were declared for `host`.
+fn match_key<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> MatchKey<'p> {
+    (
+        host,
+        plan.path.modifier_and_text(),
+        &plan.methods[..],
+        &plan.headers[..],
+        &plan.conditions[..],
+    )
+}
+
+/// Whether `competitor`, whose path may cover the path of `plan`, takes requests from `plan`
+/// despite being less specific.
+fn is_broader(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
+    if !overlaps(competitor, plan) {
+        return false;
+    }
+    if competitor.path == plan.path {
+        return has_fewer_conditions(competitor, plan);
+    }
+    match (&competitor.path, &plan.path) {
+        (PathPattern::Any | PathPattern::Prefix(_), _) => true,
+        (PathPattern::Regex(regex), PathPattern::Exact(path)) => regex.0.is_match(path.as_bytes()),
+        (PathPattern::Regex(regex), PathPattern::Prefix(prefix)) => {
+            let scope = unbounded_scope(regex.0.as_str());
+            scope.is_some_and(|scope| prefix.starts_with(scope))
+                || regex.0.is_match(format!("{prefix}/").as_bytes())
+        }
+        _ => false,
+    }
+}
+
+/// The path prefix below which `plan` selects some requests at any depth, by a regex, a method or a
+/// header. Returns `None` for an exact path, a prefix without conditions, or a regex whose scope is
+/// unknown.
+fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
+    match &plan.path {
+        PathPattern::Regex(regex) => unbounded_scope(regex.0.as_str()),
+        PathPattern::Exact(_) => None,
+        _ if plan.methods.is_empty() && plan.condition_count() == 0 => None,
+        path => index_key(path),
+    }
+}
+
+/// Whether `competitor`, a prefix route with a more specific host, takes requests from `plan` in a
+/// subtree of the path `scope`. It does not if that host has its own copy of `plan` among the
+/// `declared` routes.
+fn shadows_subtree<'p>(
+    competitor: &'p MatchPlan,
+    plan: &'p MatchPlan,
+    scope: &str,
+    declared: &HashSet<MatchKey<'p>>,
+) -> bool {
+    let Some(below) = index_key(&competitor.path).and_then(|prefix| prefix.strip_prefix(scope))
+    else {
+        return false;
+    };
+    if !overlaps(competitor, plan) {
+        return false;
+    }
+    if matches!(plan.path, PathPattern::Regex(_)) {
+        return !declared.contains(&match_key(&competitor.host, plan));
+    }
+    // A longer prefix has precedence over conditions, so a copy must repeat the prefix too.
+    let copy = (
+        &competitor.host,
+        competitor.path.modifier_and_text(),
+        &plan.methods[..],
+        &plan.headers[..],
+        &plan.conditions[..],
+    );
+    below.starts_with('/') && has_fewer_conditions(competitor, plan) && !declared.contains(&copy)
+}
+
+fn has_fewer_conditions(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
+    let fewer_methods = competitor.methods.is_empty() && !plan.methods.is_empty();
+    fewer_methods || competitor.condition_count() < plan.condition_count()
+}
+
+/// Whether a request can satisfy the methods, headers and queries of both.
+pub(super) fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
+    let share = |a: &[String], b: &[String], ignores_case: bool| {
+        a.iter().any(|a| b.iter().any(|b| a == b || ignores_case && a.eq_ignore_ascii_case(b)))
+    };
+    let conflicts = |(name, values): &(String, Vec<String>)| {
+        other.headers.iter().any(|(other_name, others)| {
+            other_name == name && !share(values, others, contains_host(name))
+        })
+    };
+    let has_conflict = |plan: &MatchPlan, other: &MatchPlan| {
+        plan.conditions.iter().any(|condition| {
+            other.header_and_query_conditions().any(|other| condition.conflicts_with(&other))
+        })
+    };
+    (one.methods.is_empty()
+        || other.methods.is_empty()
+        || share(&one.methods, &other.methods, false))
+        && !one.headers.iter().any(conflicts)
+        && !has_conflict(one, other)
+        && !has_conflict(other, one)
+}
+
+/// The literal text after the `^` of an anchored expression, and the rest of the expression.
+fn literal_prefix(regex: &str) -> Option<(&str, &str)> {
+    let regex = regex.trim_start_matches("(?i)").strip_prefix('^')?;
+    let is_literal = |c: char| c.is_ascii_alphanumeric() || "/_-".contains(c);
+    Some(regex.split_at(regex.find(|c| !is_literal(c)).unwrap_or(regex.len())))
+}
+
+/// The prefix below which the expression can match at any depth: empty for `\.php$`, and `/app/` for
+/// `^/app/.*\.php$`. `None` if that cannot be read from its text.
+fn unbounded_scope(regex: &str) -> Option<&str> {
+    let Some((literal, rest)) = literal_prefix(regex) else {
+        return (!regex.replace("[^", "").contains('^')).then_some("");
+    };
+    let rest = rest.trim_start_matches('(');
+    (rest.is_empty() || rest.starts_with(".*") || rest.starts_with(".+")).then_some(literal)
+}

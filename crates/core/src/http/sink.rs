@@ -1,0 +1,95 @@
+//! Destinations for the headers of an outgoing message.
+//!
+//! The code that decides which headers to forward writes to these traits, so it is the same for
+//! every HTTP version. `Vec<u8>` implements them as HTTP/1.1 text, and
+//! [`HeadBuilder`](super::h2::encode::HeadBuilder) as the head of an HTTP/2 message.
+
+use super::encode;
+use super::message::Field;
+
+/// Receives headers in order.
+pub trait FieldSink {
+    /// Adds a header whose value `write` appends to the given buffer. If `write` returns `false`,
+    /// the header is omitted. Returns whether it was added.
+    fn add_if(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>) -> bool) -> bool;
+
+    /// Adds a header whose value `write` appends to the given buffer.
+    fn add_with(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
+        self.add_if(name, |out| {
+            write(out);
+            true
+        });
+    }
+
+    /// Adds a header.
+    fn add(&mut self, name: &str, value: &[u8]) {
+        self.add_with(name, |out| out.extend_from_slice(value));
+    }
+
+    /// Adds a header with a decimal value.
+    fn add_number(&mut self, name: &str, value: u64) {
+        self.add_with(name, |out| encode::number(out, value));
+    }
+
+    /// Adds each of `fields`.
+    fn add_all<'f>(&mut self, fields: impl IntoIterator<Item = Field<'f>>) {
+        for field in fields {
+            self.add(field.name, field.value);
+        }
+    }
+}
+
+/// Receives a complete head: a request line or a status, the headers, and the end.
+pub trait HeadSink: FieldSink {
+    /// Starts a request.
+    fn start_request(&mut self, method: &str, path: &str, query: Option<&str>);
+
+    /// Starts a response. `status` has three digits.
+    fn start_response(&mut self, status: u16, reason: &str);
+
+    /// Ends the head.
+    fn end_head(&mut self);
+
+    /// Whether the head is sent over HTTP/2, where trailers can follow a body of declared length.
+    fn is_http2(&self) -> bool {
+        false
+    }
+}
+
+impl FieldSink for Vec<u8> {
+    #[inline]
+    fn add_if(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+        let start = self.len();
+        self.extend_from_slice(name.as_bytes());
+        self.extend_from_slice(b": ");
+        let is_added = write(self);
+        match is_added {
+            true => self.extend_from_slice(b"\r\n"),
+            false => self.truncate(start),
+        }
+        is_added
+    }
+}
+
+/// Start lines always name HTTP/1.1, the version of this proxy, whatever the peer uses.
+impl HeadSink for Vec<u8> {
+    fn start_request(&mut self, method: &str, path: &str, query: Option<&str>) {
+        self.extend_from_slice(method.as_bytes());
+        self.push(b' ');
+        encode::target(self, path, query);
+        self.extend_from_slice(b" HTTP/1.1\r\n");
+    }
+
+    fn start_response(&mut self, status: u16, reason: &str) {
+        self.extend_from_slice(b"HTTP/1.1 ");
+        let digits = [status / 100, status / 10 % 10, status % 10].map(|digit| b'0' + digit as u8);
+        self.extend_from_slice(&digits);
+        self.push(b' ');
+        self.extend_from_slice(reason.as_bytes());
+        self.extend_from_slice(b"\r\n");
+    }
+
+    fn end_head(&mut self) {
+        self.extend_from_slice(b"\r\n");
+    }
+}

@@ -1,0 +1,96 @@
+//! Networking and other system interfaces: socket options, listeners, relay and splice, TLS and
+//! DNS. This is the only module that contains `unsafe` code.
+
+#[cfg(feature = "node")]
+mod allocator;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod capabilities;
+pub mod client_hello;
+pub(crate) mod client_watch;
+pub mod connect;
+pub mod descriptors;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod fd_passing;
+#[doc(hidden)]
+pub mod h2;
+#[cfg(feature = "node")]
+mod host;
+#[doc(hidden)]
+pub mod line_writer;
+pub mod listener;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod neighbor;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod netlink;
+pub mod options;
+#[cfg(feature = "node")]
+mod port_holder;
+pub mod prefetch;
+pub mod priority;
+pub mod proxy_header;
+#[cfg(feature = "node")]
+mod reader_gone;
+pub mod relay;
+mod renamed;
+pub mod resolver;
+#[doc(hidden)]
+pub mod socket_memory;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod socket_registry;
+mod tcp_info;
+#[cfg(feature = "node")]
+mod timer;
+pub mod tls;
+#[doc(hidden)]
+pub mod unix;
+#[cfg(feature = "node")]
+mod user;
+
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use allocator::release_free_memory;
+pub use client_hello::{ClientHello, ClientHelloError, read_hello};
+#[doc(hidden)]
+pub use client_watch::{ClientWatch, ReceivedData};
+pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
+pub use descriptors::{connections_for, raise_descriptor_limit};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use host::{clock_is_synchronised, disk_space, executed_path, monotonic_clock};
+pub use listener::{PauseCause, Pauses, poll_accept};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use options::has_address;
+pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use port_holder::port_in_use_hint;
+pub use prefetch::prefetch;
+#[doc(hidden)]
+pub use priority::lower_thread_priority;
+pub use priority::raise_thread_priority;
+pub use proxy_header::{
+    Header, HeaderFault, HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, write_header,
+    write_local,
+};
+#[cfg(feature = "node")]
+pub use reader_gone::reader_gone;
+#[doc(hidden)]
+pub use relay::message_stream::{MessageStream, SharedStream};
+pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
+#[doc(hidden)]
+pub use relay::{body, close_both, relay_or_reset, relay_paced, reset_on_close};
+#[doc(hidden)]
+pub use renamed::*;
+pub use resolver::{Family, ResolveError, Resolved, Resolver};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use timer::PreciseTimer;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use user::{is_writable, switch_user};

@@ -1,0 +1,64 @@
+//! Thread scheduling priority, which matters when all CPUs are busy.
+
+use std::io;
+
+/// A nice value near the highest priority that normal time-sharing scheduling allows.
+const HIGH_PRIORITY_NICE: i32 = -19;
+/// A nice value that still gives a thread about 10% of a saturated CPU.
+const LOW_PRIORITY_NICE: i32 = 10;
+
+/// Raises the priority of the calling thread and of threads that it later spawns. Use it for light,
+/// latency-sensitive work. Real-time scheduling is avoided, because a thread that spins on a lock
+/// would never yield the CPU.
+///
+/// # Errors
+/// The process lacks `CAP_SYS_NICE` and `RLIMIT_NICE` is too low. The priority is unchanged.
+pub fn raise_thread_priority() -> io::Result<()> {
+    // SAFETY: `setpriority` takes no pointers. On Linux, 0 selects the calling thread.
+    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, HIGH_PRIORITY_NICE) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Lowers the priority of the calling thread, so that background work does not delay traffic.
+#[doc(hidden)]
+pub fn lower_thread_priority() {
+    // SAFETY: `setpriority` takes no pointers. Lowering the priority needs no privileges.
+    let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_PRIORITY_NICE) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn current_nice() -> i32 {
+        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+        // The nice value is the 17th field after the parenthesized name, which may contain any
+        // character.
+        let fields = stat.rsplit_once(')').unwrap().1;
+        fields.split_whitespace().nth(16).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn priority_changes_affect_only_the_calling_thread() {
+        let before = current_nice();
+        let raised =
+            std::thread::spawn(|| (raise_thread_priority(), current_nice())).join().unwrap();
+        match raised {
+            (Ok(()), nice) => assert_eq!(nice, HIGH_PRIORITY_NICE),
+            (Err(error), nice) => {
+                assert!(
+                    matches!(error.raw_os_error(), Some(libc::EPERM | libc::EACCES)),
+                    "{error}"
+                );
+                assert_eq!(nice, before);
+            }
+        }
+        std::thread::spawn(|| {
+            lower_thread_priority();
+            assert_eq!(current_nice(), LOW_PRIORITY_NICE);
+        })
+        .join()
+        .unwrap();
+        assert_eq!(current_nice(), before, "other threads must be unaffected");
+    }
+}

@@ -1,0 +1,150 @@
+//! Queries name servers sequentially. They are never raced, because the first may know internal
+//! names for which the others return NXDOMAIN.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hickory_resolver::config::{
+    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
+};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::rr::{Name, RecordType};
+
+use super::answer::DnsAnswer;
+use super::connected_socket::ConnectedProvider;
+use super::families::{Family, HostConnectivity};
+use super::search::QueryFailure;
+use super::settings::Settings;
+use super::{MAX_NEGATIVE_TTL, ResolveError};
+
+/// The name servers from one version of `/etc/resolv.conf`. Each has a cache that honors TTLs.
+#[derive(Debug)]
+pub(super) struct NameServers {
+    pub(super) settings: Settings,
+    servers: Vec<hickory_resolver::Resolver<ConnectedProvider>>,
+    query_count: AtomicUsize,
+}
+
+impl NameServers {
+    /// Creates a client for each server. If `cache` is false, nothing is cached.
+    pub(super) fn new(settings: Settings, cache: bool) -> Result<Self, ResolveError> {
+        let servers = settings.servers.iter().map(|server| build_client(*server, &settings, cache));
+        let servers = servers.collect::<Result<_, _>>();
+        let servers = servers.map_err(|error| ResolveError::Setup(error.to_string()))?;
+        Ok(NameServers { settings, servers, query_count: AtomicUsize::new(0) })
+    }
+
+    /// Looks up the addresses of one family for exactly this name, using the first server that
+    /// answers.
+    pub(super) async fn query(
+        &self,
+        name: &Name,
+        family: Family,
+        connectivity: HostConnectivity,
+    ) -> DnsAnswer {
+        let record_type = match family {
+            Family::V6 if self.settings.no_ipv6 => return DnsAnswer::NoRecords,
+            _ if !connectivity.should_query(family) => return DnsAnswer::NoRecords,
+            Family::V4 => RecordType::A,
+            Family::V6 => RecordType::AAAA,
+        };
+        let (mut errors, mut code) = (Vec::new(), None);
+        for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
+            // The hickory future is large and lookups are rare, so box it.
+            let error = match Box::pin(self.servers[index].lookup(name.clone(), record_type)).await
+            {
+                Ok(found) => {
+                    let record_ips =
+                        found.answers().iter().filter_map(|record| record.data.ip_addr());
+                    let family_ips: Vec<_> =
+                        record_ips.filter(|ip| Family::of(*ip) == family).collect();
+                    let no_records = family_ips.is_empty();
+                    let addresses: Vec<_> =
+                        family_ips.into_iter().filter(|ip| connectivity.can_reach(*ip)).collect();
+                    return match addresses.is_empty() {
+                        _ if no_records => DnsAnswer::NoRecords,
+                        true => DnsAnswer::Unreachable,
+                        false => {
+                            DnsAnswer::Addresses { addresses, valid_until: found.valid_until() }
+                        }
+                    };
+                }
+                Err(error) if error.is_nx_domain() && !errors.is_empty() => {
+                    return DnsAnswer::FallbackNxDomain;
+                }
+                Err(error) if is_negative_answer(&error) => return DnsAnswer::NoRecords,
+                Err(error) => error,
+            };
+            if let NetError::Dns(DnsError::ResponseCode(received)) = &error {
+                code = Some(*received);
+            }
+            // Record only the first error from each server.
+            if errors.len() < self.servers.len() {
+                errors.push(format!("{}: {error}", self.settings.servers[index]));
+            }
+        }
+        DnsAnswer::Failed(QueryFailure { message: errors.join("; "), code })
+    }
+
+    /// Looks up the CNAME record of exactly this name, using the first server that answers.
+    #[cfg(feature = "node")]
+    pub(super) async fn alias_target(&self, name: &Name) -> Result<Option<Name>, String> {
+        use hickory_resolver::proto::rr::RData;
+
+        let mut last_error = String::new();
+        for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
+            match Box::pin(self.servers[index].lookup(name.clone(), RecordType::CNAME)).await {
+                Ok(found) => {
+                    return Ok(found.answers().iter().find_map(|record| match &record.data {
+                        RData::CNAME(target) if record.name == *name => Some(target.0.clone()),
+                        _ => None,
+                    }));
+                }
+                Err(error) if is_negative_answer(&error) => return Ok(None),
+                Err(error) => last_error = format!("{}: {error}", self.settings.servers[index]),
+            }
+        }
+        Err(last_error)
+    }
+}
+
+/// Whether the server gave a negative answer (NXDOMAIN or NODATA). A referral is not one: it only
+/// means that this server does not serve the name.
+fn is_negative_answer(error: &NetError) -> bool {
+    match error {
+        NetError::Dns(DnsError::NoRecordsFound(no_records)) => {
+            error.is_nx_domain() || no_records.soa.is_some() || no_records.ns.is_none()
+        }
+        _ => false,
+    }
+}
+
+/// Builds a DNS client for one `server`, without retries or `/etc/hosts` lookups.
+fn build_client(
+    server: SocketAddr,
+    settings: &Settings,
+    cache: bool,
+) -> Result<hickory_resolver::Resolver<ConnectedProvider>, NetError> {
+    let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
+    let connections = connections.into_iter().skip(usize::from(settings.tcp_only));
+    let connections = connections.map(|mut connection| {
+        connection.port = server.port();
+        connection
+    });
+    let config = NameServerConfig::new(server.ip(), true, connections.collect());
+    let config = ResolverConfig::from_parts(None, Vec::new(), vec![config]);
+    let provider = ConnectedProvider { server, tokio: TokioRuntimeProvider::default() };
+    let mut builder = hickory_resolver::Resolver::builder_with_config(config, provider);
+    let options: &mut ResolverOpts = builder.options_mut();
+    options.timeout = settings.timeout;
+    // `NameServers::query` handles retries.
+    options.attempts = 0;
+    options.edns0 = settings.edns;
+    options.use_hosts_file = ResolveHosts::Never;
+    options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
+    if !cache {
+        options.cache_size = 0;
+    }
+    builder.build()
+}

@@ -1,0 +1,414 @@
+use std::collections::HashMap;
+use std::io::{Read, Write};
+use std::net::{TcpListener, UdpSocket};
+
+use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::NS;
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
+
+use super::families::Connectivity;
+use super::*;
+
+/// The mock server's reply to a query.
+#[derive(Clone, Debug)]
+enum Reply {
+    Addresses(&'static [&'static str]),
+    Code(ResponseCode),
+    /// A referral to other servers.
+    Referral,
+    Timeout,
+}
+
+const SERVFAIL: Reply = Reply::Code(ResponseCode::ServFail);
+const NO_DATA: Reply = Reply::Addresses(&[]);
+
+/// A mock name server on loopback, over UDP and TCP. It returns NXDOMAIN for unknown names.
+#[derive(Clone, Default)]
+struct MockNameServer(Arc<Mutex<Zone>>);
+
+#[derive(Default)]
+struct Zone {
+    replies: HashMap<(String, RecordType), Reply>,
+    /// The queried names in order. Queries over TCP have the prefix `tcp `.
+    queried: Vec<String>,
+    ttl: u32,
+    /// A UDP response with more addresses than this is truncated.
+    max_udp_addresses: usize,
+}
+
+impl MockNameServer {
+    fn set_replies(&self, name: &str, v4: Reply, v6: Reply) {
+        let mut zone = self.0.lock();
+        zone.replies.insert((format!("{name}."), RecordType::A), v4);
+        zone.replies.insert((format!("{name}."), RecordType::AAAA), v6);
+    }
+
+    fn take_queried_names(&self) -> Vec<String> {
+        let mut queried = std::mem::take(&mut self.0.lock().queried);
+        queried.dedup();
+        queried
+    }
+
+    /// Records the query and builds the configured DNS response. `None` simulates a timeout.
+    fn respond(&self, query_bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
+        let query = Message::from_bytes(query_bytes).unwrap();
+        let question = query.queries[0].clone();
+        let mut zone = self.0.lock();
+        let name = question.name().to_ascii();
+        zone.queried.push(if tcp { format!("tcp {name}") } else { name.clone() });
+        let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
+        response.metadata.recursion_available = true;
+        let no_such_name = Reply::Code(ResponseCode::NXDomain);
+        match zone.replies.get(&(name, question.query_type())).unwrap_or(&no_such_name) {
+            Reply::Addresses(addresses) if !tcp && addresses.len() > zone.max_udp_addresses => {
+                response.metadata.truncation = true;
+            }
+            Reply::Addresses(addresses) => {
+                for ip in *addresses {
+                    let data = RData::from(ip.parse::<IpAddr>().unwrap());
+                    response.add_answer(Record::from_rdata(
+                        question.name().clone(),
+                        zone.ttl,
+                        data,
+                    ));
+                }
+            }
+            Reply::Code(code) => response.metadata.response_code = *code,
+            Reply::Referral => {
+                let other = RData::NS(NS(Name::from_ascii("ns.test.").unwrap()));
+                response.add_authority(Record::from_rdata(question.name().clone(), 60, other));
+            }
+            Reply::Timeout => return None,
+        }
+        response.add_query(question);
+        Some(response.to_bytes().unwrap())
+    }
+
+    fn serve(&self, udp: UdpSocket, tcp: TcpListener) {
+        let server = self.clone();
+        std::thread::spawn(move || {
+            let mut buf = [0; 1500];
+            while let Ok((n, from)) = udp.recv_from(&mut buf) {
+                if let Some(response) = server.respond(&buf[..n], false) {
+                    // The client may have timed out and closed its socket.
+                    let _ = udp.send_to(&response, from);
+                }
+            }
+        });
+        let server = self.clone();
+        std::thread::spawn(move || {
+            for client in tcp.incoming() {
+                let mut client = client.unwrap();
+                let mut length = [0; 2];
+                while client.read_exact(&mut length).is_ok() {
+                    let mut query_bytes = vec![0; u16::from_be_bytes(length).into()];
+                    client.read_exact(&mut query_bytes).unwrap();
+                    let response = server.respond(&query_bytes, true).unwrap();
+                    let length = u16::try_from(response.len()).unwrap().to_be_bytes();
+                    client.write_all(&[&length, &response[..]].concat()).unwrap();
+                }
+            }
+        });
+    }
+}
+
+/// Starts name servers on 127.0.0.1, 127.0.0.2 and so on, all on the same port.
+fn start_name_servers<const N: usize>() -> (u16, [MockNameServer; N]) {
+    loop {
+        let first = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let port = first.local_addr().unwrap().port();
+        drop(first);
+        let sockets: std::io::Result<Vec<_>> = (1..=N)
+            .map(|host| {
+                let address = format!("127.0.0.{host}:{port}");
+                Ok((UdpSocket::bind(&address)?, TcpListener::bind(&address)?))
+            })
+            .collect();
+        let Ok(mut sockets) = sockets else { continue };
+        return (
+            port,
+            std::array::from_fn(|_| {
+                let server = MockNameServer::default();
+                (server.0.lock().ttl, server.0.lock().max_udp_addresses) = (120, 20);
+                let (udp, tcp) = sockets.remove(0);
+                server.serve(udp, tcp);
+                server
+            }),
+        );
+    }
+}
+
+/// A dual-stack resolver with temporary `resolv.conf` and `hosts` files.
+struct Fixture {
+    _dir: tempfile::TempDir,
+    resolv_conf: PathBuf,
+    hosts: PathBuf,
+    resolver: Resolver,
+}
+
+impl Fixture {
+    fn new(port: u16, resolv_conf: &str) -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, hosts) = (dir.path().join("resolv.conf"), dir.path().join("hosts"));
+        fs::write(&path, resolv_conf).unwrap();
+        let resolver = Resolver::from_files(path.clone(), hosts.clone(), String::new(), port);
+        let resolver = Resolver { families: || HostConnectivity::ALL, ..resolver };
+        Fixture { _dir: dir, resolv_conf: path, hosts, resolver }
+    }
+
+    async fn resolve(&self, name: &str) -> Result<Resolved, ResolveError> {
+        self.resolver.resolve(&Host::Name(name.into())).await
+    }
+
+    async fn addresses(&self, name: &str) -> Vec<String> {
+        let found = self.resolve(name).await.unwrap_or_else(|error| panic!("{error}"));
+        found.addresses.iter().map(IpAddr::to_string).collect()
+    }
+}
+
+#[tokio::test]
+async fn ip_address_resolves_to_itself() {
+    let ip: IpAddr = "10.1.2.3".parse().unwrap();
+    let resolver = Fixture::new(1, "").resolver;
+    assert_eq!(resolver.resolve(&Host::Ip(ip)).await.unwrap().addresses, [ip]);
+}
+
+#[tokio::test]
+async fn hosts_file_works_without_a_name_server() {
+    for resolv_conf in ["", "search lan\n"] {
+        let fixture = Fixture::new(1, resolv_conf);
+        let text = b"127.0.0.1 localhost # B\xfcro\n10.0.0.2 App.lan app # b.lan\n::1 app\n";
+        fs::write(&fixture.hosts, text).unwrap();
+        assert_eq!(fixture.addresses("APP").await, ["10.0.0.2", "::1"]);
+        let commented = fixture.resolve("b.lan").await;
+        assert!(matches!(commented, Err(ResolveError::NoServer(_))), "{commented:?}");
+    }
+}
+
+#[tokio::test]
+async fn file_changes_take_effect() {
+    let (port, [first, second]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\n");
+    first.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
+    fs::write(&fixture.resolv_conf, "nameserver 127.0.0.2\n").unwrap();
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
+    for ip in ["10.0.0.3", "10.0.0.4"] {
+        fs::write(&fixture.hosts, format!("{ip} app.test")).unwrap();
+        assert_eq!(fixture.addresses("app.test").await, [ip]);
+    }
+}
+
+#[tokio::test]
+async fn both_families_are_returned_sorted_and_cached() {
+    let (port, [server]) = start_name_servers();
+    server.set_replies(
+        "app.test",
+        Reply::Addresses(&["10.0.0.9", "10.0.0.1"]),
+        Reply::Addresses(&["fd00::1"]),
+    );
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    let found = fixture.resolve("app.test").await.unwrap();
+    let expected = ["10.0.0.1", "10.0.0.9", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
+    assert_eq!((found.addresses, found.unanswered), (expected.to_vec(), None));
+    assert!(found.valid_for > Duration::from_secs(100), "{:?}", found.valid_for);
+    assert!(found.valid_for <= Duration::from_secs(120), "{:?}", found.valid_for);
+    server.take_queried_names();
+    fixture.resolve("app.test").await.unwrap();
+    assert!(server.take_queried_names().is_empty(), "the response must be cached for its TTL");
+}
+
+#[tokio::test]
+async fn zero_ttl_is_raised_to_the_minimum() {
+    let (port, [server]) = start_name_servers();
+    server.0.lock().ttl = 0;
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    assert_eq!(fixture.resolve("app.test").await.unwrap().valid_for, MIN_TTL);
+}
+
+#[tokio::test]
+async fn nxdomain_is_distinguished_from_a_timeout() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
+    let unknown = fixture.resolve("none.test").await;
+    assert!(matches!(unknown, Err(ResolveError::NoAddress(_))), "{unknown:?}");
+    server.set_replies("app.test", Reply::Timeout, Reply::Timeout);
+    let unanswered = fixture.resolve("app.test").await;
+    assert!(matches!(unanswered, Err(ResolveError::Failed { .. })), "{unanswered:?}");
+}
+
+/// With split DNS, as in Kubernetes, the second server is public and returns different addresses.
+/// If the servers were raced, it would sometimes win.
+#[tokio::test]
+async fn second_server_is_queried_only_if_the_first_fails() {
+    let (port, [first, second]) = start_name_servers();
+    let resolv_conf = "nameserver 127.0.0.1\nnameserver 127.0.0.2\noptions timeout:1";
+    let fixture = Fixture::new(port, resolv_conf);
+    first.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    second.set_replies("inner.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
+    let denied = fixture.resolve("inner.test").await;
+    assert!(matches!(denied, Err(ResolveError::NoAddress(_))), "{denied:?}");
+    assert!(second.take_queried_names().is_empty());
+
+    let refused = Reply::Code(ResponseCode::Refused);
+    for (name, reply) in [
+        ("servfail.test", SERVFAIL),
+        ("refused.test", refused),
+        ("referral.test", Reply::Referral),
+        ("silence.test", Reply::Timeout),
+    ] {
+        first.set_replies(name, reply.clone(), reply);
+        second.set_replies(name, Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+        assert_eq!(fixture.addresses(name).await, ["10.0.0.2", "fd00::2"], "{name}");
+        assert_eq!(
+            first.take_queried_names().last().unwrap(),
+            &format!("{name}."),
+            "the first server must still be queried"
+        );
+    }
+}
+
+/// The first server fails the A query, and the second returns NXDOMAIN for it. The AAAA record
+/// shows that the name exists, so the IPv4 lookup counts as failed, not as empty.
+#[tokio::test]
+async fn fallback_nxdomain_marks_the_family_as_unanswered() {
+    let (port, [first, _public]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
+    first.set_replies("app.test", SERVFAIL, Reply::Addresses(&["fd00::1"]));
+    assert_eq!(fixture.resolve("app.test").await.unwrap().unanswered, Some(Family::V4));
+}
+
+#[tokio::test]
+async fn closed_port_fails_over_immediately() {
+    let (port, [server]) = start_name_servers();
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    let resolv_conf = "nameserver 127.0.0.9\nnameserver 127.0.0.1\noptions timeout:30";
+    let fixture = Fixture::new(port, resolv_conf);
+    let found = tokio::time::timeout(Duration::from_secs(10), fixture.addresses("app.test")).await;
+    assert_eq!(found.unwrap(), ["10.0.0.1"]);
+}
+
+#[tokio::test]
+async fn truncated_response_is_retried_over_tcp() {
+    let (port, [server]) = start_name_servers();
+    server.0.lock().max_udp_addresses = 1;
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1", "10.0.0.2"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1", "10.0.0.2"]);
+    assert!(server.take_queried_names().contains(&"tcp app.test.".to_owned()));
+}
+
+#[tokio::test]
+async fn failure_of_one_family_is_distinguished_from_no_records() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
+    for (name, v4, v6, unanswered) in [
+        ("a.test", SERVFAIL, Reply::Addresses(&["fd00::1"]), Some(Family::V4)),
+        ("b.test", Reply::Addresses(&["10.0.0.1"]), Reply::Timeout, Some(Family::V6)),
+        ("c.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA, None),
+        // Some IPv4-only servers return NXDOMAIN for AAAA queries (RFC 4074).
+        ("d.test", Reply::Addresses(&["10.0.0.1"]), Reply::Code(ResponseCode::NXDomain), None),
+    ] {
+        server.set_replies(name, v4, v6);
+        assert_eq!(fixture.resolve(name).await.unwrap().unanswered, unanswered, "{name}");
+    }
+    server.set_replies("e.test", SERVFAIL, NO_DATA);
+    let unknown = fixture.resolve("e.test").await;
+    assert!(matches!(unknown, Err(ResolveError::Failed { .. })), "{unknown:?}");
+}
+
+#[tokio::test]
+async fn first_search_domain_with_any_address_wins() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test c.test");
+    // Some providers' signed zones return NODATA for names that do not exist.
+    server.set_replies("app.a.test", NO_DATA, NO_DATA);
+    server.set_replies("app.b.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set_replies(
+        "app.c.test",
+        Reply::Addresses(&["10.0.0.3"]),
+        Reply::Addresses(&["fd00::3"]),
+    );
+    assert_eq!(fixture.addresses("app").await, ["fd00::1"]);
+    assert_eq!(server.take_queried_names().last().unwrap(), "app.b.test.");
+}
+
+#[tokio::test]
+async fn search_continues_after_the_same_failures_as_in_glibc() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
+    let refused = || Reply::Code(ResponseCode::Refused);
+    for (name, failing, reply, existing, is_found) in [
+        ("one.eu", "one.eu", refused(), "one.eu.b.test", true),
+        ("two", "two.a.test", SERVFAIL, "two.b.test", true),
+        ("three", "three.a.test", refused(), "three.b.test", false),
+        ("four", "four.a.test", refused(), "four", true),
+        ("five", "five.a.test", SERVFAIL, "other", false),
+    ] {
+        server.set_replies(failing, reply.clone(), reply);
+        server.set_replies(existing, Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+        let result = fixture.resolve(name).await;
+        assert_eq!(result.is_ok(), is_found, "{name}: {result:?}");
+        assert!(matches!(result, Ok(_) | Err(ResolveError::Failed { .. })), "{name}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn unreachable_addresses_are_filtered() {
+    let (port, [server]) = start_name_servers();
+    let mut fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
+    fixture.resolver.families =
+        || HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::LoopbackOnly };
+    server.set_replies("app.a.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set_replies(
+        "app.b.test",
+        Reply::Addresses(&["10.0.0.2"]),
+        Reply::Addresses(&["fd00::2"]),
+    );
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
+    server.set_replies("far", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    let error = fixture.resolve("far").await.unwrap_err().to_string();
+    assert!(error.contains("that this host lacks"), "{error}");
+    fs::write(&fixture.hosts, "fd00::3 db\n10.0.0.3 db\n").unwrap();
+    assert_eq!(fixture.addresses("db").await, ["10.0.0.3"]);
+}
+
+#[tokio::test]
+async fn environment_overrides_resolv_conf() {
+    let (port, [server]) = start_name_servers();
+    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test");
+    let environment = "\nsearch b.test".to_owned();
+    let (path, hosts) = (fixture.resolv_conf.clone(), fixture.hosts.clone());
+    let resolver = Resolver::from_files(path, hosts, environment, port);
+    let fixture = Fixture { resolver, ..fixture };
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
+}
+
+#[tokio::test]
+async fn srv_denial_is_distinguished_from_an_outage() {
+    use ResponseCode::{NXDomain, NoError, Refused, ServFail};
+    let (port, [server, _public]) = start_name_servers();
+    let (bare, full) = ("_web._tcp.", "_web._tcp.a.test.");
+    for (fallback, codes, owner, is_denied) in [
+        ("", [NXDomain, NoError], None, true),
+        ("", [Refused, NXDomain], None, true),
+        ("", [ServFail, NXDomain], None, false),
+        ("", [ServFail, NXDomain], Some(full), true),
+        ("", [NXDomain, Refused], Some(full), false),
+        ("nameserver 127.0.0.2", [ServFail, ServFail], Some(full), false),
+    ] {
+        for (name, code) in [bare, full].into_iter().zip(codes) {
+            server.0.lock().replies.insert((name.to_owned(), RecordType::SRV), Reply::Code(code));
+        }
+        let text = format!("options timeout:30\nsearch a.test\nnameserver 127.0.0.1\n{fallback}");
+        let fixture = Fixture::new(port, &text);
+        let error = fixture.resolver.resolve_srv("_web._tcp", owner).await.unwrap_err();
+        assert_eq!(error.is_denied, is_denied, "{codes:?} {owner:?}");
+    }
+}

@@ -1,0 +1,124 @@
+//! Holds permits on behalf of old processes after a binary upgrade. Only the current process
+//! gossips, so it reports their connections to the key owners as its own.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::permit_count::PermitCount;
+use super::{CapKey, PermitStore, SharedCap};
+use crate::traffic::caps::inherited::Recount;
+
+/// The permits of one key that are in use.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UsedPermits {
+    /// The number in use.
+    pub used: u32,
+    /// The configured limit.
+    pub cap: u32,
+}
+
+/// The permits that old processes use.
+#[derive(Default)]
+pub(super) struct InheritedPermits {
+    keys: HashMap<CapKey, InheritedKey>,
+    recount: Option<Arc<dyn Recount>>,
+}
+
+struct InheritedKey {
+    used: u32,
+    /// `None` for a per-client key.
+    shared_cap: Option<Arc<SharedCap>>,
+}
+
+impl PermitStore {
+    /// Gives up all free permits, and returns those that this process alone uses. Until it gets
+    /// more, this process cannot exceed the returned numbers.
+    #[doc(hidden)]
+    pub fn trim_to_usage(&self) -> HashMap<CapKey, UsedPermits> {
+        let inherited = self.inherited.lock();
+        let mut usage = HashMap::new();
+        let mut add = |key: CapKey, held: u32, cap: u32| {
+            let used = held.saturating_sub(inherited.keys.get(&key).map_or(0, |key| key.used));
+            usage.extend((used > 0).then_some((key, UsedPermits { used, cap })));
+        };
+        for shard in &self.clients {
+            shard.lock().retain(|key, client| {
+                client.count = client.count.keep(0);
+                add(*key, client.count.held, client.cap);
+                !client.count.is_empty()
+            });
+        }
+        let shared_caps: Vec<_> = self.shared.lock().iter().map(|(_, cap)| cap).collect();
+        for shared_cap in shared_caps {
+            shared_cap.update(|count| count.keep(0));
+            add(shared_cap.key, shared_cap.count().held, shared_cap.cap.load(Ordering::Relaxed));
+        }
+        usage
+    }
+
+    /// Acquires a free permit for an old process. The next [`PermitStore::set_inherited`] must
+    /// include it. Returns `false` if one must be requested from the key's owner.
+    #[doc(hidden)]
+    pub fn acquire_inherited(&self, key: CapKey, cap: u32) -> bool {
+        let mut inherited = self.inherited.lock();
+        let shared_cap = match inherited.keys.get(&key) {
+            Some(entry) => entry.shared_cap.clone(),
+            None => self.find_shared(key),
+        };
+        let is_acquired =
+            shared_cap.as_ref().map_or_else(|| self.acquire(key, cap), |shared| shared.acquire());
+        if is_acquired {
+            inherited.keys.entry(key).or_insert(InheritedKey { used: 0, shared_cap }).used += 1;
+        }
+        is_acquired
+    }
+
+    /// Removes the permits of old processes without freeing them, because a newer process holds
+    /// them now.
+    #[doc(hidden)]
+    pub fn forget_inherited(&self) {
+        for (key, InheritedKey { used, .. }) in self.inherited.lock().keys.drain() {
+            self.update(key, |count| PermitCount {
+                used: count.used.saturating_sub(used),
+                held: count.held.saturating_sub(used),
+                ..count
+            });
+        }
+    }
+
+    /// Replaces the permits that old processes use. They count as held even if no owner has granted
+    /// them to this process.
+    #[doc(hidden)]
+    pub fn set_inherited(&self, usage: &HashMap<CapKey, UsedPermits>, recount: &Arc<dyn Recount>) {
+        let mut inherited = self.inherited.lock();
+        for key in usage.keys() {
+            let new_key = || InheritedKey { used: 0, shared_cap: self.find_shared(*key) };
+            inherited.keys.entry(*key).or_insert_with(new_key);
+        }
+        inherited.keys.retain(|key, entry| {
+            let UsedPermits { used, cap } = usage.get(key).copied().unwrap_or_default();
+            let previous = std::mem::replace(&mut entry.used, used);
+            let acquire = |count: PermitCount| count.acquire_unconfirmed(u32::MAX);
+            match &entry.shared_cap {
+                Some(shared_cap) => {
+                    (previous..used).for_each(|_| _ = shared_cap.change(acquire));
+                    (used..previous).for_each(|_| shared_cap.release());
+                }
+                None => {
+                    (previous..used).for_each(|_| _ = self.change(*key, cap, acquire));
+                    (used..previous).for_each(|_| self.release(*key));
+                }
+            }
+            used > 0
+        });
+        inherited.recount = Some(Arc::clone(recount));
+    }
+
+    /// The source of current counts, while old processes use permits of `key`.
+    pub(super) fn recount_for(&self, key: CapKey) -> Option<Arc<dyn Recount>> {
+        let inherited = self.inherited.lock();
+        inherited.recount.clone().filter(|_| inherited.keys.contains_key(&key))
+    }
+}

@@ -1,0 +1,120 @@
+//! The usage of limits that a reload has reduced or removed, in case the change is undone.
+//!
+//! A smaller bucket or a shorter window cannot represent the earlier usage. That usage is therefore
+//! set aside, and keeps refilling at its own rate.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use super::meter::{BucketState, Meter};
+use super::ticks::{Ticks, ticks, ticks_of};
+use crate::base::{KeyHash, LimitId};
+
+/// Beyond this many keys, the oldest tables are dropped.
+const MAX_KEYS: usize = 1 << 20;
+/// A limit that refills sooner is not set aside, because undoing a change takes longer.
+const MIN_PERIOD: Duration = Duration::from_secs(10);
+
+/// The tables that have been set aside, oldest first.
+#[derive(Debug, Default)]
+pub struct FormerUsage {
+    tables: VecDeque<FormerTable>,
+    key_count: usize,
+}
+
+#[derive(Debug)]
+struct FormerTable {
+    limit: LimitId,
+    meter: Meter,
+    /// The time of tick 0.
+    origin: Instant,
+    used: HashMap<KeyHash, BucketState>,
+    /// The burst and period of the limit at the last reload, if it existed.
+    last_size: Option<(f64, Ticks)>,
+}
+
+impl FormerUsage {
+    /// Keeps the `buckets` of `limit`, unless the meter of its `successor` can represent them.
+    /// `meter` counts ticks from `origin`.
+    pub fn set_aside(
+        &mut self,
+        (limit, meter, origin): (LimitId, Meter, Instant),
+        successor: Option<&Meter>,
+        buckets: impl FnOnce() -> HashMap<KeyHash, BucketState>,
+    ) {
+        if meter.period() < ticks_of(MIN_PERIOD)
+            || successor.is_some_and(|next| covers(next, &meter))
+        {
+            return;
+        }
+        let used = buckets();
+        if used.is_empty() {
+            return;
+        }
+        self.key_count += used.len();
+        while self.key_count > MAX_KEYS
+            && let Some(oldest) = self.tables.pop_front()
+        {
+            self.key_count -= oldest.used.len();
+        }
+        self.tables.push_back(FormerTable {
+            limit,
+            meter,
+            origin,
+            used,
+            last_size: successor.map(size),
+        });
+    }
+
+    /// Returns the tokens that keys have used at least, for the limits that have regained their
+    /// period. `meter_of` gives the current meter of a limit.
+    pub fn restore(
+        &mut self,
+        now: Instant,
+        meter_of: impl Fn(LimitId) -> Option<Meter>,
+    ) -> Vec<(LimitId, KeyHash, f64)> {
+        let mut restored = Vec::new();
+        self.tables.retain_mut(|FormerTable { limit, meter, origin, used, last_size }| {
+            let (now, current) = (ticks(*origin, now), meter_of(*limit));
+            let full = meter.full(now);
+            let has_changed =
+                std::mem::replace(last_size, current.as_ref().map(size)) != *last_size;
+            let mut in_use = used.iter().filter(|(_, used)| **used > full);
+            let applies = |current: &Meter| {
+                has_changed
+                    && current.refills() == meter.refills()
+                    && current.lasts_as_long_as(meter)
+            };
+            let Some(current) = current.filter(applies) else { return in_use.next().is_some() };
+            let tokens = |used| meter.tokens_used(used, now).min(current.burst());
+            restored.extend(in_use.map(|(key, used)| (*limit, *key, tokens(*used))));
+            !covers(&current, meter)
+        });
+        self.key_count = self.tables.iter().map(|table| table.used.len()).sum();
+        // Seeded simulations must not depend on the order of a hash map.
+        restored.sort_by_key(|(limit, key, _)| (*limit, *key));
+        restored
+    }
+
+    /// Forgets the usage of `limit`, which has started again from zero.
+    pub(super) fn discard(&mut self, limit: LimitId) {
+        for table in self.tables.iter_mut().filter(|table| table.limit == limit) {
+            self.key_count -= std::mem::take(&mut table.used).len();
+        }
+    }
+
+    /// Forgets `key` in all limits, whose IDs may have changed since.
+    pub fn forget(&mut self, key: KeyHash) {
+        self.key_count -=
+            self.tables.iter_mut().filter_map(|table| table.used.remove(&key)).count();
+    }
+}
+
+fn size(meter: &Meter) -> (f64, Ticks) {
+    (meter.burst(), meter.period())
+}
+
+/// Whether a conversion from `old` to `new` keeps all usage.
+fn covers(new: &Meter, old: &Meter) -> bool {
+    new.refills() == old.refills() && new.burst() >= old.burst() && new.lasts_as_long_as(old)
+}

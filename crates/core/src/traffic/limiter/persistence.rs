@@ -1,0 +1,114 @@
+//! Saving and restoring a limiter's local table across a restart, or a change that is undone.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Limiter;
+use super::former_usage::FormerUsage;
+use super::meter::Meter;
+use super::ticks::{duration, ticks_of};
+use super::tiers::tier_name;
+use crate::base::{KeyHash, LimitId};
+use crate::traffic::cluster_api::SavedBuckets;
+
+/// Buckets that refill sooner than this are not saved, because a restart takes longer.
+pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
+
+impl Limiter {
+    /// Passes the buckets that need more than `min_refill` to refill to `save`, one shard at a time.
+    /// No lock is held during `save`.
+    pub(super) fn save(
+        &self,
+        now: Instant,
+        min_refill: Duration,
+        save: &mut dyn FnMut(SavedBuckets),
+    ) {
+        let ticks = self.ticks(now);
+        for mut shard in self.state.table.shards() {
+            let meter = *shard.meter();
+            let refilled = meter.full(ticks + ticks_of(min_refill));
+            let in_use = shard.entries().filter(|(_, entry)| entry.slot.used > refilled);
+            let used: Vec<_> = in_use
+                .map(|(key, entry)| {
+                    (KeyHash(key.hash()), meter.tokens_used(entry.slot.used, ticks) as f32)
+                })
+                .collect();
+            drop(shard);
+            if !used.is_empty() {
+                let (limit, algorithm) = (self.plan.id, self.plan.algorithm);
+                let window_left = meter.window_left(ticks);
+                save(SavedBuckets { limit, algorithm, at: now, window_left, used });
+            }
+        }
+    }
+
+    /// Keeps the usage that would be lost when `successor` replaces this limiter.
+    pub(super) fn set_aside(&self, successor: Option<&Limiter>, former: &mut FormerUsage) {
+        match successor {
+            Some(next) if !next.shares_state_with(self) => return former.discard(self.plan.id),
+            Some(next) if next.plan.algorithm == self.plan.algorithm => return,
+            // Only the ID of an HTTP limit implies its key, and may change with its window.
+            None if self.alternate_ids().is_none() && self.parent.is_none() => return,
+            _ => {}
+        }
+        let limit = (self.plan.id, self.state.spec.lock().meter, self.state.origin.at);
+        former.set_aside(limit, successor.map(|next| &next.spec.meter), || {
+            let mut buckets = HashMap::new();
+            for mut shard in self.state.table.shards() {
+                buckets.extend(
+                    shard.entries().map(|(key, entry)| (KeyHash(key.hash()), entry.slot.used)),
+                );
+            }
+            buckets
+        });
+    }
+
+    /// The time of the load or reload that created this limiter.
+    pub(super) fn created_at(&self) -> Instant {
+        self.state.origin.at + duration(self.spec.effective_at)
+    }
+
+    /// Adds the `buckets` from `saved` to the table, unless their window has ended.
+    fn restore(&self, saved: &SavedBuckets, buckets: &[(KeyHash, f32)]) {
+        let now = saved.at.max(self.state.origin.at);
+        if !saved.window_left.is_zero() && now - saved.at >= saved.window_left {
+            return;
+        }
+        let burst = self.meter_since(now).burst() as f32;
+        for (key, used) in buckets {
+            self.apply_low_level(now, *key, burst - used);
+        }
+    }
+}
+
+/// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
+/// restored into the limiter that counts it now.
+pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
+    let find = |id| limiters.iter().find(|limiter| limiter.plan.id == id);
+    let parent = if let Some(limiter) = find(saved.limit) {
+        limiter.restore(saved, &saved.used);
+        find(limiter.family())
+    } else {
+        let name = tier_name(saved.algorithm);
+        limiters.iter().find(|limiter| limiter.plan.id.part(&name) == saved.limit)
+    };
+    let Some(parent) = parent else { return };
+    let index = parent.tier_index.lock().clone().unwrap_or_default();
+    let mut moved: HashMap<LimitId, Vec<_>> = HashMap::new();
+    for bucket in &saved.used {
+        let target = index.tier_of(bucket.0).unwrap_or(parent.plan.id);
+        if target != saved.limit {
+            moved.entry(target).or_default().push(*bucket);
+        }
+    }
+    // The key may have moved long ago, so usage from a longer period may no longer apply.
+    let source = Meter::new(saved.algorithm, 0);
+    for (target, buckets) in moved {
+        if let Some(target) =
+            find(target).filter(|target| target.spec.meter.lasts_as_long_as(&source))
+        {
+            target.restore(saved, &buckets);
+        }
+    }
+}

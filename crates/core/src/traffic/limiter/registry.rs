@@ -1,0 +1,344 @@
+//! The registry of a node's limiters, and the cluster's only interface to them.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::Limiter;
+use super::exact::ExactChannel;
+use super::former_usage::FormerUsage;
+use super::owner_client::OwnerClient;
+use super::persistence::{MIN_REFILL_TIME, restore};
+use super::ticks::duration;
+use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
+use crate::traffic::cluster_api::{
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, MovedKey, SavedBuckets,
+    TokenOutcome, UsageReport, UsageSource,
+};
+use crate::traffic::plan::LimitScope;
+use crate::traffic::wakeup::CoalescedWakeup;
+
+/// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
+const TOTAL_MARGIN: u64 = 1 << 20;
+
+/// The limiters that a node shares with its peers, by id.
+pub struct LimiterRegistry {
+    shared: Publisher<HashMap<LimitId, Arc<Limiter>>>,
+    /// The limiters of either scope.
+    all_limiters: Mutex<Vec<Arc<Limiter>>>,
+    /// `None` until the limits are first loaded.
+    catalog: Mutex<Option<Arc<LimitCatalog>>>,
+    /// Keys that have moved to another limit, until the cluster takes them.
+    moved_keys: Mutex<Vec<MovedKey>>,
+    exact: Arc<ExactChannel>,
+    /// Selects the limiter that the next drain starts with.
+    drain_rotation: AtomicUsize,
+    initial: Mutex<InitialState>,
+    wakeup: Arc<CoalescedWakeup>,
+    owner_client: OnceLock<Arc<dyn OwnerClient>>,
+}
+
+impl fmt::Debug for LimiterRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LimiterRegistry").field("shared", &self.shared).finish_non_exhaustive()
+    }
+}
+
+/// The state that newly registered limiters start with.
+struct InitialState {
+    /// Higher than every total that a removed limiter has reported.
+    total_floor: u64,
+    cluster_size: ClusterSize,
+    /// Buckets that were restored before the limits were loaded.
+    saved: Vec<SavedBuckets>,
+    former: FormerUsage,
+    /// Set while another process decides for all limiters.
+    delegate: Option<Arc<dyn OwnerClient>>,
+}
+
+impl Default for LimiterRegistry {
+    fn default() -> Self {
+        LimiterRegistry::new()
+    }
+}
+
+impl LimiterRegistry {
+    /// Creates an empty registry for a single node.
+    pub fn new() -> Self {
+        let (shared, _) = publish_and_view(HashMap::new());
+        LimiterRegistry {
+            shared,
+            all_limiters: Mutex::default(),
+            catalog: Mutex::default(),
+            moved_keys: Mutex::default(),
+            exact: Arc::default(),
+            drain_rotation: AtomicUsize::new(0),
+            initial: Mutex::new(InitialState {
+                total_floor: 0,
+                cluster_size: ClusterSize::ALONE,
+                saved: Vec::new(),
+                former: FormerUsage::default(),
+                delegate: None,
+            }),
+            wakeup: Arc::default(),
+            owner_client: OnceLock::new(),
+        }
+    }
+
+    /// Replaces the node's limiters with `limiters`. Limiters with node scope are not shared with
+    /// peers. A limiter keeps its state if it is the same `Arc` as before or
+    /// [succeeds](Limiter::succeed) an earlier one. Removed limiters are no longer drained.
+    ///
+    /// Call this *before* workers see the new limiters. Peers remember the totals that this process
+    /// has reported, so new totals must start above those of the removed limiters.
+    pub fn replace(&self, limiters: Vec<Arc<Limiter>>) {
+        let mut initial = self.initial.lock();
+        let previous = self.shared.current();
+        let shared: HashMap<_, _> = limiters
+            .iter()
+            .filter(|limiter| limiter.plan().scope == LimitScope::Cluster)
+            .map(|limiter| (limiter.plan().id, Arc::clone(limiter)))
+            .collect();
+        let is_retained = |limiter: &Arc<Limiter>| {
+            shared
+                .get(&limiter.plan().id)
+                .is_some_and(|successor| successor.shares_state_with(limiter))
+        };
+        for removed in previous.values().filter(|limiter| !is_retained(limiter)) {
+            initial.total_floor =
+                initial.total_floor.max(removed.highest_total().saturating_add(TOTAL_MARGIN));
+        }
+        for limiter in shared.values() {
+            let is_new = !previous
+                .get(&limiter.plan().id)
+                .is_some_and(|existing| Arc::ptr_eq(existing, limiter));
+            if is_new {
+                limiter.raise_total_floor(initial.total_floor);
+                limiter.set_wakeup(&self.wakeup);
+                let _ = limiter.exact.set(Arc::clone(&self.exact));
+                if let Some(owner_client) = self.owner_client.get() {
+                    limiter.set_owner_client(owner_client);
+                }
+                limiter.store_cluster_size(initial.cluster_size);
+            }
+        }
+        let replaced = self.all_limiters.lock().clone();
+        activate(&limiters, &replaced, &mut initial.former);
+        if let Some(delegate) = &initial.delegate {
+            limiters.iter().for_each(|limiter| limiter.start_delegating(delegate));
+        }
+        for saved in std::mem::take(&mut initial.saved) {
+            restore(&limiters, &saved);
+        }
+        let mut moved_keys = Vec::new();
+        limiters.iter().for_each(|limiter| limiter.take_over_keys(&mut moved_keys));
+        let catalog = Arc::new(build_catalog(&shared));
+        self.shared.publish(shared);
+        self.moved_keys.lock().append(&mut moved_keys);
+        *self.catalog.lock() = Some(catalog);
+        *self.all_limiters.lock() = limiters;
+        self.exact.wakeup.notify();
+    }
+
+    /// Sets the client that exact limits use to query owners. Call it before registering limiters.
+    pub fn set_owner_client(&self, owner_client: Arc<dyn OwnerClient>) {
+        let _ = self.owner_client.set(owner_client);
+    }
+
+    /// The current limiters with cluster scope.
+    pub fn limiters(&self) -> Vec<Arc<Limiter>> {
+        self.shared.current().values().cloned().collect()
+    }
+
+    /// The current limiter with this ID, of either scope.
+    #[doc(hidden)]
+    pub fn find(&self, limit: LimitId) -> Option<Arc<Limiter>> {
+        self.all_limiters.lock().iter().find(|limiter| limiter.plan().id == limit).cloned()
+    }
+
+    /// Makes all current and future limiters request their tokens from `delegate`, or with `None`,
+    /// decide locally again. Every call must pass the same delegate.
+    #[doc(hidden)]
+    pub fn set_delegate(&self, delegate: Option<Arc<dyn OwnerClient>>) {
+        let mut initial = self.initial.lock();
+        for limiter in self.all_limiters.lock().iter() {
+            match &delegate {
+                Some(delegate) => limiter.start_delegating(delegate),
+                None => limiter.stop_delegating(),
+            }
+        }
+        initial.delegate = delegate;
+    }
+
+    /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second.
+    #[doc(hidden)]
+    pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        let limiters = self.all_limiters.lock().clone();
+        limiters.iter().for_each(|limiter| limiter.save(now, Duration::ZERO, save));
+    }
+}
+
+impl UsageSource for LimiterRegistry {
+    fn drain(&self, now: Instant, include_all: bool, max: usize, out: &mut Vec<UsageReport>) {
+        let shared = self.shared.current();
+        if shared.is_empty() {
+            return;
+        }
+        self.wakeup.rearm();
+        let drain_rotation = self.drain_rotation.fetch_add(1, Ordering::Relaxed);
+        let start_len = out.len();
+        // The first pass gives each limiter an equal share, so that a flood on one cannot starve
+        // the others. The second pass fills the remaining space.
+        for share in [(max / shared.len()).max(1), max] {
+            for limiter in
+                shared.values().cycle().skip(drain_rotation % shared.len()).take(shared.len())
+            {
+                let end = (out.len() + share).min(start_len + max);
+                limiter.drain(now, include_all, end, out);
+            }
+        }
+    }
+
+    fn report(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport> {
+        self.shared.current().get(&limit)?.report(now, key)
+    }
+
+    fn on_urgent(&self, wake: Box<dyn Fn() + Send + Sync>) {
+        let wake: Arc<dyn Fn() + Send + Sync> = wake.into();
+        for wakeup in [&*self.wakeup, &self.exact.wakeup] {
+            let wake = Arc::clone(&wake);
+            wakeup.set_callback(Box::new(move || wake()));
+        }
+    }
+
+    fn take_outcomes(&self, out: &mut Vec<TokenOutcome>) {
+        self.exact.take(out);
+    }
+
+    fn admissions(&self) -> u64 {
+        self.all_limiters
+            .lock()
+            .iter()
+            .map(|limiter| limiter.counts().admitted)
+            .fold(0, u64::wrapping_add)
+    }
+
+    fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        let limiters = self.all_limiters.lock().clone();
+        limiters.iter().for_each(|limiter| limiter.save(now, MIN_REFILL_TIME, save));
+        let pending = self.initial.lock().saved.clone();
+        pending.into_iter().for_each(save);
+    }
+}
+
+impl LevelSink for LimiterRegistry {
+    fn apply_level(&self, now: Instant, limit: LimitId, key: KeyHash, update: LevelUpdate) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.apply_level(now, key, update);
+        }
+    }
+
+    fn apply_low_level(&self, now: Instant, limit: LimitId, key: KeyHash, level: f32) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.apply_low_level(now, key, level);
+        }
+    }
+
+    fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, duration: Duration) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.apply_owner_silence(now, key, duration);
+        }
+    }
+
+    fn set_cluster_size(&self, now: Instant, size: ClusterSize) {
+        // Under the lock of `replace`, so that no limiter is missed.
+        let mut initial = self.initial.lock();
+        initial.cluster_size = size;
+        for limiter in self.shared.current().values() {
+            limiter.set_cluster_size(now, size);
+        }
+    }
+
+    fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec> {
+        let shared = self.shared.current();
+        let limiter = shared.get(&limit)?;
+        Some(LimitSpec {
+            algorithm: limiter.plan().algorithm,
+            meter: limiter.meter_since(start),
+            keys: limiter.max_keys(),
+        })
+    }
+
+    fn set_has_peers(&self, has_peers: bool) {
+        self.exact.set_has_peers(has_peers);
+    }
+
+    fn catalog(&self) -> Option<Arc<LimitCatalog>> {
+        self.catalog.lock().clone()
+    }
+
+    fn reset_key(&self, now: Instant, limit: LimitId, key: KeyHash) -> Duration {
+        self.initial.lock().former.forget(key);
+        let mut period = 0;
+        for limiter in self.all_limiters.lock().iter().filter(|limiter| limiter.family() == limit) {
+            limiter.reset_key(key, now);
+            period = period.max(limiter.spec.meter.period());
+        }
+        duration(period)
+    }
+
+    fn report_full_table(&self, now: Instant, limit: LimitId) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.record_full_table(limiter.ticks(now));
+        }
+    }
+
+    fn take_moved_keys(&self) -> Vec<MovedKey> {
+        std::mem::take(&mut *self.moved_keys.lock())
+    }
+
+    fn restore_buckets(&self, saved: SavedBuckets) {
+        let mut initial = self.initial.lock();
+        match self.catalog() {
+            Some(_) => restore(&self.all_limiters.lock(), &saved),
+            None => initial.saved.push(saved),
+        }
+    }
+}
+
+/// Switches the tables from the `replaced` limiters to `limiters`. Usage that no longer fits is kept
+/// in `former`, and usage that fits again is restored from there.
+fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut FormerUsage) {
+    let by_id: HashMap<_, _> =
+        limiters.iter().map(|limiter| (limiter.plan().id, &**limiter)).collect();
+    replaced.iter().for_each(|old| old.set_aside(by_id.get(&old.plan().id).copied(), former));
+    limiters.iter().for_each(|limiter| limiter.activate());
+    let Some(now) = limiters.iter().map(|limiter| limiter.created_at()).max() else { return };
+    for (limit, key, used) in former.restore(now, |id| Some(by_id.get(&id)?.spec.meter)) {
+        by_id[&limit].raise_usage(now, key, used);
+    }
+}
+
+/// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
+/// older nodes do, or its ID before a reload. An alias never shadows a current ID.
+fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
+    let mut catalog = LimitCatalog::default();
+    for (id, limiter) in shared {
+        catalog.parents.extend(limiter.parent.map(|parent| (*id, parent)));
+        let alternate = limiter.alternate_ids();
+        catalog.positional.insert(*id, alternate.map_or(*id, |alternate| alternate.positional));
+        let aliases = alternate
+            .into_iter()
+            .flat_map(|alternate| [Some(alternate.positional), alternate.previous]);
+        let aliases = aliases.flatten().filter(|alias| !shared.contains_key(alias));
+        catalog.aliases.extend(aliases.map(|alias| (alias, *id)));
+    }
+    catalog
+}
+
+#[cfg(test)]
+mod tests;

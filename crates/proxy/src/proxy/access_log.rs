@@ -1,0 +1,209 @@
+//! The access log: one line per TCP session or HTTP request, written by one thread for all workers.
+//!
+//! ```text
+//!   workers ── push ──▶ queue (bounded) ── every few ms ──▶ writer thread ──▶ file or stdout
+//!                         │ full: dropped and counted
+//! ```
+//!
+//! Workers queue unformatted records and never wait for the disk. The cost is a short lock, and at
+//! most one wakeup per batch.
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Write};
+use std::mem;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+use super::plan::{AccessLogOutput, AccessLogPlan};
+use crate::net::line_writer::LineWriter;
+
+mod fields;
+mod file;
+mod format;
+mod record;
+
+pub(crate) use record::{Record, RequestDetails, TlsDetails};
+
+const LOG_TARGET: &str = "tidegate::proxy::access_log";
+
+/// Maximum number of queued lines.
+const MAX_QUEUED: usize = 16 * 1024;
+/// How long the writer collects records before it writes them.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// How long closing waits for the writer to flush. A pipe without a reader must not block a
+/// shutdown or a reload.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An open access log. Dropping the last reference waits up to 1 s for queued lines to be written.
+#[derive(Debug)]
+pub struct AccessLog {
+    plan: AccessLogPlan,
+    queue: Arc<LogQueue>,
+    writer: Mutex<Option<Writer>>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    thread: JoinHandle<()>,
+    /// Disconnects when the thread ends, even by a panic.
+    exited: mpsc::Receiver<Infallible>,
+}
+
+/// The queue between the workers and the writer.
+#[derive(Debug, Default)]
+struct LogQueue {
+    pending: Mutex<LogBatch>,
+    /// Notified on the first pending record, on reopen and on close.
+    wakeup: Condvar,
+    dropped: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct LogBatch {
+    records: Vec<Record>,
+    reopen: bool,
+    closing: bool,
+}
+
+impl AccessLog {
+    /// Opens the output of `plan` and starts the writer.
+    ///
+    /// # Errors
+    /// The file cannot be opened for appending, or the thread cannot be spawned.
+    pub fn open(plan: &AccessLogPlan) -> io::Result<Arc<AccessLog>> {
+        let output = open_output(&plan.output)?;
+        let queue = Arc::new(LogQueue::default());
+        let writer = Mutex::new(Some(Writer::start(&queue, plan, output)?));
+        Ok(Arc::new(AccessLog { plan: plan.clone(), queue, writer }))
+    }
+
+    /// The settings with which the log was opened.
+    pub fn plan(&self) -> &AccessLogPlan {
+        &self.plan
+    }
+
+    /// Reopens the file before the next line, for log rotation.
+    pub fn reopen(&self) {
+        self.queue.pending.lock().reopen = true;
+        self.queue.wakeup.notify_one();
+    }
+
+    /// The number of lines dropped since startup because the writer fell behind or failed.
+    pub fn dropped(&self) -> u64 {
+        self.queue.dropped.load(Relaxed)
+    }
+
+    /// Queues the line of one session or request, or drops and counts it when the queue is full.
+    pub(crate) fn push(&self, record: Record) {
+        let mut pending = self.queue.pending.lock();
+        if pending.records.len() >= MAX_QUEUED {
+            drop(pending);
+            self.queue.dropped.fetch_add(1, Relaxed);
+            return;
+        }
+        let was_empty = pending.records.is_empty();
+        pending.records.push(record);
+        drop(pending);
+        if was_empty {
+            self.queue.wakeup.notify_one();
+        }
+    }
+}
+
+impl Drop for AccessLog {
+    fn drop(&mut self) {
+        self.queue.pending.lock().closing = true;
+        self.queue.wakeup.notify_one();
+        let Some(writer) = self.writer.lock().take() else { return };
+        if writer.exited.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::error!(target: LOG_TARGET, "access log output is blocked; the last lines are lost");
+            return;
+        }
+        // If the writer panicked, the message is already on stderr.
+        let _ = writer.thread.join();
+    }
+}
+
+impl Writer {
+    /// Spawns the thread that writes the records in `queue` to `output`.
+    fn start(queue: &Arc<LogQueue>, plan: &AccessLogPlan, output: File) -> io::Result<Writer> {
+        let (alive, exited) = mpsc::channel();
+        let (queue, plan) = (Arc::clone(queue), plan.clone());
+        let thread = thread::Builder::new().name("access-log".to_owned()).spawn(move || {
+            let _alive = alive;
+            run_writer(&queue, &plan, output);
+        })?;
+        Ok(Writer { thread, exited })
+    }
+}
+
+/// The writer thread's loop: formats and writes each batch of records until the log is closed. A
+/// failed write drops the batch, and only the first failure in a row is logged.
+fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
+    let mut output = LineWriter::new(output);
+    let mut batch = Vec::new();
+    let mut buffer = Vec::new();
+    let mut is_failing = false;
+    loop {
+        let (reopen, closing) = queue.next_batch(&mut batch);
+        if reopen {
+            match open_output(&plan.output) {
+                Ok(file) => output = LineWriter::new(file),
+                Err(error) => {
+                    tracing::error!(target: LOG_TARGET, %error, "cannot reopen the access log; still writing to the old file")
+                }
+            }
+        }
+        for record in &batch {
+            format::write_line(plan.format, record, &mut buffer);
+        }
+        match output.write_all(&buffer) {
+            Ok(()) => is_failing = false,
+            Err(error) => {
+                queue.dropped.fetch_add(batch.len() as u64, Relaxed);
+                if !mem::replace(&mut is_failing, true) {
+                    tracing::error!(target: LOG_TARGET, %error, "cannot write the access log; dropping lines");
+                }
+            }
+        }
+        batch.clear();
+        buffer.clear();
+        if closing {
+            return;
+        }
+    }
+}
+
+impl LogQueue {
+    /// Waits for work and fills `batch`. Returns whether to reopen first and whether to exit
+    /// afterwards.
+    fn next_batch(&self, batch: &mut Vec<Record>) -> (bool, bool) {
+        let mut pending = self.pending.lock();
+        while pending.records.is_empty() && !pending.closing && !pending.reopen {
+            self.wakeup.wait(&mut pending);
+        }
+        if !pending.closing {
+            self.wakeup.wait_for(&mut pending, BATCH_DELAY);
+        }
+        mem::swap(&mut pending.records, batch);
+        (mem::take(&mut pending.reopen), pending.closing)
+    }
+}
+
+fn open_output(output: &AccessLogOutput) -> io::Result<File> {
+    match output {
+        AccessLogOutput::Stdout => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
+        AccessLogOutput::Stderr => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),
+        AccessLogOutput::File(path) => file::open(path),
+    }
+}
+
+#[cfg(test)]
+mod tests;

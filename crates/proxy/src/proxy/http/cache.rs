@@ -1,0 +1,30 @@
+//! Serves requests from the cache, after the route's other filters have admitted them.
+//!
+//! ```text
+//!   serve ─ hit ───────────────────────────────────────────▶ deliver ─▶ client
+//!     └ resolve ─ waits for another request's fill ─────────▶   ▲
+//!          └ starts a fill (a task) ─ owner ─▶ peer_server ─ resolve …
+//!                                   └ origin ─▶ backend     ─ sink ─▶ store, waiters, leader
+//! ```
+//!
+//! A fill runs in its own task, so that it survives the request that started it, its *leader*.
+
+mod backend_head;
+mod client_request;
+mod deliver;
+mod fill;
+mod fill_request;
+mod origin;
+mod owner;
+mod peer_server;
+mod recording;
+mod refetch;
+mod release;
+mod resolve;
+mod response;
+mod send_body;
+mod serve;
+mod sink;
+
+pub(in crate::proxy) use peer_server::accept_peers;
+pub(super) use serve::serve;

@@ -1,0 +1,82 @@
+//! Derives the cache key and the fetch from a client's request.
+
+use std::sync::Arc;
+
+use crate::cache::{CacheKey, KeyPrefix, resource_url};
+use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
+use crate::net::HeaderVersion;
+use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::{Route, RouteCache};
+
+use super::backend_head::BackendHead;
+use super::fill_request::{ClientConnection, FillRequest};
+
+/// The key has every part of the request from which a backend can derive the URL, exactly as it was
+/// sent. Two spellings that a backend treats differently therefore never share a response.
+pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) -> CacheKey {
+    let (head, origin) = (&request.head, request.origin());
+    let url = resource_url(request.public_host(), head.path(), head.query());
+    // The URL already has a path that is in normal form.
+    let is_normal = url.strip_prefix(head.path()).is_some_and(|rest| rest.starts_with([' ', '?']));
+    let mut digits = itoa::Buffer::new();
+    let prefix = KeyPrefix {
+        route_digest: cache.digest,
+        scheme: origin.scheme.as_str(),
+        host: request.host(),
+        forwarded_host: origin.host.unwrap_or_default(),
+        raw_path: if is_normal { "" } else { head.path() },
+        port: if route.options.disclosure.forwarded_port { digits.format(origin.port) } else { "" },
+    };
+    let mut context = prefix.encode();
+    if let Some(query) = head.query().filter(|query| !query.is_ascii()) {
+        context.extend([b"raw-query:", query.as_bytes(), b"\n"].concat());
+    }
+    write_url_headers(&mut context, head.fields(), &origin);
+    CacheKey { url, context }
+}
+
+pub(super) fn requester(route: &Route, cache: &RouteCache, headers: &RequestHeaders) -> Requester {
+    let audience = match headers.has_authorization {
+        _ if cache.identifies_clients => Audience::Identified,
+        true if !route.request_edits.edits.replaces("Authorization") => Audience::Credentials,
+        _ => Audience::Anonymous,
+    };
+    Requester { audience, no_store: headers.directives.no_store }
+}
+
+pub(super) fn backend_head(cx: &RequestContext<'_>, route: &Route) -> BackendHead {
+    let mut head = BackendHead::default();
+    cx.request.write_backend_head(&mut head, route, cx.info.identity(), route.keeps_connections);
+    head
+}
+
+/// Copies everything that a fetch needs from the request and its connection.
+pub(super) fn fill_request(
+    cx: &RequestContext<'_>,
+    (route, cache): (&Arc<Route>, &RouteCache),
+    key: CacheKey,
+    requester: Requester,
+    head: BackendHead,
+) -> Arc<FillRequest> {
+    let request = &*cx.request;
+    let connection = ClientConnection {
+        binding: request.binding.clone(),
+        proxy_headers: [HeaderVersion::V1, HeaderVersion::V2].map(|v| cx.info.proxy_header(v)),
+        memory: cx.session.memory().clone(),
+    };
+    Arc::new(FillRequest {
+        worker: Arc::clone(&cx.session.listener.worker),
+        rule: Arc::clone(cx.rule),
+        route: Arc::clone(route),
+        store: Arc::clone(&cache.store),
+        settings: cache.settings.clone(),
+        key,
+        requester,
+        head,
+        started_at: request.started_at,
+        client: request.client,
+        client_key: request.client_key(&cx.info.private_connections),
+        connection: Some(connection),
+    })
+}

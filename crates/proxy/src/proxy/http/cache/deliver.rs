@@ -1,0 +1,225 @@
+//! Turns a response from the cache into the response for one client: applies its conditions and
+//! range, runs the route's filters, and sends the result.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use crate::base::time;
+use crate::cache::resource_url;
+use crate::http::cache::conditional::{
+    is_not_modified, is_omitted_from_not_modified, satisfies_if_range,
+};
+use crate::http::cache::range::{self, Selected};
+use crate::http::cache::request::{RequestHeaders, Requester};
+use crate::http::cache::status::CacheResult;
+use crate::http::forward::ClientFraming;
+use crate::http::message::{Field, Framing, ResponseHead};
+use crate::proxy::http::disposition::Disposition;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::fetch::FetchOutcome;
+use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::respond::{EncodedHead, encode_cached_head};
+use crate::proxy::http::response_end::{abort, finish};
+use crate::proxy::http::route::{Route, RouteCache};
+
+use super::client_request::{backend_head, cache_key, fill_request, requester};
+use super::recording::RecordingCompressor;
+use super::response::{Body, CachedResponse, Head, framing_of};
+use super::send_body::{BodySender, Sharing, Source};
+
+/// Sends `response` to the client of `cx`, and logs the request.
+pub(super) async fn deliver(
+    cx: &mut RequestContext<'_>,
+    route: &Arc<Route>,
+    cache: &RouteCache,
+    response: CachedResponse,
+    headers: &RequestHeaders,
+) -> Disposition {
+    let is_hit = response.status.result.is_hit();
+    let bandwidth = cx.bandwidth(route);
+    let mut response = Some(response);
+    let (mut sender, framing, mut result) = poll_fn(|task| match response.take() {
+        Some(response) => {
+            Poll::Ready(start(task, cx, (&**route, cache), response, headers, bandwidth.is_some()))
+        }
+        None => Poll::Pending,
+    })
+    .await;
+    if result.is_ok() && !sender.is_done(cx) {
+        let new_request = |cx: &RequestContext<'_>| {
+            let requester = Requester { no_store: true, ..requester(route, cache, headers) };
+            let key = cache_key(cx.request, route, cache);
+            fill_request(cx, (route, cache), key, requester, backend_head(cx, route))
+        };
+        // Boxed, because most bodies are sent with their head.
+        result = Box::pin(sender.send_rest(cx, bandwidth.as_deref(), new_request)).await;
+    }
+    if is_hit {
+        cache.counters.count_hit_bytes(cx.session.listener.worker.index, sender.sent_bytes());
+    }
+    match result {
+        Ok(()) => finish(cx, framing, FetchOutcome { is_request_sent: true, last_failure: None }),
+        Err(error) => abort(cx, framing, error),
+    }
+}
+
+/// Sends the head, with the start of the body unless a bandwidth limit applies.
+fn start(
+    task: &mut Context<'_>,
+    cx: &mut RequestContext<'_>,
+    (route, cache): (&Route, &RouteCache),
+    CachedResponse { head, mut body, status, interest }: CachedResponse,
+    headers: &RequestHeaders,
+    is_paced: bool,
+) -> (BodySender, ClientFraming, Result<(), ProxyError>) {
+    let now = time::now();
+    body.settle();
+    let (encoded, final_status, mut range) =
+        encode_head(cx, route, (&head, &body), headers, (status.result, now));
+    let mut sharing = match head {
+        Head::Shared(entry) => Sharing::Original(entry),
+        Head::Private { .. } => Sharing::Private,
+    };
+    let EncodedHead { head, framing, coding, mut compressor } = encoded;
+    if let (Some(coding), Body::Complete(content)) = (coding, &body) {
+        if let Some(encoder) = compressor.take() {
+            let request = &*cx.request;
+            let url =
+                resource_url(request.public_host(), request.head.path(), request.head.query());
+            compressor = Some(RecordingCompressor::wrap(
+                encoder,
+                content.record_encoding(coding, now),
+                (&cache.store, url),
+            ));
+        } else if let Some(stored) = content.encoded(coding) {
+            range = 0..stored.length();
+            sharing = Sharing::Compressed;
+            body = Body::Complete(Arc::clone(stored));
+        }
+    }
+    if cx.client.is_multiplexed()
+        && matches!(body, Body::Streaming(_))
+        && body.length() == Some(range.end)
+    {
+        // Trailers can follow a body of declared length, so it is read to its end.
+        range.end = u64::MAX;
+    }
+    cx.record.record_response_start(final_status, now, coding);
+    let source = Source::Cached { body, sharing, _interest: interest };
+    let mut sender = BodySender::new(cx, source, range, framing.framing, compressor);
+    let result = sender.start(task, cx, head, is_paced, !framing.keep_alive);
+    (sender, framing, result)
+}
+
+/// Encodes the head for this client. Returns it with its status, and the part of the body to send.
+fn encode_head(
+    cx: &RequestContext<'_>,
+    route: &Route,
+    (head, body): (&Head, &Body),
+    headers: &RequestHeaders,
+    (result, now): (CacheResult, Instant),
+) -> (EncodedHead, u16, Range<u64>) {
+    let (stored, length) = (head.stored(), body.length());
+    let Portion { status, reason, range, content_range } =
+        choose_portion(cx.request, head, length, headers);
+    let is_unchanged = status == stored.status;
+    // `Age` tells the client that the backend did not generate the response for this request.
+    let age = match head {
+        Head::Shared(entry) if result != CacheResult::Miss => {
+            Some(entry.age(now).as_secs().min(1 << 31))
+        }
+        _ => None,
+    };
+    let mut fields = Vec::with_capacity(24);
+    for mut field in stored.fields.iter() {
+        let is = |name: &str| field.name.eq_ignore_ascii_case(name);
+        let is_omitted = match status {
+            _ if is("age") => age.is_some(),
+            _ if is_unchanged => false,
+            304 => is_omitted_from_not_modified(field.name) || is("content-length"),
+            206 => is("content-range") || is("content-md5") || is("content-digest"),
+            // The other headers describe the content, and would let a downstream cache store the error.
+            _ => !is("set-cookie"),
+        };
+        if age.is_some() && is("x-request-id") {
+            // The backend has echoed the ID of the request that fetched the response.
+            field.value = cx.request.head.request_id().as_bytes();
+        }
+        fields.extend((!is_omitted).then_some(field));
+    }
+    let (mut age_digits, mut length_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let sent_length = length.map(|_| range.end - range.start).filter(|_| status != 304);
+    let added = [
+        ("Age", age.map(|age| age_digits.format(age))),
+        ("Content-Range", content_range.as_deref()),
+        ("Content-Length", sent_length.map(|length| length_digits.format(length))),
+    ];
+    fields.extend(
+        added
+            .into_iter()
+            .filter_map(|(name, value)| Some(Field { name, value: value?.as_bytes() })),
+    );
+    let framing = match head {
+        _ if cx.request.is_head || status == 304 => Framing::None,
+        Head::Private { framing, .. } if is_unchanged => *framing,
+        _ => framing_of(sent_length),
+    };
+    let content = match (head, body) {
+        (Head::Shared(_), Body::Complete(content)) => Some(&**content),
+        _ => None,
+    };
+    let head = ResponseHead { status, reason, ..stored.with_fields(&fields, framing) };
+    (encode_cached_head(cx, route, &head, content), status, range)
+}
+
+/// The part of a response that one client gets.
+struct Portion<'a> {
+    status: u16,
+    reason: &'a str,
+    /// The bytes to send. The range ends at `u64::MAX` if the length is unknown.
+    range: Range<u64>,
+    content_range: Option<String>,
+}
+
+/// Applies the conditions and the range of `request` to a response of this `length`.
+fn choose_portion<'a>(
+    request: &Request,
+    head: &'a Head,
+    length: Option<u64>,
+    headers: &RequestHeaders,
+) -> Portion<'a> {
+    let (stored, fields) = (head.stored(), || request.head.fields());
+    // A private response can differ with every request, so the headers that the fill has withheld
+    // apply only if the backend shows that it would have applied them.
+    let supports = |name: &str| match head {
+        Head::Shared(_) => true,
+        Head::Private { is_passthrough, .. } => {
+            !is_passthrough && stored.fields.get(name).is_some_and(|value| value != b"none")
+        }
+    };
+    let portion =
+        |status, reason, range, content_range| Portion { status, reason, range, content_range };
+    if headers.is_conditional && supports("etag") && is_not_modified(fields(), stored) {
+        return portion(304, "Not Modified", 0..0, None);
+    }
+    let is_ranged = headers.has_range
+        && stored.status == 200
+        && !request.is_head
+        && supports("accept-ranges")
+        && satisfies_if_range(fields(), stored);
+    let total = length.unwrap_or(u64::MAX);
+    match length.filter(|_| is_ranged).map(|length| range::select(fields(), length)) {
+        None | Some(Selected::Whole) => portion(stored.status, &stored.reason, 0..total, None),
+        Some(Selected::Part(part)) => {
+            let text = format!("bytes {}-{}/{total}", part.start, part.end - 1);
+            portion(206, "Partial Content", part, Some(text))
+        }
+        Some(Selected::Unsatisfiable) => {
+            portion(416, "Range Not Satisfiable", 0..0, Some(format!("bytes */{total}")))
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Everything that a fetch for the cache needs, independent of the client's connection.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::base::memory::MemoryAccount;
+use crate::base::{ClientAddr, time};
+use crate::cache::peer::CacheNode;
+use crate::cache::{CacheKey, KeyPrefix, RequestProfile, Store, Stored};
+use crate::http::cache::freshness::Freshness;
+use crate::http::cache::request::{Audience, Requester};
+use crate::http::cache::storable::{Exchange, Uncacheable, evaluate};
+use crate::http::cache::stored_head::StoredHead;
+use crate::http::header_list::Fields;
+use crate::http::message::ResponseHead;
+use crate::net::h2::ClientKey;
+use crate::proxy::http::filter::Filter;
+use crate::proxy::http::route::{CacheSettings, Route};
+use crate::proxy::http::sticky::Binding;
+use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::rule::Rule;
+use crate::proxy::worker_context::WorkerContext;
+
+use super::backend_head::BackendHead;
+
+/// A request that the cache could not serve immediately.
+pub(super) struct FillRequest {
+    pub(super) worker: Arc<WorkerContext>,
+    pub(super) rule: Arc<Rule>,
+    pub(super) route: Arc<Route>,
+    pub(super) store: Arc<Store>,
+    pub(super) settings: CacheSettings,
+    pub(super) key: CacheKey,
+    pub(super) requester: Requester,
+    pub(super) head: BackendHead,
+    pub(super) started_at: Instant,
+    pub(super) client: ClientAddr,
+    pub(super) client_key: ClientKey,
+    /// `None` if another node sent the request.
+    pub(super) connection: Option<ClientConnection>,
+}
+
+/// The properties of a request that came directly from a client.
+pub(super) struct ClientConnection {
+    pub(super) binding: Option<Binding>,
+    /// The version 1 and version 2 PROXY headers. They are empty if the rule sends none.
+    pub(super) proxy_headers: [Vec<u8>; 2],
+    pub(super) memory: MemoryAccount,
+}
+
+impl FillRequest {
+    /// The headers for the backend.
+    pub(super) fn fields(&self) -> Fields<'_> {
+        self.head.fields.iter()
+    }
+
+    pub(super) fn profile(&self) -> RequestProfile {
+        RequestProfile::new(self.fields(), self.settings.key_headers.as_deref().unwrap_or_default())
+    }
+
+    /// Whether the request has cookies, credentials or an API key.
+    pub(super) fn is_personal(&self) -> bool {
+        self.requester.audience == Audience::Credentials || self.profile().is_personal
+    }
+
+    /// Whether the request can be expected to get an uncacheable response.
+    pub(super) fn is_uncacheable(&self, now: Instant) -> bool {
+        self.store.is_uncacheable(&self.key, self.profile(), now)
+    }
+
+    /// The form in which the response `head` for this request is stored.
+    pub(super) fn stored_head(&self, head: &ResponseHead<'_>) -> StoredHead {
+        let mut stored = StoredHead::end_to_end(head, || time::http_date(time::unix_ms()));
+        for filter in &self.route.filters {
+            let Filter::RewriteResponses(filter) = filter else { continue };
+            let (key, _) = KeyPrefix::decode(&self.key.context).unwrap_or_default();
+            let path = match key.raw_path {
+                "" => self.key.url.split([' ', '?']).next().unwrap_or_default(),
+                path => path,
+            };
+            let hosts = ([key.forwarded_host, key.host], self.head.fields.get("host"));
+            filter.remove_backend_names(&mut stored.fields, (path, &*self.route), hosts);
+        }
+        stored
+    }
+
+    /// Decides whether the response `head` for this request may be stored.
+    pub(super) fn evaluate(&self, head: &StoredHead) -> Result<Freshness, Uncacheable> {
+        let exchange = Exchange {
+            requester: self.requester,
+            request_fields: self.fields(),
+            unix_now: time::unix_ms() / 1000,
+        };
+        evaluate(head, &exchange, &self.settings.defaults)
+    }
+
+    /// The stored response for this request, whatever its age.
+    pub(super) fn find_stored(&self, now: Instant) -> Option<Stored> {
+        let resource = self.store.get(&self.key.url)?;
+        resource.select(&self.key.context, || self.fields(), now).cloned()
+    }
+
+    /// The node that a shared fill for this request goes through, if that is not this node.
+    pub(super) fn remote_owner(&self) -> Option<CacheNode> {
+        let is_eligible = self.settings.is_cluster_wide && self.connection.is_some();
+        let cache = self.route.cache.as_ref().filter(|_| is_eligible)?;
+        let owner = *cache.node.peers.owners.load().owner_of(&self.key.url)?;
+        (!owner.is_local).then_some(owner)
+    }
+
+    /// The route's timeouts for work that starts at `started_at`.
+    pub(super) fn timeouts(&self, started_at: Instant) -> Timeouts {
+        Timeouts {
+            started_at,
+            request: self.route.options.request_timeout,
+            grpc: None,
+            first_byte: self.route.options.first_byte_timeout,
+            idle: self.rule.plan.idle_timeout,
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Continues a download with a backend request of its own, after the client has lost its shared body.
+//!
+//! The new body must start with the bytes that the client already has. A client therefore gets one
+//! complete version or an error, even from a backend that sends no validators.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+
+use crate::base::time;
+use crate::cache::{Checkpoint, Coalescing, Entry, Joined, ReadError};
+use crate::http::cache::conditional::has_strong_validator;
+use crate::http::cache::status::ForwardReason;
+use crate::http::cache::storable::Uncacheable;
+use crate::http::cache::stored_head::StoredHead;
+
+use super::fill;
+use super::fill_request::FillRequest;
+use super::response::CachedResponse;
+use super::sink::{FillPlan, LeaderEvent};
+
+/// The headers that must equal those that the client has received.
+const COMPARED_HEADERS: [&str; 4] = ["etag", "last-modified", "content-type", "content-encoding"];
+
+/// Whether a [`Refetch`] can be expected to get the same body.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RefetchMatch {
+    /// The response has a strong validator, and is not known to have changed.
+    Likely,
+    /// The response has no strong validator, so the backend may generate a new body each time.
+    Unknown,
+    /// The response was purged or replaced, or no backend has this form of it.
+    Unlikely,
+}
+
+impl RefetchMatch {
+    /// Predicts the result for `entry`, which is `None` if the body cannot be fetched again.
+    pub(super) fn predict(request: &FillRequest, entry: Option<&Entry>) -> Self {
+        let Some(entry) = entry else { return Self::Unlikely };
+        let FillRequest { store, key, .. } = request;
+        let is_strong = has_strong_validator(&entry.head);
+        let is_replaced = request.find_stored(time::now()).is_some_and(|stored| {
+            stored.entry.body_fetched_at > entry.body_fetched_at
+                && !(is_strong && has_same_headers(&stored.entry.head, &entry.head))
+        });
+        if is_replaced || store.is_purged(&key.url, entry.head.fields.iter(), entry.body_fetched_at)
+        {
+            Self::Unlikely
+        } else if is_strong {
+            Self::Likely
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+/// The rest of a body. The backend is not contacted before the first read.
+pub(super) struct Refetch {
+    state: State,
+    /// The length of the original body, if it is known.
+    length: Option<u64>,
+    /// The last bytes, which are held back until the new body has ended too.
+    last: Option<Bytes>,
+    /// The error if the download cannot continue.
+    cause: ReadError,
+}
+
+enum State {
+    Fetching(Pin<Box<dyn Future<Output = Option<CachedResponse>> + Send>>),
+    Reading(Box<CachedResponse>),
+    Failed,
+}
+
+impl Refetch {
+    /// Continues the response `entry` after `checkpoint`. `request` must have `no_store`, so that the
+    /// new body passes through at the client's pace.
+    pub(super) fn new(
+        request: Arc<FillRequest>,
+        (entry, length): (Arc<Entry>, Option<u64>),
+        checkpoint: Checkpoint,
+        cause: ReadError,
+    ) -> Self {
+        let state = State::Fetching(Box::pin(async move {
+            let response =
+                fetch(&request).await.filter(|response| is_same(response, &entry, length))?;
+            skip(&response, &checkpoint).await.then_some(response)
+        }));
+        Refetch { state, length, last: None, cause }
+    }
+
+    /// See [`StreamReader::poll_read`](crate::cache::StreamReader::poll_read).
+    pub(super) fn poll_read(
+        &mut self,
+        task: &mut Context<'_>,
+        offset: u64,
+        max: usize,
+    ) -> Poll<Result<Bytes, ReadError>> {
+        if let State::Fetching(fetch) = &mut self.state {
+            self.state = ready!(fetch.as_mut().poll(task))
+                .map(Box::new)
+                .map_or(State::Failed, State::Reading);
+        }
+        let State::Reading(response) = &self.state else { return Poll::Ready(Err(self.cause)) };
+        let Some(length) = self.length.filter(|_| response.body.length().is_none()) else {
+            return response.body.poll_read(task, offset, max);
+        };
+        if self.last.is_none() {
+            let data = ready!(response.body.poll_read(task, offset, max))?;
+            match offset + data.len() as u64 {
+                end if end == length => self.last = Some(data),
+                end if end > length || data.is_empty() => return Poll::Ready(Err(self.cause)),
+                _ => return Poll::Ready(Ok(data)),
+            }
+        }
+        let excess = ready!(response.body.poll_read(task, length, 1))?;
+        Poll::Ready(self.last.take().filter(|_| excess.is_empty()).ok_or(self.cause))
+    }
+}
+
+/// Requests the whole response from a backend, for this client alone.
+async fn fetch(request: &Arc<FillRequest>) -> Option<CachedResponse> {
+    let joined =
+        request.store.join((&request.key, &request.fields()), None, Coalescing::None, time::now());
+    let Joined::Leader(fill) = joined else { return None };
+    let plan = FillPlan {
+        stale: None,
+        is_shared: false,
+        owner: None,
+        _permit: None,
+        is_passthrough: false,
+        reason: ForwardReason::Request,
+    };
+    let mut leader = fill::start(request, fill, plan);
+    loop {
+        if let LeaderEvent::Done(result) = leader.next(request).await {
+            return result.response.ok();
+        }
+    }
+}
+
+/// Whether the head of `entry`, with a body of this `length`, also describes `response`.
+fn is_same(response: &CachedResponse, entry: &Entry, length: Option<u64>) -> bool {
+    let (new, old) = (response.head.stored(), &entry.head);
+    // Any other reason means that the body must not be sent under a head that allows sharing.
+    matches!(response.status.uncacheable, None | Some(Uncacheable::RequestNoStore))
+        && new.status == old.status
+        && response.body.length().zip(length).is_none_or(|(new, old)| new == old)
+        && has_same_headers(new, old)
+}
+
+fn has_same_headers(new: &StoredHead, old: &StoredHead) -> bool {
+    COMPARED_HEADERS.iter().all(|name| new.fields.get(name) == old.fields.get(name))
+}
+
+/// Reads the bytes that `expected` covers, and returns whether they match it.
+async fn skip(response: &CachedResponse, expected: &Checkpoint) -> bool {
+    let mut actual = Checkpoint::default();
+    while actual.length() < expected.length() {
+        let max = usize::try_from(expected.length() - actual.length()).unwrap_or(usize::MAX);
+        match poll_fn(|task| response.body.poll_read(task, actual.length(), max)).await {
+            Ok(data) if !data.is_empty() => actual.append(&data),
+            _ => return false,
+        }
+    }
+    actual == *expected
+}

@@ -1,0 +1,87 @@
+//! Access checks that routing does not cover.
+//!
+//! A connection can outlast the settings under which it was accepted, so the checks of its
+//! addresses are repeated for every request. Authorization by client certificate normally happens
+//! when a backend is selected, so routes without a backend are checked here.
+
+use std::net::IpAddr;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::proxy::outcome::Reason;
+use crate::proxy::rule::{Rule, Snapshot};
+use crate::proxy::worker_context::WorkerContext;
+
+use super::client_info::ClientInfo;
+use super::error::ProxyError;
+use super::reload::RevocationReason;
+use super::request::Request;
+
+/// Rejects the request with a 403 if `rule` no longer admits the connection, or does not
+/// authorize the client for a redirect or fixed response.
+pub(super) fn enforce(
+    request: &mut Request,
+    info: &ClientInfo,
+    rule: &Rule,
+    snapshot: &Snapshot,
+    worker: &WorkerContext,
+) {
+    if worker.has_outdated_rules.load(Relaxed) {
+        request.rejection = Some(RevocationReason::Stale.error());
+        return;
+    }
+    let result =
+        check_addresses(request, info.connection.peer, info.proxy.sender(), rule, snapshot)
+            .and_then(|()| check_local_response(request, info, rule));
+    if let Err(reason) = result {
+        request.rejection = Some(ProxyError::client(403, reason));
+    }
+}
+
+/// Checks the client and any proxies in front of it against bans and access lists.
+fn check_addresses(
+    request: &Request,
+    peer: IpAddr,
+    proxy_sender: Option<IpAddr>,
+    rule: &Rule,
+    snapshot: &Snapshot,
+) -> Result<(), Reason> {
+    let client = request.client.ip();
+    let forwarder = (peer != client).then_some(peer);
+    // A proxy need not be on the allow list, but it must not be banned or denied.
+    for proxy in proxy_sender.into_iter().chain(forwarder) {
+        if snapshot.bans.load().refuses(proxy) {
+            return Err(Reason::Banned);
+        }
+        if rule.access.denies(proxy) {
+            return Err(Reason::AccessDenied);
+        }
+    }
+    if let (Some(proxy_sender), Some(trusted)) = (proxy_sender, &rule.plan.proxy_from)
+        && !trusted.iter().any(|network| network.contains(&proxy_sender))
+    {
+        return Err(Reason::ProxyUntrusted);
+    }
+    // CAs validate from unpublished addresses.
+    if rule.access.allows(client) || request.acme_response.is_some() {
+        return Ok(());
+    }
+    // The client of a request that could not be parsed is unknown if a proxy sent it.
+    let is_trusted_proxy = || rule.http.as_ref().is_some_and(|http| http.is_trusted_proxy(client));
+    match request.rejection {
+        // Bans of the client are checked while the request is read, and take precedence.
+        Some(ProxyError { status: 403, .. }) => Ok(()),
+        Some(_) if request.route.is_none() && is_trusted_proxy() => Ok(()),
+        _ => Err(Reason::AccessDenied),
+    }
+}
+
+/// Authorizes the client's identity for a route that redirects or has a fixed response.
+fn check_local_response(request: &Request, info: &ClientInfo, rule: &Rule) -> Result<(), Reason> {
+    let route = request.route.as_ref().filter(|route| !route.is_forwarding());
+    let Some(route) = route.filter(|_| request.rejection.is_none()) else { return Ok(()) };
+    let mut policies = rule.authorization.as_deref().into_iter().chain(&route.authorization);
+    match policies.all(|policy| policy.allows_any_backend(info.full_identity())) {
+        true => Ok(()),
+        false => Err(Reason::NotAuthorized),
+    }
+}

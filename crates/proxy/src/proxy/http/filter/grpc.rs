@@ -1,0 +1,26 @@
+//! Turns the errors of this proxy into statuses for gRPC clients.
+
+use crate::http::grpc::GrpcStatus;
+use crate::proxy::http::error::RequestReason;
+use crate::proxy::http::request::Request;
+use crate::proxy::outcome::Reason;
+
+use super::response::Response;
+
+/// If the proxy itself fails a gRPC call, replaces the HTTP error with the matching gRPC status.
+pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
+    let (Some(call), Some(error)) = (request.grpc_post(), response.error()) else { return };
+    let status = match error.status {
+        // `rate_limit.status` must not hide the cause, or make the client retry immediately.
+        _ if error.has_reason(Reason::RateLimited) => 429,
+        // The auth service redirects to a login page.
+        300..=399 => 401,
+        status => status,
+    };
+    let status = GrpcStatus::from_local_error(status, error.has_reason(Reason::ConnectTimeout));
+    let was_interrupted =
+        error.reason == RequestReason::NoResponse || error.has_reason(Reason::AnswerTruncated);
+    let status = call.reset_status().filter(|_| was_interrupted).unwrap_or(status);
+    call.set_status(status);
+    response.grpc_status = Some(status);
+}

@@ -1,0 +1,285 @@
+//! Enforces the request rate limits of a route and its rule, and reports them in `RateLimit` headers.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use crate::base::time;
+use crate::http::client::Origin;
+use crate::http::key_values::{KeyValues, cookie_values, header_values, query_values};
+use crate::http::local::{RateLimit, write_rate_limit_headers};
+use crate::http::message::RequestHead;
+use crate::proxy::admission;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::reply::Reply;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::RouteParts;
+use crate::proxy::http::rule::HttpRule;
+use crate::proxy::http_plan::HttpOptions;
+use crate::proxy::outcome::Reason;
+use crate::traffic::request_limits::{
+    LimitExceeded, OverridePlan, RemainingQuota, RequestKeys, RequestLimitPlan, RequestLimits,
+    ShadowRejections,
+};
+use crate::traffic::{Action, LimitKey, LimitSubject};
+
+use super::context::{HeadersContext, RequestContext};
+use super::response::{Response, ResponseSource};
+
+/// The rate limit settings of a rule or route that are not in its plan.
+#[derive(Clone, Debug, PartialEq)]
+pub struct QuotaSettings {
+    /// The tokens that a request takes from each limit.
+    pub cost: u32,
+    /// The overrides of each limit in the plan, in the same order.
+    pub overrides: Vec<Option<Arc<OverridePlan>>>,
+    /// The rule's shared limits that apply, as indexes.
+    pub shared_limits: Vec<usize>,
+}
+
+impl Default for QuotaSettings {
+    fn default() -> Self {
+        QuotaSettings { cost: 1, overrides: Vec::new(), shared_limits: Vec::new() }
+    }
+}
+
+/// A named limit, which counts the requests of all routes that use it together.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SharedLimit {
+    /// The limit.
+    pub plan: RequestLimitPlan,
+    /// The keys that have their own quota.
+    pub overrides: Option<Arc<OverridePlan>>,
+}
+
+pub(in crate::proxy::http) struct RateLimitFilter {
+    pub(super) limits: RequestLimits,
+    /// A limit has `key: user`, so the auth filter enforces all limits.
+    pub(super) is_enforced_by_auth: bool,
+}
+
+impl RateLimitFilter {
+    /// Returns `None` if the route has no limits.
+    pub(super) fn new(
+        options: &HttpOptions,
+        parts: &RouteParts,
+        quotas: &QuotaSettings,
+    ) -> Option<Self> {
+        let limits = RequestLimits::new(parts.limits.iter().cloned()).with_cost(quotas.cost);
+        let is_enforced_by_auth = options.auth.is_some() && limits.has_user_limit();
+        (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
+    }
+
+    /// Computes the request's key for each rate limit, from its address, identity, headers or query.
+    ///
+    /// # Errors
+    /// A key has conflicting values, so the backend might read another one than the limit counts.
+    pub(super) fn on_headers(
+        &self,
+        cx: &HeadersContext<'_>,
+        request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        let client = LimitSubject { address: cx.origin.client, identity: cx.identity };
+        let [is_ambiguous, has_second_keys] = [false; 2].map(Cell::new);
+        let doubts = [false; 3].map(Cell::new);
+        let [may_be_absent, has_two_cookies, has_two_parameters] = &doubts;
+        let keys = self.limits.keys(client, |name| {
+            let values = key_values(cx.http, cx.origin, cx.head, name);
+            let finding = match values {
+                KeyValues::Absent | KeyValues::One(_) => return select(values, 0),
+                KeyValues::Ambiguous => &is_ambiguous,
+                KeyValues::Two([_, []]) => may_be_absent,
+                KeyValues::Two(_) if name.starts_with("cookie:") => has_two_cookies,
+                KeyValues::Two(_) => has_two_parameters,
+            };
+            has_second_keys.set(true);
+            if self.limits.enforced_names(client.address).any(|enforced| enforced == name) {
+                finding.set(true);
+            }
+            select(values, 0)
+        });
+        // Two kinds of doubt have four combinations, of which only two would be counted.
+        if is_ambiguous.get() || doubts.iter().filter(|doubt| doubt.get()).count() > 1 {
+            return Err(ProxyError::client(400, RequestReason::AmbiguousKey));
+        }
+        request.limit_keys = Some(keys);
+        request.has_second_limit_keys = has_second_keys.get();
+        Ok(())
+    }
+
+    /// Admits or rejects the request. Redirects and fixed responses count toward the limits too.
+    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        match self.second_keys(cx) {
+            None => self.admit(cx).await,
+            Some(second) => Box::pin(self.admit_both(cx, second)).await,
+        }
+    }
+
+    async fn admit(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        let Some(keys) = cx.request.limit_keys.as_ref().filter(|_| !self.is_enforced_by_auth)
+        else {
+            return Ok(());
+        };
+        match admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await {
+            Ok(shadow_rejections) if shadow_rejections.is_empty() => Ok(()),
+            Ok(shadow_rejections) => {
+                shadow_rejections.limits().for_each(|limit| self.record_rejection(cx, limit));
+                self.log_shadow_rejections(cx, shadow_rejections);
+                Ok(())
+            }
+            Err(None) => Err(ProxyError::CLIENT_GONE.into()),
+            Err(Some(exceeded)) => {
+                self.record_rejection(cx, exceeded.limit);
+                Err(self.reject(exceeded))
+            }
+        }
+    }
+
+    /// Counts both readings of a key, because the backend may read either. Tokens cannot be returned,
+    /// so a value that is known to be exhausted goes first.
+    async fn admit_both(
+        &self,
+        cx: &mut RequestContext<'_>,
+        second: RequestKeys,
+    ) -> Result<(), Reply> {
+        if cx.request.limit_keys.as_ref().is_some_and(|keys| self.is_exhausted(keys)) {
+            self.admit(cx).await?;
+            self.admit_second(cx, second).await
+        } else {
+            self.admit_second(cx, second).await?;
+            self.admit(cx).await
+        }
+    }
+
+    fn is_exhausted(&self, keys: &RequestKeys) -> bool {
+        self.limits.quotas(keys, time::now()).any(|quota| {
+            quota.remaining < u64::from(self.limits.cost())
+                && !self.limits.get(quota.limit).plan().limit.shadow
+        })
+    }
+
+    async fn admit_second(
+        &self,
+        cx: &mut RequestContext<'_>,
+        keys: RequestKeys,
+    ) -> Result<(), Reply> {
+        match admission::admit_request(&self.limits, &keys, Some(cx.client.watch())).await {
+            Ok(_) => Ok(()),
+            Err(None) => Err(ProxyError::CLIENT_GONE.into()),
+            Err(Some(exceeded)) => {
+                cx.request.limit_keys = Some(keys);
+                self.record_rejection(cx, exceeded.limit);
+                Err(self.reject(exceeded))
+            }
+        }
+    }
+
+    fn second_keys(&self, cx: &RequestContext<'_>) -> Option<RequestKeys> {
+        if !cx.request.has_second_limit_keys {
+            return None;
+        }
+        let origin = cx.request.origin();
+        let client = LimitSubject { address: origin.client, identity: cx.info.identity() };
+        let keys = cx.request.head.with_head(|head| {
+            self.limits.keys(client, |name| select(key_values(cx.http, &origin, head, name), 1))
+        });
+        keys.difference(cx.request.limit_keys.as_ref()?)
+    }
+
+    /// Reports the remaining quotas in `RateLimit` headers: all limits if the request was rate
+    /// limited, and otherwise only those with `advertise_quota`. Redirects and denials by the auth
+    /// service get none.
+    pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
+        let rejection = response.error().filter(|error| error.has_reason(Reason::RateLimited));
+        let keys = request.limit_keys.as_ref();
+        let Some(keys) = keys.filter(|_| rejection.is_some() || self.limits.any_advertised())
+        else {
+            return;
+        };
+        let quotas = self.limits.quotas(keys, time::now()).filter_map(|quota| {
+            let RemainingQuota { limit, quota, window, remaining, mut reset } = quota;
+            // A bucket has its next token long before it is full, and that is when to retry.
+            if let (0, Some(seconds)) = (remaining, rejection.and_then(|error| error.retry_after)) {
+                reset = reset.min(seconds.max(1).into());
+            }
+            let limit = self.limits.get(limit);
+            let reported = RateLimit { name: limit.name(), quota, window, remaining, reset };
+            (rejection.is_some() || limit.plan().advertise_quota).then_some(reported)
+        });
+        match response.source {
+            ResponseSource::Backend(_) => {
+                write_rate_limit_headers(&mut response.added_headers, &Vec::from_iter(quotas))
+            }
+            ResponseSource::Local(Reply::Redirect { .. } | Reply::Relayed(_)) => {}
+            ResponseSource::Local(Reply::Error(error))
+                if error.reason == RequestReason::AuthDenied => {}
+            ResponseSource::Local(_) => response.limits = quotas.collect(),
+        }
+    }
+
+    /// The reply to a request that exceeded a limit.
+    pub(super) fn reject(&self, exceeded: LimitExceeded) -> Reply {
+        let plan = self.limits.get(exceeded.limit).plan();
+        if plan.limit.action == Action::Drop {
+            return ProxyError::DROPPED.into();
+        }
+        let seconds = u32::try_from(exceeded.retry_after_seconds()).unwrap_or(u32::MAX);
+        let error = ProxyError::client(plan.status, Reason::RateLimited).with_retry_after(seconds);
+        let is_rule_wide = plan.limit.key == LimitKey::Rule && plan.value_name().is_none();
+        ProxyError { is_rule_wide, ..error }.into()
+    }
+
+    /// Names the shadow limits that would have rejected the request in its access log entry.
+    pub(super) fn log_shadow_rejections(
+        &self,
+        cx: &mut RequestContext<'_>,
+        limits: ShadowRejections,
+    ) {
+        cx.record.set_shadow_limits(limits.limits().map(|index| self.limits.get(index).name()));
+    }
+
+    /// Records that the limit at `index` rejected the request, or would have in shadow mode.
+    pub(super) fn record_rejection(&self, cx: &RequestContext<'_>, index: usize) {
+        let request = &*cx.request;
+        let Some(keys) = &request.limit_keys else { return };
+        let client = LimitSubject { address: request.client.ip(), identity: cx.info.identity() };
+        // A header that is withheld from the backend is not shown to operators either.
+        let is_visible = |name: &str| {
+            request.route.as_ref().is_some_and(|route| !route.request_edits.edits.replaces(name))
+        };
+        let origin = request.origin();
+        request.head.with_head(|head| {
+            let header = |name: &str| {
+                select(key_values(cx.http, &origin, head, name), 0).filter(|_| is_visible(name))
+            };
+            self.limits.record_rejection(index, keys, client, header, time::now());
+        });
+    }
+}
+
+/// The values for `name`, which is `cookie:NAME`, `query:NAME` or the name of a header. A header
+/// that only trusted proxies may send is absent if the client could have forged it.
+fn key_values<'h>(
+    rule: &HttpRule,
+    origin: &Origin<'_>,
+    head: &RequestHead<'h>,
+    name: &str,
+) -> KeyValues<'h> {
+    if let Some(name) = name.strip_prefix("cookie:") {
+        cookie_values(head.fields, name)
+    } else if let Some(name) = name.strip_prefix("query:") {
+        query_values(head.query.unwrap_or_default(), name)
+    } else if rule.identity_headers.is_valid_limit_key(name, origin) {
+        header_values(head.fields, name)
+    } else {
+        KeyValues::Absent
+    }
+}
+
+/// The value to count. `index` chooses between two readings.
+fn select(values: KeyValues<'_>, index: usize) -> Option<&[u8]> {
+    match values {
+        KeyValues::One(value) => Some(value),
+        KeyValues::Two(values) => Some(values[index]),
+        KeyValues::Absent | KeyValues::Ambiguous => None,
+    }
+}

@@ -1,0 +1,122 @@
+//! Relays the data that follows the head of a response: the rest of both bodies, or a tunnel.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+
+use crate::net::h2::{ClientStream, ServerStream};
+use crate::net::{self, ByteCounter as _, RelayEnd, RelayOptions, Side};
+use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::body_watch::BodyWatch;
+use crate::proxy::http::disposition::Disposition;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::fetch::Attempt;
+use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::respond::Download;
+use crate::proxy::http::stream::{BodyError, Pump};
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::{Outcome, Reason};
+
+/// Streams both bodies until the response has ended.
+///
+/// # Errors
+/// The response is incomplete. Its status was already sent, so the error's status is not used.
+pub(super) async fn stream_bodies(
+    cx: &mut RequestContext<'_>,
+    attempt: &mut Attempt<'_>,
+    download: &mut Download,
+) -> Result<(), ProxyError> {
+    let (mut watch, mut pump) = (BodyWatch::new(cx.timeouts()), Pump::new(attempt.pacers()));
+    poll_fn(|task| {
+        if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
+            return Poll::Ready(Err(reason.into()));
+        }
+        cx.record.report(Activity::Relaying, |_| ());
+        let mut has_uploaded = false;
+        if let Some(body) = &mut cx.request.body {
+            let uploaded = attempt.upload.poll(task, cx.client, attempt.backend, body);
+            cx.record.moved(attempt.upload.take_progress(body), 0);
+            match uploaded {
+                Ok(is_active) => has_uploaded = is_active,
+                // A gRPC backend might wait for the rest of the request forever.
+                Err(error) if cx.request.grpc.is_some() => return Poll::Ready(Err(error.into())),
+                Err(_) if cx.client.is_socket_closed() => {
+                    return Poll::Ready(Err(ProxyError::CLIENT_GONE));
+                }
+                // The response is already on its way, so the request's error no longer matters.
+                Err(_) => {}
+            }
+            // The client may not read the response before it has sent its whole request.
+            let is_abandoned = !attempt.upload.is_pending() && !attempt.upload.is_complete();
+            if is_abandoned && let Some(stream) = cx.client.downcast_mut::<ServerStream>() {
+                stream.discard_body(task);
+            }
+        }
+        let (source, destination) = (&mut *attempt.backend, &mut *cx.client);
+        if cx.session.listener.worker.memory.is_under_pressure()
+            && let Some(stream) = source.downcast_mut::<ClientStream>()
+        {
+            stream.limit_window();
+        }
+        let polled =
+            pump.poll(task, (source, &mut download.reader), (destination, &mut download.writer));
+        download.record(&cx.record, cx.request);
+        if let (Poll::Ready(Err(BodyError::Read)), Some(call)) = (polled, &cx.request.grpc) {
+            call.record_reset(source, cx.request.started_at);
+            if let Some(status) = call.reset_status() {
+                call.set_status(status);
+            }
+        }
+        if polled.is_ready() {
+            return polled.map_err(|error| match error {
+                BodyError::Write => ProxyError::CLIENT_GONE,
+                _ => ProxyError::upstream(502, Reason::AnswerTruncated),
+            });
+        }
+        let is_active = pump.take_active() || has_uploaded;
+        watch.poll(task, cx, is_active, attempt.upload.is_complete()).map(Err)
+    })
+    .await
+}
+
+/// Relays bytes in both directions after a protocol switch, and records how that ended.
+pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_>) -> Disposition {
+    let (rule, lease, bandwidth) = (cx.rule, attempt.lease, attempt.bandwidth);
+    let [rule_upload, route_upload] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
+    let [rule_download, route_download] = bandwidth.map_or([None; 2], ClientBandwidth::download);
+    let options = RelayOptions {
+        idle_timeout: rule.plan.idle_timeout,
+        keepalive: Some(&rule.pool.plan().tcp.keepalive),
+        upload: [rule_upload, lease.upload()],
+        download: [rule_download, lease.download()],
+        one_task: true,
+    };
+    let route_pacers = [route_upload, route_download];
+    let (client, backend) = (&mut *cx.client, &mut *attempt.backend);
+    let mut abandoned = client.downcast_mut::<ServerStream>().map(|stream| stream.abandoned());
+    let end = {
+        let mut relay = pin!(net::relay_paced(client, backend, options, route_pacers, &cx.record));
+        // The relay does not read a stream that has ended or whose backend is not reading, so it would
+        // miss a reset. Dropping the relay resets the backend connection.
+        let watched = poll_fn(|task| match (relay.as_mut().poll(task), &mut abandoned) {
+            (Poll::Pending, Some(abandoned)) => Pin::new(abandoned)
+                .poll(task)
+                .map(|error| RelayEnd::Failed { side: Side::Client, after_its_end: false, error }),
+            (polled, _) => polled,
+        });
+        lease.run_until_cut(attempt.started_at, pin!(watched)).await
+    };
+    let outcome = match &end {
+        Ok(end) => Outcome::from(end),
+        Err(reason) => Outcome::from(*reason),
+    };
+    cx.record.finish_with_sent_status(outcome.reason.into(), outcome.side);
+    match end {
+        Ok(RelayEnd::Done { .. }) => Disposition::Ended(outcome),
+        // The backend had finished sending, and a reset would discard the end of its data.
+        Ok(RelayEnd::Failed { side: Side::Upstream, after_its_end: true, .. }) => {
+            Disposition::CloseTruncated(outcome)
+        }
+        _ => Disposition::Reset(outcome),
+    }
+}

@@ -1,0 +1,54 @@
+//! Closes a client connection of either HTTP version without losing the end of its responses.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use crate::net::MessageStream;
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::pending_close::{MAX_RESPONSE_LINGER_BYTES, PendingClose};
+use crate::proxy::rule::Rule;
+use crate::proxy::session_record::SessionRecord;
+
+/// Applies without an `idle_timeout`, because a connection without requests must not stay open forever.
+const FALLBACK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long a client may pause before it reads the end of a finished response.
+pub(super) fn delivery_timeout(rule: &Rule) -> Duration {
+    match rule.plan.idle_timeout {
+        Duration::ZERO => FALLBACK_DELIVERY_TIMEOUT,
+        idle_timeout => idle_timeout,
+    }
+}
+
+/// Waits for a slow client to receive its responses, and returns the lingering close that follows.
+/// The session is still open during the wait, so connection limits and `shutdown_timeout` apply.
+pub(super) async fn close(
+    mut stream: MessageStream,
+    session: &SessionRecord,
+    outcome: Outcome,
+) -> Result<Outcome, PendingClose> {
+    if stream.has_backlog() {
+        let guard = ResetIfUnsent(&mut stream);
+        let timeout = delivery_timeout(&session.rule);
+        let delivery = pin!(guard.0.deliver(timeout, MAX_RESPONSE_LINGER_BYTES));
+        if !session.with_activity(Activity::Closing, delivery).await {
+            return Ok(Outcome::new(Reason::IdleTimeout, Side::Proxy));
+        }
+    }
+    match stream.into_connection() {
+        Some((socket, _)) => Err(PendingClose::after_response(socket, outcome)),
+        None => Ok(outcome),
+    }
+}
+
+/// Resets the connection on drop if the last response was not sent completely.
+struct ResetIfUnsent<'a>(&'a mut MessageStream);
+
+impl Drop for ResetIfUnsent<'_> {
+    fn drop(&mut self) {
+        if !self.0.is_flushed() {
+            self.0.reset_on_close();
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides when an HTTP/2 client connection ends: timeouts, graceful shutdown and errors.
+//!
+//! ```text
+//!   Handshake ─▶ Serving ─ idle, shutdown or rule removed ─▶ Draining ─▶ Closing ─▶ outcome
+//!       └───────────┴─ protocol error, flood or header timeout ──────────────▲
+//! ```
+
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use crate::base::timer::Timer;
+use crate::http::h2::connection::{CloseCause, Connection, Server};
+use crate::http::h2::frame::ErrorCode;
+use crate::net::h2::ServerConnection;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::graceful_close::delivery_timeout;
+use crate::proxy::http::reload::LAST_REQUEST_TIMEOUT;
+use crate::proxy::http_plan::HttpOptions;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+
+use super::Http2Client;
+
+/// The results of one turn of the connection's task.
+pub(super) struct Turn {
+    pub(super) now: Instant,
+    /// Ready if the client has closed the connection.
+    pub(super) received: Poll<io::Result<()>>,
+    /// Pending if the socket is full.
+    pub(super) sent: Poll<io::Result<()>>,
+    /// A request has ended.
+    pub(super) has_served: bool,
+    /// The node is shutting down, or the connection's rule is gone.
+    pub(super) should_close: bool,
+}
+
+/// The phase of a connection and its deadlines.
+pub(super) struct Lifecycle {
+    phase: Phase,
+    /// The end of the phase. While the connection has requests, it does not apply.
+    deadline: Instant,
+    /// When the client last made room in its socket, while the socket is full.
+    blocked_since: Option<Instant>,
+    timer: Timer,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// The client's preface has not arrived.
+    Handshake,
+    Serving,
+    /// A graceful GOAWAY was sent. The client must have seen it by `cutoff`.
+    Draining {
+        cutoff: Instant,
+    },
+    /// Only the last frames remain to be written.
+    Closing(Outcome),
+}
+
+impl Lifecycle {
+    pub(super) fn new(now: Instant, options: &HttpOptions) -> Self {
+        let deadline = now + options.header_timeout;
+        Lifecycle {
+            phase: Phase::Handshake,
+            deadline,
+            blocked_since: None,
+            timer: Timer::new(deadline),
+        }
+    }
+
+    /// Whether the client has ignored a GOAWAY for too long. It can retry on another connection.
+    pub(super) fn refuses_requests(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Draining { cutoff } if cutoff <= now)
+    }
+
+    /// Advances the phase after a turn. Ready when the connection is to be closed.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        turn: Turn,
+        connection: &mut ServerConnection,
+        client: &Http2Client<'_>,
+    ) -> Poll<Outcome> {
+        let now = turn.now;
+        let has_write_progress = connection.take_write_progress();
+        self.blocked_since = match turn.sent {
+            Poll::Pending => self.blocked_since.filter(|_| !has_write_progress).or(Some(now)),
+            Poll::Ready(_) => None,
+        };
+        if let Some(outcome) = self.advance(&turn, connection, client) {
+            return Poll::Ready(outcome);
+        }
+        let state = connection.state();
+        // The phase change has produced a GOAWAY.
+        let needs_write = self.blocked_since.is_none() && !state.output().is_empty();
+        let head_deadline =
+            state.incomplete_head_since().map(|since| since + client.http.options.header_timeout);
+        let deadlines = match self.phase {
+            Phase::Closing(_) => [Some(self.idle_deadline(client)), None, None],
+            _ => [
+                (state.is_idle() || self.is_stalled(&state)).then(|| self.idle_deadline(client)),
+                head_deadline,
+                state.next_accept(now),
+            ],
+        };
+        drop(state);
+        let is_due = deadlines.into_iter().flatten().min().is_some_and(|deadline| {
+            deadline <= now || {
+                self.timer.set(deadline);
+                self.timer.poll(cx).is_ready()
+            }
+        });
+        if is_due || needs_write {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Changes the phase as `turn` requires. Returns the outcome if the connection has ended.
+    fn advance(
+        &mut self,
+        turn: &Turn,
+        connection: &ServerConnection,
+        client: &Http2Client<'_>,
+    ) -> Option<Outcome> {
+        let (now, options, mut state) = (turn.now, &client.http.options, connection.state());
+        if state.incomplete_head_since().is_some_and(|since| since + options.header_timeout <= now)
+            && state.close_cause().is_none()
+        {
+            // No other frame can follow an incomplete header block, so the connection is lost.
+            state.abort(ErrorCode::CANCEL);
+            client.record_rejection(ProxyError::client(408, RequestReason::HeaderTimeout));
+        }
+        match (self.phase, state.close_cause()) {
+            (Phase::Closing(_), _) => {}
+            (_, Some(CloseCause::Aborted(code))) => {
+                let outcome = Outcome::new(abort_reason(code), Side::Client);
+                self.enter(Phase::Closing(outcome), now + LAST_REQUEST_TIMEOUT);
+            }
+            (Phase::Handshake, _) if state.is_established() => {
+                self.enter(Phase::Serving, now + options.header_timeout.max(options.keep_alive));
+                // Moving the old timer would wake every idle connection once more.
+                self.timer = Timer::new(self.deadline);
+            }
+            _ => {}
+        }
+        let has_failed = matches!(turn.sent, Poll::Ready(Err(_)))
+            || matches!(turn.received, Poll::Ready(Err(_)));
+        // A client that has half-closed can still read its finished responses.
+        let is_delivering = self.blocked_since.is_some() && state.is_idle();
+        if has_failed || turn.received.is_ready() && !is_delivering {
+            return Some(self.disconnect_outcome(has_failed && !state.is_idle()));
+        }
+        match self.phase {
+            Phase::Serving if turn.has_served => self.deadline = now + options.keep_alive,
+            Phase::Draining { .. } if turn.has_served => self.deadline = now + LAST_REQUEST_TIMEOUT,
+            _ => {}
+        }
+        let is_expired = self.idle_deadline(client) <= now;
+        let is_flushed = self.blocked_since.is_none() && state.output().is_empty();
+        match self.phase {
+            Phase::Handshake if is_expired => Some(Outcome::new(Reason::ClientGone, Side::Client)),
+            Phase::Closing(outcome) => (is_flushed || is_expired).then_some(outcome),
+            Phase::Serving | Phase::Draining { .. } if is_expired && self.is_stalled(&state) => {
+                Some(Outcome::new(Reason::IdleTimeout, Side::Proxy))
+            }
+            // Open streams continue, and so do requests that are already in transit.
+            Phase::Serving if turn.should_close || state.is_idle() && is_expired => {
+                state.shut_down();
+                let cutoff = now + options.header_timeout.max(LAST_REQUEST_TIMEOUT);
+                self.enter(Phase::Draining { cutoff }, now + LAST_REQUEST_TIMEOUT);
+                None
+            }
+            Phase::Draining { .. } if state.is_idle() && is_flushed => {
+                (is_expired || state.has_shut_down()).then(|| Outcome::new(Reason::Ok, Side::Proxy))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the connection only waits for the client to read its socket. Running requests have
+    /// timeouts of their own, but those that wait to be accepted do not.
+    fn is_stalled(&self, state: &Connection<Server>) -> bool {
+        self.blocked_since.is_some() && !state.has_running_requests()
+    }
+
+    fn enter(&mut self, phase: Phase, deadline: Instant) {
+        (self.phase, self.deadline) = (phase, deadline);
+    }
+
+    /// The deadline of a connection without requests. Responses that the client has not read yet are
+    /// subject to `idle_timeout` instead of the phase's deadline, as they are over HTTP/1.1.
+    fn idle_deadline(&self, client: &Http2Client<'_>) -> Instant {
+        let (Phase::Serving | Phase::Draining { .. }, Some(since)) =
+            (self.phase, self.blocked_since)
+        else {
+            return self.deadline;
+        };
+        since + delivery_timeout(&client.rule)
+    }
+
+    /// The outcome of a connection that the client has closed. `has_lost_requests` means that the
+    /// socket failed while requests were in flight.
+    fn disconnect_outcome(&self, has_lost_requests: bool) -> Outcome {
+        match self.phase {
+            Phase::Closing(outcome) => outcome,
+            Phase::Handshake => Outcome::new(Reason::ClientGone, Side::Client),
+            _ if has_lost_requests => Outcome::new(Reason::ClientGone, Side::Client),
+            Phase::Serving => Outcome::new(Reason::Ok, Side::Client),
+            Phase::Draining { .. } => Outcome::new(Reason::Ok, Side::Proxy),
+        }
+    }
+}
+
+/// The reason to log for a connection that was closed with a GOAWAY with `code`.
+fn abort_reason(code: ErrorCode) -> Reason {
+    match code {
+        ErrorCode::ENHANCE_YOUR_CALM => Reason::Http2Flood,
+        ErrorCode::CANCEL => Reason::ClientGone,
+        _ => Reason::Http2Broken,
+    }
+}

@@ -1,0 +1,195 @@
+//! A route at run time.
+
+mod cache;
+mod edits;
+mod groups;
+mod parts;
+mod protection;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::http::captures::CapturePatterns;
+use crate::http::edits::Edits;
+use crate::http::rewrite::Rewrite;
+use crate::http::template::Template;
+use crate::proxy::auth_plan::AuthMethod;
+use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
+use crate::traffic::Authorization;
+use crate::upstream::Pool;
+
+use super::filter::{Filter, FilterSettings, RuleFilters};
+use super::identity_headers::IdentityHeaders;
+use super::matches::{capture_patterns, matches_delimiter};
+use super::plan_error::HttpPlanError;
+use super::reply::FixedResponse;
+use super::sticky::StickySessions;
+pub use cache::{CacheSettings, RouteCache, RuleCache};
+pub(super) use edits::{PrefixRewrite, RouteEdits};
+pub(super) use groups::Groups;
+pub use parts::RouteParts;
+pub use protection::Protections;
+
+/// One route of an HTTP rule.
+pub struct Route {
+    /// The route's name in limits, metrics and commands. It is empty for the rule's default backends.
+    pub name: Arc<str>,
+    /// The route's pools, limits and counters.
+    pub parts: RouteParts,
+    pub(super) options: HttpOptions,
+    pub(super) action: Action,
+    pub(super) filters: Box<[Filter]>,
+    pub(super) cache: Option<RouteCache>,
+    pub(super) prefix: Option<PrefixRewrite>,
+    pub(super) rewrite: Option<Rewrite>,
+    /// Set if a template of the route uses captures.
+    pub(super) capture_patterns: Option<CapturePatterns>,
+    /// `http.request_buffer` in bytes. 0 streams every body.
+    pub(super) request_buffer: usize,
+    pub(super) request_edits: RouteEdits,
+    /// The edits for a request from a trusted proxy, which may report the client address in a header
+    /// that another route sets to `{client}`.
+    pub(super) trusted_edits: Edits,
+    pub(super) response_edits: RouteEdits,
+    /// Restricts the backends by client identity, in addition to the rule's policy.
+    pub(super) authorization: Option<Authorization>,
+    pub(super) sticky: Option<StickySessions>,
+    protections: Protections,
+    /// Whether a path pattern contains `;` or an encoded slash.
+    pub(super) matches_delimiter: bool,
+    /// Whether `request_headers` writes `Authorization`.
+    pub(super) sets_authorization: bool,
+    /// Whether backend connections serve more than one request.
+    pub(super) keeps_connections: bool,
+    /// Whether the route or one of its backends limits the upload bandwidth.
+    pub(super) paces_uploads: bool,
+}
+
+/// The action that a route applies to the requests that its filters admit.
+pub(super) enum Action {
+    Forward(Groups),
+    Redirect { to: Template, status: u16 },
+    Respond(Arc<FixedResponse>),
+}
+
+impl Route {
+    /// Builds a route that withholds the rule's `identity_headers` from its backends. A pool in
+    /// `parts` for which `plan` has no group gets weight 1.
+    pub(super) fn new(
+        plan: &RoutePlan,
+        parts: RouteParts,
+        settings: &FilterSettings,
+        rule_filters: &RuleFilters,
+        identity_headers: &IdentityHeaders,
+    ) -> Result<Route, HttpPlanError> {
+        let (options, pools) = (&plan.options, &parts.pools);
+        let action = match &plan.action {
+            RouteAction::Forward(groups) => {
+                let weights = groups.iter().map(|group| group.weight).chain(std::iter::repeat(1));
+                Action::Forward(Groups::new(weights.zip(pools.iter().cloned())))
+            }
+            RouteAction::Redirect { to, status } => {
+                Action::Redirect { to: Template::parse_redirect(to)?, status: *status }
+            }
+            RouteAction::Respond { status, body, content_type } => {
+                Action::Respond(Arc::new(FixedResponse {
+                    status: *status,
+                    content_type: content_type.clone(),
+                    body: body.clone().into_bytes(),
+                }))
+            }
+        };
+        let mut request_edits = RouteEdits::for_requests(&plan.request_headers, options)?;
+        let mut trusted_edits = Edits::clone(&request_edits.edits);
+        trusted_edits.also_remove(identity_headers.user_names().iter().map(String::as_str));
+        let reserved = identity_headers.names().iter().map(String::as_str);
+        Arc::make_mut(&mut request_edits.edits).also_remove(reserved);
+        let sticky = options.sticky.as_ref().zip(pools.first());
+        let cache = settings.cache.clone().zip(rule_filters.cache.as_ref());
+        let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
+        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        let target_group = match &action {
+            Action::Redirect { to, .. } => to.max_group(),
+            _ => settings.rewrite.as_ref().map_or(0, Rewrite::max_group),
+        };
+        let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
+        let url_settings = (&settings.conditions[..], settings.rewrite.as_ref());
+        Ok(Route {
+            cache: cache.map(|(cache, rule)| RouteCache::new(plan, url_settings, cache, rule)),
+            rewrite: settings.rewrite.clone(),
+            capture_patterns: capture_patterns(&plan.matches, max_group)?,
+            request_buffer: settings.request_buffer,
+            name: plan.name.as_str().into(),
+            options: options.clone(),
+            action,
+            filters: Filter::for_route(plan, &parts, settings, rule_filters),
+            prefix: PrefixRewrite::new(
+                plan.strip_prefix.as_deref(),
+                plan.rewrite_prefix.as_deref(),
+            ),
+            sets_authorization: request_edits.edits.writes("Authorization"),
+            request_edits,
+            trusted_edits,
+            response_edits,
+            authorization: plan.authorization.as_ref().map(Authorization::new),
+            sticky: sticky.map(|(sticky, pool)| {
+                StickySessions::new(sticky, &pool.plan().rule.0, &parts.cookie_keys)
+                    .with_session_cookie(plan, settings)
+            }),
+            protections: Protections::new(
+                plan,
+                settings,
+                parts.limits.iter().map(|limit| limit.plan()),
+                &rule_filters.inherited,
+            ),
+            matches_delimiter: matches_delimiter(&plan.matches),
+            // A connection that starts with a PROXY header is for a single client.
+            keeps_connections: options.reuse_backends
+                && pools.iter().all(|pool| pool.plan().send_proxy.is_none()),
+            paces_uploads: plan.bandwidth.client.upload.is_some()
+                || pools.iter().any(|pool| pool.plan().bandwidth.upload.is_some()),
+            parts,
+        })
+    }
+
+    /// The route's use of its rule's cache, if it has any.
+    #[doc(hidden)]
+    pub fn cache(&self) -> Option<&RouteCache> {
+        self.cache.as_ref()
+    }
+
+    /// Whether the route responds to every request with a fixed error.
+    #[doc(hidden)]
+    pub fn is_blocking(&self) -> bool {
+        self.protections.is_blocking()
+    }
+
+    pub(super) fn is_forwarding(&self) -> bool {
+        matches!(self.action, Action::Forward(_))
+    }
+
+    pub(super) fn has_forward_auth(&self) -> bool {
+        self.options.auth.as_deref().is_some_and(|auth| matches!(auth.by, AuthMethod::Forward(_)))
+    }
+
+    /// The index of `pool` among the groups, in the order of the configuration.
+    pub(super) fn group_index(&self, pool: &Pool) -> usize {
+        let name = &pool.plan().rule;
+        self.parts.pools.iter().position(|candidate| candidate.plan().rule == *name).unwrap_or(0)
+    }
+
+    /// The group that a sticky cookie for `pool` names, or `None` if the route has only one.
+    pub(super) fn sticky_group(&self, pool: &Pool) -> Option<usize> {
+        (self.parts.pools.len() > 1).then(|| self.group_index(pool))
+    }
+
+    /// Whether the route enforces something that another route of its rule may lack.
+    pub(super) fn is_protected(&self) -> bool {
+        !self.protections.is_empty()
+    }
+
+    /// Whether this route enforces something on `client` that `other` does not.
+    pub(super) fn is_stricter_than(&self, other: &Route, client: IpAddr) -> bool {
+        !std::ptr::eq(self, other) && self.protections.is_evaded(&other.protections, client)
+    }
+}

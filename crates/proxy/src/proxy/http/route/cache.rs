@@ -1,0 +1,94 @@
+//! The cache settings of a route, and its access to the rule's store.
+
+use std::sync::Arc;
+
+use crate::base::stable_hash;
+use crate::cache::{Caches, RouteCounters, Store};
+use crate::http::cache::storable::Defaults;
+use crate::http::rewrite::Rewrite;
+use crate::http::route::Condition;
+use crate::proxy::http::identity_headers::has_placeholder;
+use crate::proxy::http_plan::RoutePlan;
+
+/// The `cache:` section of a route.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CacheSettings {
+    /// The largest body that is stored, in bytes.
+    pub max_object: u64,
+    /// The durations for responses that do not state their own.
+    pub defaults: Defaults,
+    /// Whether a miss is fetched through the node that owns the URL.
+    pub is_cluster_wide: bool,
+    /// Whether a request can demand a newer response, or accept a stale one.
+    pub honors_client_directives: bool,
+    /// With `default_ttl`, the headers by which the rule's rate limits count, joined by commas.
+    pub key_headers: Option<Arc<str>>,
+}
+
+/// The cache that the routes of a rule share.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct RuleCache {
+    /// The rule's responses. The store persists across reloads.
+    pub store: Arc<Store>,
+    /// The node-wide state.
+    pub node: Arc<Caches>,
+    /// Whether the rule requests client certificates.
+    pub has_client_certificates: bool,
+}
+
+/// A route's use of its rule's cache.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct RouteCache {
+    /// The route's settings.
+    pub settings: CacheSettings,
+    /// The rule's responses.
+    pub store: Arc<Store>,
+    /// The route's counters.
+    pub counters: Arc<RouteCounters>,
+    /// A digest of the settings that decide which response a URL gets. It starts every cache key's
+    /// context, so a route loses its responses when one of these settings changes. The backends are
+    /// not among them, because scaling a service must not empty its cache.
+    pub digest: u64,
+    /// Whether the backends learn who the client is, and may tailor their responses.
+    pub identifies_clients: bool,
+    pub(in crate::proxy::http) node: Arc<Caches>,
+}
+
+impl RouteCache {
+    pub(super) fn new(
+        plan: &RoutePlan,
+        (conditions, rewrite): (&[Condition], Option<&Rewrite>),
+        settings: CacheSettings,
+        rule: &RuleCache,
+    ) -> Self {
+        let (options, edits) = (&plan.options, &plan.request_headers);
+        let names_client = |(_, value): &(String, String)| {
+            has_placeholder(value, "{client}") || has_placeholder(value, "{identity}")
+        };
+        let identifies_clients = rule.has_client_certificates
+            || options.auth.is_some()
+            || edits.set.iter().chain(&edits.add).any(names_client);
+        let relevant = (
+            (&plan.matches, &plan.strip_prefix, &plan.rewrite_prefix, edits),
+            (options.normalize_path, options.disclosure, &options.reserved_headers),
+            (identifies_clients, settings.defaults),
+        );
+        let mut relevant = format!("{relevant:?}");
+        // Other routes keep the digest that nodes without these settings compute.
+        if !conditions.is_empty() || rewrite.is_some() {
+            relevant += &format!("{:?}", (conditions, rewrite));
+        }
+        relevant += settings.key_headers.as_deref().unwrap_or_default();
+        RouteCache {
+            settings,
+            store: Arc::clone(&rule.store),
+            counters: rule.store.route_counters(&plan.name),
+            digest: stable_hash(0, relevant.as_bytes()),
+            identifies_clients,
+            node: Arc::clone(&rule.node),
+        }
+    }
+}

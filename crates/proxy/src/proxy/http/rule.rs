@@ -1,0 +1,262 @@
+//! An HTTP rule at run time: its routes and its router.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+
+use crate::cache::Store;
+use crate::http::message::RequestHead;
+use crate::http::route::{Alternatives, Router};
+use crate::http::{RequestCounts, RequestStats};
+use crate::net::tls::ManagedCertificates;
+use crate::proxy::http_plan::{
+    HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
+};
+use crate::traffic::request_limits::RequestLimit;
+
+use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
+use super::identity_headers::IdentityHeaders;
+use super::matches::{ShadowedRoute, capture_patterns, find_shadowed, match_plans};
+use super::plan_error::HttpPlanError;
+use super::route::{Route, RouteEdits, RouteParts, RuleCache};
+
+/// The name under which requests without a route are counted. No route can have it.
+const NO_ROUTE: &str = "#none";
+
+/// The running state of a rule with `protocol: http`.
+pub struct HttpRule {
+    pub(super) options: HttpOptions,
+    /// The proxies whose forwarded headers are trusted.
+    pub(super) trusted_proxies: Vec<IpNet>,
+    pub(super) router: Router,
+    pub(super) alternatives: Alternatives,
+    pub(super) identity_headers: IdentityHeaders,
+    /// Whether a route matches on a header that only trusted proxies may send.
+    pub(super) matches_trusted_header: bool,
+    /// Indexed as the router's results are.
+    pub(super) routes: Vec<Arc<Route>>,
+    /// The rule's default backends, which serve the requests that match no route.
+    pub(super) fallback: Option<Arc<Route>>,
+    /// The edits for responses to requests without a route.
+    pub(super) response_edits: RouteEdits,
+    pub(super) filters: RuleFilters,
+    /// The query parameters by which any limit counts. The access log masks their values.
+    pub(super) key_parameters: Vec<Box<str>>,
+    filter_settings: RuleFilterSettings,
+    sends_proxy_header: bool,
+    /// The source of http-01 responses.
+    managed: Option<Arc<ManagedCertificates>>,
+    /// The counters for requests without a route. They persist across reloads.
+    pub unrouted: Arc<RequestStats>,
+}
+
+impl HttpRule {
+    /// Builds the routes of `plan`, each from its element of `parts`. `default_parts` holds the rule's
+    /// default backends, if it has any.
+    ///
+    /// # Errors
+    /// The plan has an invalid pattern, template or header edit.
+    pub fn new(
+        plan: &HttpPlan,
+        default_parts: Option<RouteParts>,
+        parts: Vec<RouteParts>,
+    ) -> Result<HttpRule, HttpPlanError> {
+        HttpRule::with_filter_settings(
+            plan,
+            default_parts,
+            parts,
+            &RuleFilterSettings::default(),
+            None,
+        )
+    }
+
+    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for, and the rule's cache.
+    ///
+    /// # Errors
+    /// The plan has an invalid pattern, template or header edit.
+    #[doc(hidden)]
+    pub fn with_filter_settings(
+        plan: &HttpPlan,
+        default_parts: Option<RouteParts>,
+        parts: Vec<RouteParts>,
+        settings: &RuleFilterSettings,
+        cache: Option<RuleCache>,
+    ) -> Result<HttpRule, HttpPlanError> {
+        let mut matches = Vec::with_capacity(plan.routes.len());
+        for (index, route) in plan.routes.iter().enumerate() {
+            let plans = match_plans(&route.matches, &settings.route(index).conditions)?;
+            matches.extend(plans.into_iter().map(|plan| (index, plan)));
+        }
+        let router = Router::from_indexed(matches.iter().cloned())?;
+        let mut identity_headers = IdentityHeaders::from_plan(plan);
+        if settings.rule.forwards_client_cert {
+            identity_headers.reserve_client_cert();
+        }
+        let matches_trusted_header = settings
+            .matched_headers(plan)
+            .any(|name| identity_headers.requires_trusted_proxy(name));
+        let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
+        let key_parameters: HashSet<Box<str>> =
+            limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
+        let sends_proxy_header = parts
+            .iter()
+            .chain(&default_parts)
+            .flat_map(|parts| &parts.pools)
+            .any(|pool| pool.plan().send_proxy.is_some());
+        let filters = RuleFilters::new(plan, settings, cache);
+        let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
+            Route::new(plan, parts, settings, &filters, &identity_headers).map(Arc::new)
+        };
+        let routes = plan.routes.iter().zip(parts).enumerate();
+        let routes =
+            routes.map(|(index, (route, parts))| build(route, parts, settings.route(index)));
+        let routes = routes.collect::<Result<Vec<_>, _>>()?;
+        let fallback =
+            default_parts.map(|parts| build(&fallback_plan(plan), parts, &settings.rule));
+        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
+        Ok(HttpRule {
+            options: plan.options.clone(),
+            trusted_proxies: plan.trusted_proxies.clone(),
+            router,
+            alternatives: Alternatives::new(
+                &matches,
+                routes.iter().any(|route| route.is_protected()),
+            ),
+            identity_headers,
+            matches_trusted_header,
+            routes,
+            fallback: fallback.transpose()?,
+            response_edits,
+            filters,
+            key_parameters: key_parameters.into_iter().collect(),
+            filter_settings: settings.clone(),
+            sends_proxy_header,
+            managed: None,
+            unrouted: Arc::default(),
+        })
+    }
+
+    /// Makes the rule respond to the http-01 challenges of `managed`.
+    #[cfg(feature = "node")]
+    #[doc(hidden)]
+    pub fn with_managed(self, managed: Arc<ManagedCertificates>) -> HttpRule {
+        HttpRule { managed: Some(managed), ..self }
+    }
+
+    pub(in crate::proxy) fn managed(&self) -> Option<&ManagedCertificates> {
+        self.managed.as_deref()
+    }
+
+    /// The settings that the rule was built with, in addition to its plan.
+    #[doc(hidden)]
+    pub fn filter_settings(&self) -> &RuleFilterSettings {
+        &self.filter_settings
+    }
+
+    /// The rule's cache, if any route uses it.
+    #[doc(hidden)]
+    pub fn cache_store(&self) -> Option<&Arc<Store>> {
+        self.filters.cache.as_ref().map(|cache| &cache.store)
+    }
+
+    /// The route that serves a request with this `head`, whose path is normalized.
+    #[doc(hidden)]
+    pub fn route_for(&self, head: &RequestHead<'_>) -> Option<&Arc<Route>> {
+        let index = self.router.find(head, head.path);
+        index.map(|index| &self.routes[index]).or(self.fallback.as_ref())
+    }
+
+    /// Validates `route`.
+    ///
+    /// # Errors
+    /// The route has an invalid pattern, template or header edit.
+    pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
+        match_plans(&route.matches, &[])?;
+        let (parts, settings) = (RouteParts::default(), FilterSettings::default());
+        Route::new(route, parts, &settings, &RuleFilters::default(), &IdentityHeaders::default())
+            .map(drop)
+    }
+
+    /// Validates `edits`.
+    ///
+    /// # Errors
+    /// A header cannot be edited, or a value is invalid.
+    pub fn validate_edits(edits: &HeaderEdits) -> Result<(), HttpPlanError> {
+        RouteEdits::new(edits).map(drop)
+    }
+
+    /// The routes, or parts of routes, that are unreachable because another route shadows them.
+    pub fn shadowed_routes(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
+        find_shadowed(matches, &[])
+    }
+
+    /// The rate limits of all routes, each once, although the rule's limits apply to every route.
+    pub fn limits(&self) -> impl Iterator<Item = &Arc<RequestLimit>> {
+        let mut seen = HashSet::new();
+        let all_limits = self.routes().flat_map(|route| &route.parts.limits);
+        all_limits.filter(move |limit| seen.insert(Arc::as_ptr(limit)))
+    }
+
+    /// The counts of all routes by name, followed by `#none` if any request had no route.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, RequestCounts)> {
+        let unrouted = Some((NO_ROUTE, self.unrouted.counts()));
+        let routes = self.routes().map(|route| (&*route.name, route.parts.stats.counts()));
+        routes.chain(unrouted.filter(|(_, counts)| counts.requests() > 0))
+    }
+
+    /// The name for requests without a route, unless [`HttpRule::counts`] already includes it.
+    pub(in crate::proxy) fn unused_route_name(&self) -> Option<&'static str> {
+        (self.unrouted.counts().requests() == 0).then_some(NO_ROUTE)
+    }
+
+    /// All routes, with the rule's default backends last.
+    pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.routes.iter().chain(&self.fallback)
+    }
+
+    /// Whether `peer` is a trusted proxy.
+    pub(in crate::proxy) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
+        let peer = peer.to_canonical();
+        self.trusted_proxies.iter().any(|network| network.contains(&peer))
+    }
+
+    /// Whether any backend receives a PROXY header.
+    pub(in crate::proxy) fn sends_proxy_header(&self) -> bool {
+        self.sends_proxy_header
+    }
+
+    pub(super) fn route(&self, name: &str) -> Option<&Arc<Route>> {
+        self.routes().find(|route| *route.name == *name)
+    }
+}
+
+impl fmt::Debug for HttpRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.routes().map(|route| &route.name).collect();
+        f.debug_struct("HttpRule").field("routes", &names).finish_non_exhaustive()
+    }
+}
+
+/// The rule's default backends, described as a route.
+fn fallback_plan(plan: &HttpPlan) -> RoutePlan {
+    RoutePlan {
+        name: String::new(),
+        matches: RouteMatch::default(),
+        action: RouteAction::Forward(Vec::new()),
+        strip_prefix: plan.strip_prefix.clone(),
+        rewrite_prefix: plan.rewrite_prefix.clone(),
+        request_headers: plan.request_headers.clone(),
+        response_headers: plan.response_headers.clone(),
+        rate_limits: Vec::new(),
+        caps: Default::default(),
+        queue: Default::default(),
+        bandwidth: Default::default(),
+        access: Default::default(),
+        authorization: None,
+        options: plan.options.clone(),
+    }
+}

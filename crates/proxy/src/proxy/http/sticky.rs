@@ -1,0 +1,348 @@
+//! Reads and sets the binding between a client and its backend.
+//!
+//! A route sets a cookie with its own name (`tg-` and a number derived from the route's name), and
+//! accepts any such cookie that names one of its backends. Applications on one host therefore do not
+//! overwrite each other's cookie, while routes and rules with the same backends share one.
+//!
+//! With `by: "cookie:NAME"`, that cookie accompanies the application's own: it is set when the
+//! application starts a session, and ignored without one. It is needed because the backend that
+//! creates a session is not the one that the session ID hashes to. Each application gets its own
+//! cookie, even if they share routes and backends.
+
+mod application;
+mod expiry;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::id::stable_hash;
+use crate::http::cookie::{Attributes, cookies, write_set_cookie};
+use crate::http::message::{Field, ResponseHead};
+use crate::http::sink::FieldSink;
+use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
+use crate::proxy::http::filter::FilterSettings;
+use crate::proxy::http_plan::{CookiePlan, RoutePlan, StickyPlan};
+use crate::upstream::{Lease, SelectionParams, StickyBackend};
+
+pub(super) use application::RequestUrl;
+use application::{Application, SessionChanges, SessionCookie};
+
+/// Maximum number of cookies decrypted per request. Few hosts have more applications than this.
+const MAX_COOKIES: usize = 16;
+
+/// The sticky session settings of a route.
+pub(super) struct StickySessions {
+    plan: StickyPlan,
+    keys: Arc<CookieKeys>,
+    /// The number in the name of this route's cookie.
+    scope: u32,
+    /// The application's cookie, if sessions follow it.
+    session_cookie: Option<SessionCookie>,
+}
+
+/// The hash or cookie that binds one request to a backend.
+#[derive(Clone, Debug)]
+pub(super) enum Binding {
+    /// Requests with the same hash go to the same backend.
+    Hash(u64),
+    Cookie(Box<CookieBinding>),
+}
+
+/// The client's cookie, and its next value.
+#[derive(Clone, Debug)]
+pub(super) struct CookieBinding {
+    current: Option<ParsedCookie>,
+    /// The hash of the application's cookie. It selects the backend if `current` does not.
+    session_hash: Option<u64>,
+    /// The current Unix time, in seconds.
+    now: u32,
+    /// The number in the name of the route's own cookie for this request.
+    scope: u32,
+    /// The numbers of the request's sticky cookies, if sessions follow an application's cookie.
+    received: [Option<u32>; MAX_COOKIES],
+    /// The placement of the backend that serves the request.
+    next: Option<Placement>,
+    /// Whether `current` can stand in for `next`.
+    is_unchanged: bool,
+}
+
+/// A valid cookie.
+#[derive(Clone, Copy, Debug)]
+struct ParsedCookie {
+    scope: u32,
+    placement: Placement,
+    backend: StickyBackend,
+    /// The cookie names one of the route's backends, healthy or not.
+    is_route_backend: bool,
+    /// Half of the cookie's lifetime has passed, so it must be renewed.
+    needs_renewal: bool,
+}
+
+impl StickySessions {
+    /// Creates the sticky session state of a route. The suffix of its cookie name is derived from
+    /// `pool_name`, the name of the route's first pool.
+    pub(super) fn new(
+        plan: &StickyPlan,
+        pool_name: &str,
+        keys: &Arc<CookieKeys>,
+    ) -> StickySessions {
+        StickySessions {
+            plan: plan.clone(),
+            keys: Arc::clone(keys),
+            scope: keys.scope(pool_name),
+            session_cookie: None,
+        }
+    }
+
+    /// Ties sessions to the application's cookie, if the route's `settings` name one.
+    pub(super) fn with_session_cookie(self, plan: &RoutePlan, settings: &FilterSettings) -> Self {
+        StickySessions { session_cookie: SessionCookie::new(plan, settings, &self.keys), ..self }
+    }
+
+    /// Returns the hash key or cookie that ties a request with these `fields` to a backend. `now` is
+    /// in Unix seconds, `choice` has the hash of the client's address, and `has_backend` tests whether
+    /// a backend belongs to the route.
+    pub(super) fn read_binding(
+        &self,
+        fields: &[Field<'_>],
+        url: RequestUrl<'_>,
+        choice: &SelectionParams<'_>,
+        now: u32,
+        has_backend: impl Fn(&StickyBackend) -> bool,
+    ) -> Binding {
+        match &self.plan {
+            StickyPlan::Client => Binding::Hash(choice.hash_key),
+            StickyPlan::Header(name) => {
+                let header = fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
+                let value = header.map(|field| field.value).filter(|value| !value.is_empty());
+                Binding::Hash(value.map_or(choice.hash_key, |value| stable_hash(0, value)))
+            }
+            StickyPlan::Cookie(plan) => {
+                let session_hash =
+                    self.session_cookie.as_ref().and_then(|cookie| cookie.session_hash(fields));
+                let mut received = [None; MAX_COOKIES];
+                if self.session_cookie.is_some() {
+                    let mut scopes = cookies(fields).filter_map(|(name, _)| plan.parse_scope(name));
+                    received.fill_with(|| scopes.next());
+                }
+                let scope = self.request_scope(&received, url);
+                let has_session = self.session_cookie.is_none() || session_hash.is_some();
+                let current = has_session
+                    .then(|| self.find_cookie(plan, fields, scope, now, has_backend))
+                    .flatten();
+                Binding::Cookie(Box::new(CookieBinding {
+                    current,
+                    session_hash,
+                    now,
+                    scope,
+                    received,
+                    next: None,
+                    is_unchanged: false,
+                }))
+            }
+        }
+    }
+
+    /// The number of the route's own cookie for the application that a request for `url` belongs to.
+    fn request_scope(&self, received: &[Option<u32>; MAX_COOKIES], url: RequestUrl<'_>) -> u32 {
+        let Some(session) = &self.session_cookie else { return self.scope };
+        let known = received.map(|scope| scope.map(Application::of));
+        let found = session.candidates(url).filter(|found| known.contains(&Some(*found))).last();
+        found.map_or(self.scope, |application| application.scope(self.scope))
+    }
+
+    /// Finds the newest unexpired sticky cookie that names one of the route's backends, so that all
+    /// routes with these backends agree. Failing that, it returns the cookie that this route set,
+    /// although its backend is gone. The cookies of the application in `own_scope` have precedence.
+    /// `now` is in Unix seconds.
+    fn find_cookie(
+        &self,
+        plan: &CookiePlan,
+        fields: &[Field<'_>],
+        own_scope: u32,
+        now: u32,
+        has_backend: impl Fn(&StickyBackend) -> bool,
+    ) -> Option<ParsedCookie> {
+        let ttl = ttl_seconds(plan.ttl);
+        let sticky_cookies = cookies(fields)
+            .filter_map(|(name, value)| Some((plan.parse_scope(name)?, name, value)))
+            .take(MAX_COOKIES);
+        let candidates = sticky_cookies.filter_map(|(scope, name, value)| {
+            let placement = self.keys.read(name, value)?;
+            // The cookie may come from a node whose clock is ahead.
+            let age = now.abs_diff(placement.issued_at);
+            let backend =
+                StickyBackend { address_hash: placement.address, name_hash: placement.name };
+            let is_route_backend = has_backend(&backend);
+            let needs_renewal = ttl > 0 && age >= ttl / 2;
+            let is_usable = (is_route_backend || scope == own_scope) && (ttl == 0 || age <= ttl);
+            is_usable.then_some(ParsedCookie {
+                scope,
+                placement,
+                backend,
+                is_route_backend,
+                needs_renewal,
+            })
+        });
+        candidates.max_by_key(|found| {
+            let is_same_application = self.session_cookie.is_some()
+                && Application::of(found.scope) == Application::of(own_scope);
+            (
+                is_same_application,
+                found.is_route_backend,
+                found.placement.issued_at,
+                found.placement.address,
+            )
+        })
+    }
+
+    /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
+    /// it or would be stored in it.
+    pub(super) fn hides_cookie(&self, name: &[u8], binding: &Binding) -> bool {
+        let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
+            return false;
+        };
+        let bound_scope = cookie.current.map_or(self.scope, |bound_scope| bound_scope.scope);
+        plan.parse_scope(name)
+            .is_some_and(|scope| [self.scope, cookie.scope, bound_scope].contains(&scope))
+    }
+
+    /// Sets the client's cookie if it is missing or outdated, and deletes the cookies of sessions that
+    /// end. Returns whether it added a header. `response` is the response to `url`, and `secure` says
+    /// whether the request used TLS.
+    pub(super) fn set_cookie(
+        &self,
+        out: &mut impl FieldSink,
+        binding: &Binding,
+        response: &ResponseHead<'_>,
+        url: RequestUrl<'_>,
+        secure: bool,
+        nonce: impl FnOnce() -> CookieNonce,
+    ) -> bool {
+        let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
+            return false;
+        };
+        let changes = self
+            .session_cookie
+            .as_ref()
+            .map(|session| session.changes(response.fields, url, cookie.now))
+            .unwrap_or_default();
+        let name = |scope: u32| format!("{}-{scope:08x}", plan.name);
+        let attributes = Attributes {
+            path: &plan.path,
+            domain: plan.domain.as_deref(),
+            max_age: Some(ttl_seconds(plan.ttl).into()).filter(|seconds| *seconds > 0),
+            secure: plan.secure.unwrap_or(secure),
+            same_site: plan.same_site,
+        };
+        let mut has_deleted = false;
+        for application in &changes.ended {
+            let received = cookie.received.iter().flatten();
+            for scope in received.filter(|scope| Application::of(**scope) == *application) {
+                let expired = Attributes { max_age: Some(0), ..attributes };
+                write_set_cookie(out, &name(*scope), |_| {}, &expired);
+                has_deleted = true;
+            }
+        }
+        // Do not bind a client to a backend that cannot serve it.
+        let next = cookie.next.filter(|_| !matches!(response.status, 502..=504));
+        let Some((next, scope)) = next.zip(self.scope_to_set(cookie, &changes)) else {
+            return has_deleted;
+        };
+        let name = name(scope);
+        let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
+        write_set_cookie(out, &name, value, &attributes);
+        true
+    }
+
+    /// The number of the sticky cookie that a response with these `changes` must set, if any.
+    fn scope_to_set(&self, cookie: &CookieBinding, changes: &SessionChanges) -> Option<u32> {
+        let current = cookie.current.map(|found| found.scope);
+        let scope = match changes.started {
+            Some(application) if current.map(Application::of) != Some(application) => {
+                application.scope(self.scope)
+            }
+            // The client has no session to bind.
+            None if self.session_cookie.is_some() && cookie.session_hash.is_none() => return None,
+            _ if cookie.is_unchanged => return None,
+            _ => current.unwrap_or(cookie.scope),
+        };
+        (!changes.ended.contains(&Application::of(scope))).then_some(scope)
+    }
+}
+
+impl Binding {
+    /// Makes backend selection follow the sticky session, by setting the hash key or the preferred
+    /// backend in `choice`.
+    pub(super) fn apply<'a>(&'a self, choice: SelectionParams<'a>) -> SelectionParams<'a> {
+        match self {
+            Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
+            Binding::Cookie(cookie) => SelectionParams {
+                sticky: cookie.current.as_ref().map(|found| &found.backend),
+                hash_key: cookie.session_hash.unwrap_or(choice.hash_key),
+                ..choice
+            },
+        }
+    }
+
+    /// The hash that selects the backend unless a sticky cookie does.
+    pub(super) fn hash(&self) -> Option<u64> {
+        match self {
+            Binding::Hash(hash) => Some(*hash),
+            Binding::Cookie(cookie) => cookie.session_hash,
+        }
+    }
+
+    /// The backend and the group that the client's cookie names.
+    pub(super) fn placement(&self) -> Option<(&StickyBackend, usize)> {
+        match self {
+            Binding::Hash(_) => None,
+            Binding::Cookie(cookie) => {
+                cookie.current.as_ref().map(|found| (&found.backend, found.placement.group.into()))
+            }
+        }
+    }
+
+    /// Prepares a sticky cookie for the backend of `lease`, and notes if the client's cookie already
+    /// names that backend and needs no renewal. `group` is the index of the backend's group. A route
+    /// with one group passes `None`, which preserves the group that another route stored.
+    pub(super) fn bind(&mut self, lease: &Lease, group: Option<usize>) {
+        let Binding::Cookie(cookie) = self else { return };
+        let matching_cookie = cookie.current.filter(|found| lease.is_for_backend(&found.backend));
+        let group = group.map(|group| u8::try_from(group).unwrap_or(u8::MAX));
+        let group = group.or(matching_cookie.map(|found| found.placement.group)).unwrap_or(0);
+        // The cookie of a draining backend is not renewed, but stays valid until it expires.
+        let may_renew = lease.accepts_new_clients();
+        cookie.is_unchanged = matching_cookie.is_some_and(|found| {
+            found.placement.group == group && !(found.needs_renewal && may_renew)
+        });
+        let StickyBackend { address_hash: address, name_hash: name } = match matching_cookie {
+            Some(found) if cookie.is_unchanged => found.backend,
+            _ => lease.sticky_backend(),
+        };
+        let since = matching_cookie
+            .filter(|_| !may_renew)
+            .map_or(cookie.now, |found| found.placement.issued_at);
+        cookie.next = Some(Placement { address, name, group, issued_at: since });
+    }
+}
+
+impl CookiePlan {
+    /// Parses the 8 lowercase hex digits that follow the prefix in a sticky cookie's name.
+    fn parse_scope(&self, name: &[u8]) -> Option<u32> {
+        let digits = name.strip_prefix(self.name.as_bytes())?.strip_prefix(b"-")?;
+        let is_lower_hex = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+        let digits = std::str::from_utf8(digits).ok()?;
+        let is_valid = digits.len() == 8 && digits.as_bytes().iter().all(is_lower_hex);
+        is_valid.then(|| u32::from_str_radix(digits, 16).ok())?
+    }
+}
+
+fn ttl_seconds(ttl: Duration) -> u32 {
+    // Zero means "no expiry", so a shorter lifetime is rounded up.
+    let rounded = if ttl.is_zero() { 0 } else { ttl.as_secs().max(1) };
+    u32::try_from(rounded).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests;

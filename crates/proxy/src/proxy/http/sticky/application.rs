@@ -1,0 +1,150 @@
+//! Tells apart applications whose session cookies have the same name.
+//!
+//! Browsers keep such cookies apart by their paths, and so does this module. The upper half of the
+//! number in a sticky cookie's name is a hash of the session cookie's path, and the lower half comes
+//! from the route. A request belongs to the application with the longest path that covers it.
+
+use std::sync::Arc;
+
+use super::expiry::is_expired;
+use crate::base::id::stable_hash;
+use crate::http::cookie::{attribute, cookies, set_cookies};
+use crate::http::message::Field;
+use crate::http::path::replace_prefix;
+use crate::http::reverse_prefix::ReversePrefix;
+use crate::http::sticky_cookie::CookieKeys;
+use crate::proxy::http::filter::FilterSettings;
+use crate::proxy::http_plan::{RoutePlan, StickyPlan};
+
+/// Maximum number of leading path segments that distinguish applications.
+const MAX_DEPTH: usize = 8;
+
+/// The host and path of a request, as the client sent them.
+#[derive(Clone, Copy, Default)]
+pub(in crate::proxy::http) struct RequestUrl<'a> {
+    pub(in crate::proxy::http) host: &'a str,
+    pub(in crate::proxy::http) path: &'a str,
+}
+
+/// Identifies an application in the names of sticky cookies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Application(u16);
+
+/// The application's cookie that a route's sticky sessions follow.
+pub(super) struct SessionCookie {
+    name: Arc<str>,
+    /// A hash of `name` that differs between clusters.
+    seed: u64,
+    /// The sticky cookie has a `Domain`, so it also reaches the applications of other hosts.
+    spans_hosts: bool,
+    /// The stripped prefix, and the mapping that `rewrite_responses` applies to cookie paths.
+    rewrite: Option<(String, ReversePrefix)>,
+}
+
+/// The effect of one response on the applications' session cookies.
+#[derive(Default)]
+pub(super) struct SessionChanges {
+    /// The last application whose cookie is set.
+    pub(super) started: Option<Application>,
+    /// The applications whose cookies are deleted and not replaced.
+    pub(super) ended: Vec<Application>,
+}
+
+impl Application {
+    /// The application of the sticky cookie that has the number `scope`.
+    pub(super) fn of(scope: u32) -> Self {
+        Application((scope >> 16) as u16)
+    }
+
+    /// The number of the cookie that a route sets for this application.
+    pub(super) fn scope(self, route_scope: u32) -> u32 {
+        (u32::from(self.0) << 16) | (route_scope & 0xffff)
+    }
+}
+
+impl SessionCookie {
+    /// Returns `None` unless the route's sessions follow an application's cookie.
+    pub(super) fn new(
+        plan: &RoutePlan,
+        settings: &FilterSettings,
+        keys: &CookieKeys,
+    ) -> Option<Self> {
+        let name = settings.session_cookie.clone()?;
+        let Some(StickyPlan::Cookie(cookie)) = &plan.options.sticky else { return None };
+        let public = plan.strip_prefix.as_ref().filter(|_| settings.rewrites_responses);
+        let backend = plan.rewrite_prefix.as_deref().unwrap_or_default();
+        Some(SessionCookie {
+            seed: keys.scope(&name).into(),
+            name,
+            spans_hosts: cookie.domain.is_some(),
+            rewrite: public.map(|public| (public.clone(), ReversePrefix::new(public, backend))),
+        })
+    }
+
+    /// The hash of the session ID in a request with these `fields`.
+    pub(super) fn session_hash(&self, fields: &[Field<'_>]) -> Option<u64> {
+        let (_, value) = cookies(fields)
+            .find(|(name, value)| *name == self.name.as_bytes() && !value.is_empty())?;
+        Some(stable_hash(0, value))
+    }
+
+    /// The applications that a request for `url` may belong to, with the most specific one last.
+    pub(super) fn candidates(&self, url: RequestUrl<'_>) -> impl Iterator<Item = Application> {
+        let hosts = [None].into_iter().chain(self.spans_hosts.then_some(Some(url.host)));
+        hosts.flat_map(move |host| self.along(host, url.path.as_bytes()))
+    }
+
+    /// The sessions that the response to `url` starts or ends in its `fields`. `now` is in Unix seconds.
+    pub(super) fn changes(
+        &self,
+        fields: &[Field<'_>],
+        url: RequestUrl<'_>,
+        now: u32,
+    ) -> SessionChanges {
+        let (mut live, mut ended) = (Vec::new(), Vec::new());
+        for (value, header) in set_cookies(fields, &self.name) {
+            let Some(application) = self.set_by(header, url) else { continue };
+            // A header replaces only the cookie with the same domain and path.
+            let cookie = (application, attribute(header, "domain"), attribute(header, "path"));
+            if value.is_empty() || is_expired(header, now) {
+                live.retain(|other| *other != cookie);
+                if !ended.contains(&application) {
+                    ended.push(application);
+                }
+            } else {
+                live.push(cookie);
+            }
+        }
+        ended.retain(|application| live.iter().all(|(other, ..)| other != application));
+        SessionChanges { started: live.last().map(|(application, ..)| *application), ended }
+    }
+
+    /// The application that sent the `Set-Cookie` value `cookie` in its response to `url`.
+    fn set_by(&self, cookie: &[u8], url: RequestUrl<'_>) -> Option<Application> {
+        let rewrite = self
+            .rewrite
+            .as_ref()
+            .filter(|(public, _)| replace_prefix(url.path, public, "").is_some());
+        let mapped = rewrite.and_then(|(_, reverse)| reverse.map_cookie(cookie));
+        let cookie = mapped.as_deref().unwrap_or(cookie);
+        // The default is the directory of the request (RFC 6265, section 5.1.4).
+        let directory = url.path.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let path = attribute(cookie, "path").filter(|path| path.starts_with(b"/"));
+        let host = (self.spans_hosts && attribute(cookie, "domain").is_none()).then_some(url.host);
+        self.along(host, path.unwrap_or(directory.as_bytes())).last()
+    }
+
+    /// The applications at `/` and at each further segment of `path`.
+    fn along<'a>(
+        &self,
+        host: Option<&'a str>,
+        path: &'a [u8],
+    ) -> impl Iterator<Item = Application> {
+        let root = host.unwrap_or_default().as_bytes();
+        let segments = path.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty());
+        [root].into_iter().chain(segments.take(MAX_DEPTH)).scan(self.seed, |hash, segment| {
+            *hash = stable_hash(*hash, segment);
+            Some(Application(*hash as u16))
+        })
+    }
+}

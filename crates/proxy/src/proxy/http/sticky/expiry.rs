@@ -1,0 +1,29 @@
+//! Recognizes a `Set-Cookie` header that deletes its cookie (RFC 6265, section 5.3).
+
+use crate::http::cache::date;
+use crate::http::cookie::attribute;
+
+/// Whether the cookie has expired at `now`, in Unix seconds. A valid `Max-Age` overrides `Expires`.
+pub(super) fn is_expired(set_cookie: &[u8], now: u32) -> bool {
+    let text = |name: &str| std::str::from_utf8(attribute(set_cookie, name)?).ok();
+    match text("max-age").and_then(|seconds| seconds.parse::<i64>().ok()) {
+        Some(seconds) => seconds <= 0,
+        None => text("expires").and_then(parse_date).is_some_and(|time| time <= u64::from(now)),
+    }
+}
+
+/// Parses an HTTP date, or a variant that cookies use, such as `Thu, 01-Jan-1970 00:00:01 GMT`.
+fn parse_date(text: &str) -> Option<u64> {
+    date::parse(text.as_bytes()).or_else(|| {
+        let from_day = text.trim_start_matches(|c: char| !c.is_ascii_digit());
+        let mut parts = from_day.split([' ', '-']);
+        let (day, month, year, time) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        // The weekday only selects the format.
+        let standard = if year.len() == 2 {
+            format!("Monday, {day:0>2}-{month}-{year} {time} GMT")
+        } else {
+            format!("Mon, {day:0>2} {month} {year} {time} GMT")
+        };
+        date::parse(standard.as_bytes())
+    })
+}

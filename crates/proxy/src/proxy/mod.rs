@@ -1,0 +1,68 @@
+//! The data plane: accepts, admits, connects, relays and logs connections.
+//!
+//! ```text
+//!   Workers ── one thread per core ──┐   Snapshot ── published atomically
+//!     accept loop (per listener)     │      │ by_listener
+//!       └─ serve: one connection ────┴──────▶ Rule ─ access, caps, limiter, pool
+//!            └─ SessionRecord ──▶ RuleStats, AccessLog
+//! ```
+//!
+//! `connection` runs the steps of a connection, which are implemented in `listener`, `tcp` and
+//! `http`. `balancer` offers the same to programs that accept connections themselves.
+
+pub mod access_log;
+pub mod auth_plan;
+pub mod balancer;
+mod connection;
+#[doc(hidden)]
+pub mod http;
+pub mod http_plan;
+#[cfg(feature = "node")]
+mod listed_connection;
+mod listener;
+mod live_connection;
+mod memory_control;
+mod memory_pressure;
+mod metrics;
+#[doc(hidden)]
+pub mod offenses;
+mod outcome;
+mod pending_close;
+pub mod plan;
+mod registry;
+mod renamed;
+mod retry_counts;
+mod rule;
+mod session_record;
+mod stats;
+mod survey;
+mod tcp;
+mod worker;
+mod worker_context;
+mod workers;
+
+use listener::admission;
+
+pub use crate::base::PhaseHistogram;
+pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};
+pub use access_log::AccessLog;
+pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
+pub use http::{
+    Authenticator, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts, ShadowedRoute,
+};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use listed_connection::Connection;
+pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnection, Protocol};
+#[doc(hidden)]
+pub use memory_control::{MemoryControl, MemoryHolder};
+#[doc(hidden)]
+pub use memory_pressure::MemoryPressure;
+pub use outcome::{Level, Outcome, Reason, Side};
+pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
+#[expect(deprecated, reason = "released names")]
+pub use renamed::{Hidden, HttpFault};
+pub use rule::{Rule, RuleTls, Snapshot};
+pub use stats::{Phase, RuleCounts, RuleStats};
+pub use survey::{ConnectionFilter, ConnectionOrder, MOST_ROWS, SurveyAim, Surveyed};
+pub use workers::Workers;

@@ -1,0 +1,290 @@
+//! The node's handle to its worker threads.
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::runtime;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::base::{DrainWatch, ListenAddr, View, time};
+use crate::cache::Caches;
+use crate::traffic::Bans;
+
+use super::memory_control::MemoryControl;
+use super::offenses::OffenseQueue;
+use super::rule::Snapshot;
+use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
+use super::worker::{Command, run};
+use super::worker_context::WorkerContext;
+
+/// How long a survey waits for all connections to report.
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The worker threads. Dropping them closes their connections.
+#[derive(Debug)]
+pub struct Workers(Vec<WorkerHandle>);
+
+/// The node's handle to one worker.
+#[derive(Debug)]
+struct WorkerHandle {
+    worker: Arc<WorkerContext>,
+    /// Unbounded, because only the node sends, and only a few commands per reload. `None` during
+    /// drop.
+    commands: Option<mpsc::UnboundedSender<Command>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Workers {
+    /// Starts `n` threads (at least one) that serve the rules in `snapshot`. Open connections are
+    /// cut when `drain` ends.
+    ///
+    /// # Errors
+    /// A thread or its runtime cannot be created.
+    pub fn start(n: usize, snapshot: View<Snapshot>, drain: DrainWatch) -> io::Result<Workers> {
+        (0..n.max(1))
+            .map(|index| WorkerHandle::start(index, snapshot.clone(), drain.clone()))
+            .collect::<io::Result<_>>()
+            .map(Workers)
+    }
+
+    /// The number of workers.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Gives each worker one of `sockets`, all bound to `address`, and starts accepting
+    /// immediately. Each connection looks up its rule by `address`, so publish the snapshot first.
+    pub fn listen(&self, address: ListenAddr, sockets: Vec<TcpListener>) {
+        for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
+            handle.send(Command::Listen(address, socket));
+        }
+    }
+
+    /// Like [`Workers::listen`], for the sockets on which other nodes fetch from `caches`.
+    #[doc(hidden)]
+    pub fn listen_for_cache_peers(
+        &self,
+        address: ListenAddr,
+        sockets: Vec<TcpListener>,
+        caches: &Arc<Caches>,
+    ) {
+        for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
+            handle.send(Command::ListenForCachePeers(address, socket, Arc::clone(caches)));
+        }
+    }
+
+    /// Wakes the connections that are delayed by a limit, after a new snapshot was published.
+    pub fn reloaded(&self) {
+        self.0.iter().for_each(|handle| handle.worker.reloaded.notify_waiters());
+    }
+
+    /// Makes idle HTTP connections check whether their rule still exists.
+    pub fn recheck_clients(&self) {
+        self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
+    }
+
+    /// Drains the backlog of `address` and closes its listeners. Open connections continue.
+    pub fn unlisten(&self, address: ListenAddr) {
+        self.0.iter().for_each(|handle| handle.send(Command::Unlisten(address)));
+    }
+
+    /// [`Workers::unlisten`] for every address; returns when all are closed.
+    pub async fn unlisten_all(&self) {
+        self.0.iter().for_each(|handle| handle.send(Command::UnlistenAll));
+        self.settled().await;
+    }
+
+    /// Stops accepting from all listeners, which another process has taken over. Each HTTP connection
+    /// closes after its next response.
+    #[doc(hidden)]
+    pub async fn hand_over(&self) {
+        self.0.iter().for_each(|handle| handle.send(Command::HandOver));
+        self.settled().await;
+    }
+
+    /// Rejects all further HTTP requests with 421, which lets clients repeat them on a new connection.
+    /// An old process does this if it cannot load the node's current rules.
+    #[doc(hidden)]
+    pub fn reject_requests(&self) {
+        self.0.iter().for_each(|handle| handle.worker.has_outdated_rules.store(true, Relaxed));
+    }
+
+    /// Waits until all commands sent so far have completed.
+    pub async fn settled(&self) {
+        let replies: Vec<_> = self
+            .0
+            .iter()
+            .map(|handle| {
+                let (sender, reply) = oneshot::channel();
+                handle.send(Command::Barrier(sender));
+                reply
+            })
+            .collect();
+        for reply in replies {
+            // A worker that has exited has nothing left to do.
+            let _ = reply.await;
+        }
+    }
+
+    /// Pings every worker and waits for the replies. Returns `false` if a worker thread has exited.
+    pub async fn answer(&self) -> bool {
+        let ping = |handle: &WorkerHandle| {
+            let (sender, reply) = oneshot::channel();
+            handle.send(Command::Ping(sender));
+            reply
+        };
+        let replies: Vec<_> = self.0.iter().map(ping).collect();
+        for reply in replies {
+            if reply.await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The number of open connections, including rejected ones that are still closing.
+    pub fn live(&self) -> u64 {
+        self.0.iter().map(|handle| handle.worker.connections.count()).sum()
+    }
+
+    /// Waits until no connection is open.
+    pub async fn idle(&self) {
+        while self.live() > 0 {
+            for handle in &self.0 {
+                handle.worker.connections.wait_until_zero().await;
+            }
+        }
+    }
+
+    /// Closes all current and future connections with the outcome `shutdown_cut`.
+    pub fn cut(&self) {
+        self.0.iter().for_each(|handle| handle.worker.registry.close_all());
+    }
+
+    /// Closes the connections of clients banned with `--cut`, with the outcome `ban_cut`, and
+    /// returns their number. Publish the bans first.
+    pub fn cut_banned(&self, bans: &Bans) -> usize {
+        self.0
+            .iter()
+            .map(|handle| handle.worker.registry.close_clients(|client| bans.cuts(client)))
+            .sum()
+    }
+
+    /// Makes the workers report the responses that count toward automatic bans to `queue`.
+    #[doc(hidden)]
+    pub fn report_offenses_to(&self, queue: &Arc<OffenseQueue>) {
+        for handle in &self.0 {
+            handle.worker.offenses.get_or_init(|| Arc::clone(queue));
+        }
+    }
+
+    /// Makes every open connection check whether its backend's sessions were cut.
+    pub fn check_cuts(&self) {
+        for handle in &self.0 {
+            handle.worker.registry.wake_all();
+            handle.worker.cuts_changed.notify_waiters();
+        }
+    }
+
+    /// Lists or kills the open connections that match `filter`. Workers are surveyed in parallel,
+    /// in batches that do not stall other connections. Concurrent surveys are serialized. Connections
+    /// that have not reported within 1.5 s are counted in [`Surveyed::unasked`].
+    pub async fn survey(&self, filter: ConnectionFilter, aim: SurveyAim) -> Surveyed {
+        let survey = Arc::new(Survey::new(filter, aim));
+        let deadline = tokio::time::Instant::from_std(time::now() + SURVEY_TIMEOUT);
+        let registries = self.0.iter().map(|handle| &handle.worker.registry);
+        let surveys: Vec<_> =
+            registries.map(|registry| registry.run_survey(&survey, deadline)).collect();
+        let unreached = join_all(surveys).await.into_iter().sum();
+        survey.finish(unreached)
+    }
+
+    /// The handle for the node's memory monitor.
+    #[doc(hidden)]
+    pub fn memory_control(&self) -> MemoryControl {
+        MemoryControl(self.0.iter().map(|handle| Arc::clone(&handle.worker)).collect())
+    }
+
+    /// How often accepting was paused, by cause.
+    pub fn accept_pauses(&self) -> Vec<(&'static str, u64)> {
+        let mut total = Vec::new();
+        self.0.iter().for_each(|handle| handle.worker.pauses.add_to(&mut total));
+        total
+    }
+}
+
+/// Closes expired idle backend connections once per second.
+///
+/// The timer also saves system calls. An idle runtime sleeps until its earliest timer, and setting
+/// an earlier one has to wake it. Without this tick, every connect timeout would do so unless
+/// another connect were in progress.
+async fn prune_idle_connections(worker: Arc<WorkerContext>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        worker.http.lock().prune(time::now());
+    }
+}
+
+impl WorkerHandle {
+    fn start(
+        index: usize,
+        snapshot: View<Snapshot>,
+        drain: DrainWatch,
+    ) -> io::Result<WorkerHandle> {
+        let worker = Arc::new(WorkerContext::new(index, snapshot));
+        let (commands, receiver) = mpsc::unbounded_channel();
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let thread = thread::Builder::new().name(format!("worker-{index}")).spawn({
+            let worker = Arc::clone(&worker);
+            move || {
+                runtime.spawn(prune_idle_connections(Arc::clone(&worker)));
+                runtime.block_on(run(worker, receiver, drain));
+            }
+        })?;
+        Ok(WorkerHandle { worker, commands: Some(commands), thread: Some(thread) })
+    }
+
+    fn send(&self, command: Command) {
+        if let Some(commands) = &self.commands {
+            // Sending fails if the worker has exited, in which case the command is moot.
+            let _ = commands.send(command);
+        }
+    }
+}
+
+impl Drop for WorkerHandle {
+    fn drop(&mut self) {
+        // The worker exits when its command channel closes.
+        self.commands = None;
+        if let Some(thread) = self.thread.take() {
+            // If the thread panicked, the message is already on stderr.
+            let _ = thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{drain_signal, publish_and_view};
+
+    #[tokio::test(start_paused = true)]
+    async fn ping_succeeds_unless_worker_is_stuck_or_exited() {
+        let (_snapshot, view) = publish_and_view(Snapshot::empty());
+        let (_drain, watch) = drain_signal();
+        assert!(Workers::start(2, view.clone(), watch).unwrap().answer().await);
+
+        let (commands, receiver) = mpsc::unbounded_channel();
+        let worker = Arc::new(WorkerContext::new(0, view));
+        let stuck = Workers(vec![WorkerHandle { worker, commands: Some(commands), thread: None }]);
+        let result = tokio::time::timeout(Duration::from_secs(60), stuck.answer()).await;
+        assert!(result.is_err(), "a stuck worker must not reply");
+        drop(receiver);
+        assert!(!stuck.answer().await, "the worker thread has exited");
+    }
+}

@@ -1,0 +1,65 @@
+//! The state with which backends start if they cannot inherit it from a running pool: after a binary
+//! upgrade, a rollback or the renaming of a rule.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::backend::PoolBackend;
+use super::lookups::Lookups;
+use super::plan::PoolPlan;
+use super::settings::PoolSettings;
+use super::state::PoolState;
+use crate::base::id::stable_hash;
+use crate::health::CombinedVerdict;
+
+/// The addresses and health of the backends of earlier pools.
+#[derive(Clone, Debug, Default)]
+pub struct Carryover {
+    /// The addresses of backend names.
+    pub lookups: Lookups,
+    /// The verdicts of the health checks.
+    pub health: SavedHealth,
+}
+
+/// The carryover that all pools of a node read. It is empty except while the rules change.
+pub type SharedCarryover = Arc<Mutex<Carryover>>;
+
+/// Whether each backend is healthy. Other versions read the serialized form.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SavedHealth(BTreeMap<String, bool>);
+
+impl SavedHealth {
+    /// Adds the backends of a pool that have a verdict from its current check.
+    pub(super) fn add(&mut self, plan: &PoolPlan, settings: &PoolSettings, state: &PoolState) {
+        for entry in state.backends().filter(|entry| !entry.health.has_new_check) {
+            let is_healthy = match entry.health.tracker.combined() {
+                CombinedVerdict::Good | CombinedVerdict::Doubted => true,
+                CombinedVerdict::Bad => false,
+                CombinedVerdict::Unknown => continue,
+            };
+            self.0.insert(key(plan, settings, &entry.backend), is_healthy);
+        }
+    }
+
+    /// Whether `backend` was healthy according to the check that its pool runs.
+    pub(super) fn get(
+        &self,
+        plan: &PoolPlan,
+        settings: &PoolSettings,
+        backend: &PoolBackend,
+    ) -> Option<bool> {
+        self.0.get(&key(plan, settings, backend)).copied()
+    }
+}
+
+/// Identifies a backend and its check. If another version describes the check differently, it counts
+/// as changed, and its first result decides.
+fn key(plan: &PoolPlan, settings: &PoolSettings, backend: &PoolBackend) -> String {
+    let port = settings.check_port(&plan.check, &backend.name);
+    let check = format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&settings.check_tls));
+    format!("{} {} {:x}", plan.rule, backend.counters.address, stable_hash(0, check.as_bytes()))
+}

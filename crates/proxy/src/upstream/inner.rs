@@ -1,0 +1,419 @@
+//! The shared state of a pool. Every change to its backends updates [`PoolState`] under one lock
+//! and is published as a new [`BackendSet`]. The lock is never held across an await, and a
+//! successful dial does not take it.
+//!
+//! In a large pool, an event at one backend updates only that backend. The maintenance task then
+//! publishes all such changes as one batch.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, SetOnce};
+
+use super::backend::{BackendCounters, FailureObserver};
+use super::backend_set::BackendSet;
+use super::carryover::SharedCarryover;
+use super::check::CheckOutcome;
+use super::check_slots::CheckSlots;
+use super::deps::PoolDeps;
+use super::plan::{OnDown, PoolPlan};
+use super::queue::SharedQueue;
+use super::request_cap::RequestCap;
+use super::session_health::CutReason;
+use super::settings::PoolSettings;
+use super::state::{BackendEntry, PoolState};
+use super::subset::SetInputs;
+use crate::base::events::EventKind;
+use crate::base::weak_map::WeakMap;
+use crate::base::{BackendAddr, Publisher, time};
+use crate::health::{Transition, Verdict};
+
+mod backends;
+mod checker;
+mod circuits;
+mod dns;
+mod maintenance;
+mod srv;
+
+pub(super) use circuits::{ProbeRequest, StartedProbe};
+pub(super) use maintenance::Maintenance;
+
+/// If a backend could not be ejected, the next attempt follows after this many further failures.
+/// This keeps a storm of failures from making workers contend for the pool's lock.
+const EJECTION_RETRY_FAILURES: u32 = 64;
+
+/// The log target, which `log.level` filters can name.
+const LOG_TARGET: &str = "tidegate::upstream::core";
+
+/// The counters of each address that is still referenced. They keep connection limits accurate
+/// across reloads and DNS changes.
+pub(super) type CountersByAddress = Arc<Mutex<WeakMap<SocketAddr, BackendCounters>>>;
+
+/// The state that a pool's dials and background tasks share.
+pub(super) struct PoolInner {
+    pub(super) plan: PoolPlan,
+    pub(super) settings: PoolSettings,
+    pub(super) deps: PoolDeps,
+    pub(super) carryover: SharedCarryover,
+    pub(super) check_slots: CheckSlots,
+    pub(super) queue: SharedQueue,
+    pub(super) counters_by_address: CountersByAddress,
+    pub(super) state: Mutex<PoolState>,
+    pub(super) publisher: Publisher<BackendSet>,
+    /// Set once every backend has had its first check and every name its first lookup.
+    pub(super) ready: SetOnce<()>,
+    /// Some backend is waiting for a probe request.
+    pub(super) probe_due: AtomicBool,
+    /// The number of backends with an open circuit.
+    pub(super) open_circuits: AtomicU32,
+    /// A retryable request has arrived since the last maintenance tick.
+    pub(super) retryable_seen: AtomicBool,
+    /// The limit on concurrent requests.
+    pub(super) request_cap: Option<RequestCap>,
+    pub(super) maintenance: Maintenance,
+    /// Notified when open sessions are cut, so that their tasks can be woken.
+    pub(super) cut_notify: OnceLock<Arc<Notify>>,
+    pub(super) seed: u64,
+    /// Runs the health checks and DNS lookups.
+    pub(super) runtime: Handle,
+}
+
+impl PoolInner {
+    /// Applies the outcome of a health check that ran for `elapsed`.
+    pub(super) fn apply_check(
+        &self,
+        address: SocketAddr,
+        outcome: CheckOutcome,
+        elapsed: Duration,
+        now: Instant,
+    ) {
+        let mut state = self.state.lock();
+        let Some(entry) = state.find(address) else { return };
+        let (healthy, message) = match outcome {
+            CheckOutcome::Healthy(message) => (true, message),
+            CheckOutcome::Unhealthy(message) => (false, message),
+            // Neither a success nor a failure: a node that runs out of file descriptors must not
+            // mark its backends down or report them as down to its peers.
+            CheckOutcome::Inconclusive(message) => return entry.health.last_check = message,
+        };
+        let is_first =
+            std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
+        let previous = entry.health.tracker.combined();
+        // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
+        if entry.health.was_healthy.take() == Some(!healthy) {
+            let restored =
+                entry.health.tracker.record_check(!healthy, elapsed, &self.plan.check, now);
+            if let Some(transition) = restored.transition {
+                self.apply_transition(entry, transition, "result of earlier checks", now);
+            }
+            self.maintenance.wake();
+        }
+        let effect = entry.health.tracker.record_check(healthy, elapsed, &self.plan.check, now);
+        if let Some(result) = effect.result {
+            entry.verdict.record(now, result);
+        }
+        if let Some(transition) = effect.transition {
+            self.apply_transition(entry, transition, &message, now);
+        }
+        entry.health.last_check = message;
+        if is_first || effect.transition.is_some() || entry.health.tracker.combined() != previous {
+            self.backend_changed(&mut state, now);
+        }
+    }
+
+    /// Publishes a change to one backend, immediately or with the next batch. Also wakes the
+    /// maintenance task, because the change may have started a timer.
+    fn backend_changed(&self, state: &mut PoolState, now: Instant) {
+        if !state.is_batched() {
+            self.publish_if_changed(state, now, false);
+        }
+        self.maintenance.wake();
+    }
+
+    /// Handles a backend becoming healthy or unhealthy, according to local checks or the peers'
+    /// checks. Logs the change, and updates slow start, ejection and open sessions. `first` means
+    /// that this is the backend's first health result.
+    fn apply_transition(
+        &self,
+        entry: &mut BackendEntry,
+        transition: Transition,
+        reason: &str,
+        now: Instant,
+    ) {
+        let Transition { verdict, first } = transition;
+        if verdict == Verdict::Up && (!first || entry.health.added_at_runtime) {
+            entry.health.slow_start.begin(now);
+        }
+        // The backend went down and came back, probably by restarting. The cause of its ejection is
+        // gone, so the ejection ends early.
+        if verdict == Verdict::Up && !first {
+            entry.health.ejection.cancel(now);
+            entry.make_probe_due(now);
+        }
+        let (rule, name) = (&self.plan.rule, &entry.backend.name);
+        let (address, state) = (BackendAddr(entry.address()), verdict.label());
+        // A new backend coming up is not an event.
+        if verdict == Verdict::Down || !first {
+            let kind = match verdict {
+                Verdict::Up => EventKind::BackendUp,
+                Verdict::Down => EventKind::BackendDown,
+            };
+            self.emit_event(kind, address.0, &format!("is {state}: {reason}"));
+        }
+        match verdict {
+            Verdict::Up => {
+                tracing::info!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}")
+            }
+            Verdict::Down => {
+                tracing::warn!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}");
+                if self.plan.on_down == OnDown::Reset {
+                    self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
+                }
+            }
+        }
+    }
+
+    /// Publishes an event about a backend.
+    pub(super) fn emit_event(&self, kind: EventKind, address: SocketAddr, description: &str) {
+        let (rule, address) = (&self.plan.rule, BackendAddr(address));
+        let text = format!("backend {address} of {rule} {description}");
+        self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
+    }
+
+    /// Marks the open sessions of a backend to be closed by force, and wakes their tasks.
+    pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
+        let connections = counters.active();
+        counters.last_cut.record(reason, now);
+        if let Some(notify) = self.cut_notify.get() {
+            notify.notify_one();
+        }
+        if connections > 0 {
+            let (rule, address) = (&self.plan.rule, BackendAddr(counters.address));
+            tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
+        }
+    }
+
+    /// Whether other nodes check the backend at `address`.
+    pub(super) fn is_delegated(&self, address: SocketAddr) -> bool {
+        let mut state = self.state.lock();
+        state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
+    }
+
+    /// Resumes local health checks of a backend that only other nodes were checking, because a
+    /// connect to it has failed.
+    pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
+        let mut state = self.state.lock();
+        let Some(entry) = state.find(counters.address) else { return };
+        counters.delegated.store(false, Ordering::Relaxed);
+        if entry.health.tracker.connect_failed(&self.plan.check, now) {
+            entry.check_now.notify_one();
+        }
+    }
+
+    /// Opens the backend's circuit or ejects it, if it has enough consecutive failures and the
+    /// settings allow it.
+    pub(super) fn eject_if_failing(
+        &self,
+        counters: &BackendCounters,
+        reason: &str,
+        consecutive_failures: u32,
+        now: Instant,
+    ) {
+        if self.open_circuit_if_failing(counters, reason, consecutive_failures, now) {
+            return;
+        }
+        let outlier = &self.plan.outlier;
+        if outlier.failures == 0 || consecutive_failures < outlier.failures {
+            return;
+        }
+        let mut state = self.state.lock();
+        if state.closed {
+            return;
+        }
+        let Some(duration) = state.eject(counters.address, &self.plan, now) else { return };
+        counters.consecutive_failures.store(0, Ordering::Relaxed);
+        counters.silent_closes.clear();
+        let description = format!(
+            "is ejected for {} s: {reason}, {consecutive_failures} in a row",
+            duration.as_secs()
+        );
+        self.emit_event(EventKind::BackendEjected, counters.address, &description);
+        tracing::warn!(
+            target: LOG_TARGET,
+            rule = %self.plan.rule,
+            address = %BackendAddr(counters.address),
+            failures = consecutive_failures,
+            seconds = duration.as_secs_f64(),
+            "backend is ejected: {reason}"
+        );
+        self.backend_changed(&mut state, now);
+    }
+
+    /// Ends expired ejections, evaluates circuit breakers and publishes the resulting backend set.
+    /// Returns the time at which to call this again, or `None` if no timer is pending.
+    pub(super) fn tick(self: &Arc<Self>, now: Instant) -> Option<Instant> {
+        let mut state = self.state.lock();
+        self.merge_lookups(&mut state, now);
+        state.exclusions = None;
+        for entry in state.backends_mut() {
+            if entry.health.ejection.readmit(now) {
+                entry.health.slow_start.begin(now);
+                let (rule, address) = (&self.plan.rule, entry.address());
+                self.emit_event(
+                    EventKind::BackendReadmitted,
+                    address,
+                    "is back in service after its ejection",
+                );
+                tracing::info!(target: LOG_TARGET, %rule, address = %BackendAddr(address), "backend ejection ended");
+            }
+        }
+        self.tick_circuits(&mut state, now);
+        self.publish_if_changed(&mut state, now, false);
+        let circuit_change = self.next_circuit_change(&state, now);
+        state.next_change(&self.plan, now).into_iter().chain(circuit_change).min()
+    }
+
+    /// Applies the peers' health check results (votes) to each backend. They can change its health,
+    /// trigger a local check, or let this node leave the checks to other nodes (`delegated`).
+    /// The next `tick` publishes the result.
+    pub(super) fn apply_votes(&self, now: Instant) {
+        if self.plan.check.kind.is_none() {
+            return;
+        }
+        // Call the vote source outside the lock, because its implementation is arbitrary.
+        let sharing = self.deps.peers.check_sharing();
+        // On another node, the same socket path is another server.
+        let is_shared = |entry: &&BackendEntry| entry.backend.name.unix_path().is_none();
+        let verdicts: Vec<_> = self
+            .state
+            .lock()
+            .backends()
+            .filter(is_shared)
+            .map(|entry| Arc::clone(&entry.verdict))
+            .collect();
+        for verdict in verdicts {
+            let votes = self.deps.peers.votes(verdict.key());
+            let mut state = self.state.lock();
+            let Some(entry) = state.find(verdict.key().address) else { continue };
+            let effect = entry.health.tracker.apply_votes(verdict.id, votes, &sharing, now);
+            let delegated = entry.health.tracker.delegated();
+            entry.backend.counters.delegated.store(delegated, Ordering::Relaxed);
+            if let Some(transition) = effect.transition {
+                entry.verdict.invalidate();
+                self.apply_transition(
+                    entry,
+                    transition,
+                    "reported by a majority of the nodes that check it",
+                    now,
+                );
+            }
+            if effect.doubted {
+                let (rule, address) = (&self.plan.rule, entry.address());
+                tracing::info!(target: LOG_TARGET, %rule, %address, "most peers report the backend down; halving its weight and checking it now");
+            }
+            if effect.check_now {
+                entry.check_now.notify_one();
+            }
+        }
+    }
+
+    /// Recomputes which backends may receive traffic, and publishes a new backend set to the
+    /// workers if that has changed. `backends_changed` means that the list itself changed, and
+    /// forces an update.
+    pub(super) fn publish_if_changed(
+        &self,
+        state: &mut PoolState,
+        now: Instant,
+        backends_changed: bool,
+    ) {
+        if state.closed {
+            return;
+        }
+        state.exclusions = None;
+        self.publish_set(state, now, backends_changed);
+        // Readiness never reverts. A backend that is added later is checked before use anyway.
+        if !self.ready.initialized() && state.is_ready(&self.plan) {
+            let _ = self.ready.set(());
+        }
+    }
+
+    fn publish_set(&self, state: &mut PoolState, now: Instant, backends_changed: bool) {
+        let eligibility = state.eligibility(&self.plan, now);
+        let last_resort = state.last_resort(&self.plan);
+        let previous = self.publisher.current();
+        if !backends_changed
+            && eligibility == state.eligibility
+            && last_resort == previous.inputs().last_resort
+        {
+            return;
+        }
+        let set = BackendSet::new(SetInputs {
+            policy: self.plan.policy,
+            panic_threshold: self.plan.panic_threshold,
+            backup_policy: self.settings.backup_policy,
+            backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
+            eligibility: eligibility.clone(),
+            last_resort,
+            unresolved: state.unresolved_names(),
+        });
+        state.eligibility = eligibility;
+        set.mark_in_use(&previous);
+        if set.is_panic_mode() != previous.is_panic_mode() {
+            let rule = &self.plan.rule;
+            match set.is_panic_mode() {
+                true => {
+                    tracing::warn!(target: LOG_TARGET, %rule, "panic mode: too few healthy backends, using all backends")
+                }
+                false => {
+                    tracing::info!(target: LOG_TARGET, %rule, "panic mode ended: enough backends are healthy")
+                }
+            }
+        }
+        self.publisher.publish(set);
+        // A backend that came up has slots for queued connections.
+        self.queue.backend_set_changed();
+    }
+
+    /// Stops the pool's background tasks, and releases their results. The last backend set
+    /// remains available to connection attempts in flight.
+    pub(super) fn close(&self) {
+        self.maintenance.stop();
+        let removed = {
+            let mut state = self.state.lock();
+            state.closed = true;
+            self.publisher.current().mark_unused();
+            (std::mem::take(&mut state.listed), std::mem::take(&mut state.dns_tasks))
+        };
+        // Drop outside the lock: the last reference to a verdict entry removes it from the table.
+        drop(removed);
+    }
+}
+
+impl FailureObserver for PoolInner {
+    /// Tries to eject the backend when its failure streak reaches the threshold, and again after
+    /// every `EJECTION_RETRY_FAILURES` further failures.
+    fn request_failed(
+        &self,
+        backend: &BackendCounters,
+        reason: &dyn fmt::Display,
+        consecutive_failures: u32,
+    ) {
+        let (rule, address) = (&self.plan.rule, BackendAddr(backend.address));
+        tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
+        let excess = consecutive_failures.checked_sub(self.failure_threshold());
+        if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {
+            let reason = format!("requests failed ({reason})");
+            self.eject_if_failing(backend, &reason, consecutive_failures, time::now());
+        }
+    }
+
+    fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32) {
+        let reason = "sessions closed immediately without data";
+        self.eject_if_failing(backend, reason, client_count, time::now());
+    }
+}

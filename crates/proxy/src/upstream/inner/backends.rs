@@ -1,0 +1,351 @@
+//! Applies the reports of backend sources: creates, keeps or removes one backend per address.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use super::{LOG_TARGET, PoolInner, checker, dns, srv};
+use crate::balance::Policy;
+use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time, unix_address};
+use crate::health::{BreakerPlan, CheckKind};
+use crate::net::resolver::SrvRecord;
+use crate::net::tls::{OriginatePlan, Originator};
+use crate::traffic::{AdaptiveCap, CapKey, Pacer};
+use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
+use crate::upstream::plan::{BackendPlan, BackendProtocol};
+use crate::upstream::settings::CheckTls;
+use crate::upstream::source::{Source, Sources};
+use crate::upstream::state::{
+    AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
+    PoolState,
+};
+use crate::upstream::target::Target;
+use crate::upstream::verdict_entry::VerdictEntry;
+
+impl PoolInner {
+    /// Creates the backends of the plan, and those that the previous pool had from other sources.
+    pub(in crate::upstream) fn populate(self: &Arc<Self>, inherited: InheritedState, now: Instant) {
+        let mut state = self.state.lock();
+        state.sources = inherited.sources;
+        state.sources.set(Source::Config, self.plan.backends.clone());
+        self.reconcile(&mut state, inherited.by_address, now);
+    }
+
+    /// Replaces the backends of `source`. Implements `Pool::update`.
+    pub(in crate::upstream) fn update(
+        self: &Arc<Self>,
+        source: Source,
+        backends: Vec<BackendPlan>,
+    ) {
+        self.apply_report(&source, |sources| {
+            // Every new pool receives this report, which must not rebuild it.
+            let adds_nothing =
+                source == Source::Admin && backends.is_empty() && !sources.has_reported(&source);
+            sources.set(source.clone(), backends) && !adds_nothing
+        });
+    }
+
+    /// Replaces the records of the SRV name `name`.
+    pub(super) fn update_srv(self: &Arc<Self>, name: &Endpoint, records: Vec<SrvRecord>) {
+        self.apply_report(&Source::Dns(name.clone()), |sources| sources.set_srv(name, records));
+    }
+
+    /// Stores a report of `source` with `store`, which returns whether anything changed.
+    fn apply_report(self: &Arc<Self>, source: &Source, store: impl FnOnce(&mut Sources) -> bool) {
+        let mut state = self.state.lock();
+        // A source's first report is part of the pool's startup.
+        let is_repeat = state.sources.has_reported(source);
+        if state.closed || !store(&mut state.sources) {
+            return;
+        }
+        state.is_running |= is_repeat;
+        if matches!(source, Source::Dns(_)) && state.is_batched() {
+            state.has_unmerged_lookups = true;
+        } else {
+            self.reconcile(&mut state, HashMap::new(), time::now());
+        }
+        drop(state);
+        self.maintenance.wake();
+    }
+
+    /// Applies the DNS results that have arrived since the last batch.
+    pub(super) fn merge_lookups(self: &Arc<Self>, state: &mut PoolState, now: Instant) {
+        if state.has_unmerged_lookups && !state.closed {
+            self.reconcile(state, HashMap::new(), now);
+        }
+    }
+
+    /// Records that `source` could not be refreshed; its backends stay in the pool. Returns whether
+    /// this is the first failure since its last success, which is the only one worth logging.
+    pub(in crate::upstream) fn source_failed(&self, source: Source, error: String) -> bool {
+        let mut state = self.state.lock();
+        // A lookup in flight can finish just after its pool was closed.
+        if state.closed {
+            return false;
+        }
+        let is_first = state.sources.set_error(source, error);
+        self.backend_changed(&mut state, time::now());
+        is_first
+    }
+
+    /// Makes the backends match the sources, and publishes the result.
+    ///
+    /// A backend with unchanged settings is not touched. One with new settings is rebuilt and keeps
+    /// its health, as does one that is `inherited` from the previous pool. A removed backend keeps
+    /// its open connections and receives no new ones.
+    fn reconcile(
+        self: &Arc<Self>,
+        state: &mut PoolState,
+        mut inherited: HashMap<SocketAddr, InheritedBackend>,
+        now: Instant,
+    ) {
+        // Tasks run on the pool's runtime, whichever thread reports the update.
+        let _runtime = self.runtime.enter();
+        let mut current = HashMap::new();
+        for ListedBackend { plan, entries } in std::mem::take(&mut state.listed) {
+            for entry in entries {
+                current.insert(entry.address(), (plan.clone(), entry));
+            }
+        }
+        self.carryover.lock().lookups.fill(&mut state.sources);
+        let merged = state.sources.merge(|address| match current.get(&address) {
+            Some((plan, _)) => Some(&plan.address),
+            None => inherited.get(&address).map(|previous| &previous.backend.name),
+        });
+        state.has_unmerged_lookups = false;
+        state.positions = Vec::with_capacity(merged.len());
+        state.listed.reserve_exact(merged.len());
+        for (plan, targets) in merged {
+            let mut entries = Vec::with_capacity(targets.len());
+            for target in targets {
+                let Target { address, weight, rank } = target;
+                state.positions.push((address, (state.listed.len(), entries.len())));
+                let previous = match current.remove(&address) {
+                    Some((old_plan, entry))
+                        if old_plan == plan
+                            && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
+                    {
+                        entries.push(entry);
+                        continue;
+                    }
+                    Some((_, entry)) => Some(entry.inherited_state()),
+                    None => inherited.remove(&address),
+                };
+                entries.push(self.new_entry(&plan, target, previous, state.is_running, now));
+            }
+            state.listed.push(ListedBackend { plan, entries });
+        }
+        state.positions.sort_unstable();
+        self.sync_dns_tasks(state);
+        self.publish_if_changed(state, now, true);
+    }
+
+    /// Runs exactly one DNS task for each listed host name.
+    fn sync_dns_tasks(self: &Arc<Self>, state: &mut PoolState) {
+        let endpoints = state.listed.iter().map(|listed| &listed.plan.address);
+        let names: HashSet<_> =
+            endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect();
+        state.sources.retain_lookups(&names);
+        state.dns_tasks.retain(|name, _| names.contains(name));
+        for name in names {
+            state.dns_tasks.entry(name).or_insert_with_key(|name| {
+                let pool = Arc::clone(self);
+                AbortOnDropTask(match name.srv_name() {
+                    Some(_) => spawn_supervised("SRV refresh", srv::run(pool, name.clone())),
+                    None => spawn_supervised("backend DNS refresh", dns::run(pool, name.clone())),
+                })
+            });
+        }
+    }
+
+    /// Builds the backend for a target and starts its health checks. It takes over the health and
+    /// the unchanged limits of `previous`.
+    fn new_entry(
+        self: &Arc<Self>,
+        configured: &BackendPlan,
+        Target { address, weight, rank }: Target,
+        previous: Option<InheritedBackend>,
+        added_at_runtime: bool,
+        now: Instant,
+    ) -> BackendEntry {
+        let previous_backend = previous.as_ref().map(|previous| &previous.backend);
+        // On another node, the same socket path is another server, so its health, load, circuit and
+        // limits are not shared with the cluster.
+        let is_shared = configured.address.unix_path().is_none();
+        if !is_shared {
+            unix_address::register(&configured.address.to_string());
+        }
+        let rates = &self.plan.bandwidth;
+        let cap = configured.max_connections.or(self.plan.connection_limit);
+        let stable_id = id::stable_hash(0, address.to_string().as_bytes());
+        let shared_cap = self.plan.shared_caps.filter(|_| is_shared).zip(cap).map(|(rule, cap)| {
+            let key = CapKey { limit: rule.part("backend"), key: KeyHash(stable_id) };
+            let shared_cap = self.deps.permits.shared_cap(key, cap.get());
+            let queue = Arc::clone(&self.queue);
+            shared_cap.on_more(Box::new(move || queue.slot_released()));
+            shared_cap
+        });
+        // Reuse the previous pacer if its rate and key are unchanged.
+        let pacer = |direction: &str,
+                     rate: Option<NonZeroU64>,
+                     previous_pacer: Option<&Arc<Pacer>>| {
+            let rate = rate?;
+            let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(direction));
+            let key =
+                limit.filter(|_| is_shared).map(|limit| CapKey { limit, key: KeyHash(stable_id) });
+            let reusable =
+                previous_pacer.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
+            Some(reusable.unwrap_or_else(|| match key {
+                Some(key) => self.deps.shared_pacers.pacer(key, rate, now),
+                None => Arc::new(Pacer::new(rate, now)),
+            }))
+        };
+        let adaptive = cap.filter(|_| self.plan.adaptive).map(|cap| {
+            let previous_cap = previous_backend.and_then(|backend| backend.adaptive.as_ref());
+            let reusable =
+                previous_cap.filter(|previous_cap| previous_cap.most() == cap.get()).cloned();
+            // All nodes measure a backend at the same moment, and each backend at a different one.
+            let phase = Duration::from_millis(time::unix_ms()) + Duration::from_nanos(stable_id);
+            reusable.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
+        });
+        let backend = Arc::new(PoolBackend {
+            counters: self.counters_with_circuit(address, is_shared),
+            pool: Arc::<PoolInner>::downgrade(self),
+            name: configured.address.clone(),
+            id: stable_id,
+            weight,
+            rank,
+            cap: cap.map(|cap| cap.get()),
+            adaptive,
+            measures_latency: self.plan.policy == Policy::PeakEwma,
+            shared_cap,
+            sends_proxy_header: self.plan.send_proxy.is_some(),
+            in_use: AtomicBool::new(false),
+            tls: configured
+                .tls
+                .as_ref()
+                .map(|tls| new_originator(tls, &configured.address, self.plan.protocol)),
+            tls_plan: configured.tls.clone(),
+            breaker: self.plan.breaker.filter(BreakerPlan::opens),
+            request_cap: self.request_cap.clone(),
+            probe_cap: is_shared.then(|| self.probe_cap(stable_id)).flatten(),
+            probe: None,
+            upload: pacer(
+                "upload",
+                rates.upload,
+                previous_backend.and_then(|backend| backend.upload.as_ref()),
+            ),
+            download: pacer(
+                "download",
+                rates.download,
+                previous_backend.and_then(|backend| backend.download.as_ref()),
+            ),
+        });
+        let checks_disabled = self.plan.check.kind.is_none();
+        let (previous_verdict, health) = match previous {
+            Some(previous) => (Some(previous.verdict), previous.health),
+            None => {
+                let was_healthy =
+                    self.carryover.lock().health.get(&self.plan, &self.settings, &backend);
+                let mut health =
+                    BackendHealth { added_at_runtime, was_healthy, ..BackendHealth::default() };
+                if added_at_runtime && checks_disabled {
+                    health.slow_start.begin(now);
+                }
+                (None, health)
+            }
+        };
+        // Without checks, an inherited verdict would never be corrected.
+        let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
+            let key = BackendKey { rule: self.plan.rule.clone(), address };
+            let table = if is_shared { Arc::clone(&self.deps.verdicts) } else { Arc::default() };
+            Arc::new(VerdictEntry::new(table, key))
+        });
+        if !checks_disabled {
+            verdict.register();
+        }
+        let check_now = Arc::new(Notify::new());
+        let transport = self.check_transport(&backend);
+        let has_connect_check = self.plan.check.kind == Some(CheckKind::Tcp)
+            && transport.tls.is_none()
+            && transport.port.is_none_or(|port| port == address.port());
+        let checker = self.plan.check.kind.is_some().then(|| {
+            let task = checker::run(
+                Arc::clone(self),
+                Arc::clone(&backend),
+                transport,
+                Arc::clone(&check_now),
+            );
+            AbortOnDropTask(spawn_supervised("backend checker", task))
+        });
+        let mut entry = BackendEntry {
+            backend,
+            verdict,
+            health,
+            has_connect_check,
+            check_now,
+            _checker: checker,
+        };
+        entry.inherit_circuit(self.plan.breaker.as_ref());
+        entry
+    }
+
+    /// How the health checks connect to `backend`.
+    fn check_transport(&self, backend: &PoolBackend) -> checker::Transport {
+        let port = self.settings.check_port(&self.plan.check, &backend.name);
+        let protocol = if port.is_some() { BackendProtocol::Http1 } else { self.plan.protocol };
+        let tls = match &self.settings.check_tls {
+            CheckTls::Inherited => backend.tls.clone().filter(|_| port.is_none()),
+            CheckTls::Disabled => None,
+            CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),
+        };
+        checker::Transport { port, tls, protocol }
+    }
+
+    /// Returns the counters for `address`. With `is_shared`, the cluster shares their load and, if
+    /// a circuit breaker is configured, their circuit.
+    fn counters_with_circuit(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
+        let counters = self.get_or_create_counters(address, is_shared);
+        if is_shared && self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
+            let key = BackendKey { rule: self.plan.rule.clone(), address };
+            counters.set_circuit(self.deps.circuits.circuit(&key));
+        }
+        counters
+    }
+
+    /// Returns the counters for `address`, reusing those that a previous pool or an open connection
+    /// still references.
+    fn get_or_create_counters(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
+        let mut counters_by_address = self.counters_by_address.lock();
+        if let Some(counters) = counters_by_address.get(&address) {
+            return counters;
+        }
+        let key = BackendKey { rule: self.plan.rule.clone(), address };
+        let load = if is_shared { self.deps.loads.add(&key) } else { Arc::default() };
+        let queue = Arc::clone(&self.queue);
+        let counters = Arc::new(BackendCounters::new(address, load, queue));
+        counters_by_address.insert(address, &counters);
+        counters
+    }
+}
+
+/// Creates the TLS client for `backend`, and logs any setup error.
+fn new_originator(
+    plan: &OriginatePlan,
+    backend: &Endpoint,
+    protocol: BackendProtocol,
+) -> Arc<Originator> {
+    let tls = Originator::new(plan, backend);
+    if let Some(error) = tls.fault() {
+        tracing::error!(target: LOG_TARGET, %backend, fault = %error, "cannot set up TLS to the backend");
+    }
+    Arc::new(match protocol.alpn_protocols() {
+        [] => tls,
+        offered => tls.offering(offered),
+    })
+}

@@ -1,0 +1,390 @@
+//! The pool's lifecycle: start, update, drain, status and close. [`super::dial`] adds connecting.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::mem::discriminant;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, SetOnce};
+
+use super::backend::BackendCounters;
+use super::backend_set::BackendSet;
+use super::carryover::{SavedHealth, SharedCarryover};
+use super::check_slots::CheckSlots;
+use super::deps::PoolDeps;
+use super::error::DialError;
+use super::inner::{Maintenance, PoolInner};
+use super::lookups::Lookups;
+use super::plan::{BackendPlan, PoolPlan};
+use super::queue::SharedQueue;
+use super::request_cap::RequestCap;
+use super::session_health::CutReason;
+use super::settings::PoolSettings;
+use super::source::Source;
+use super::state::{BackendEntry, InheritedState, PoolState};
+use super::status::PoolStatus;
+use super::subset::{SetInputs, Subset};
+use crate::balance::PickSeed;
+use crate::base::{BackendAddr, Endpoint, View, publish_and_view, time};
+use crate::traffic::{PermitStore, RetryBudget};
+
+const LOG_TARGET: &str = "tidegate::upstream::pool";
+
+/// Extra time for a timed-out check to deliver its result.
+const CHECK_GRACE_PERIOD: Duration = Duration::from_millis(100);
+
+/// A rule's backends, shared by all workers. Its tasks run on the runtime on which it was started,
+/// until it is closed or dropped. The tasks and the shared state reference each other, and closing
+/// the pool breaks that cycle.
+pub struct Pool {
+    inner: Arc<PoolInner>,
+    view: View<BackendSet>,
+    /// The round-robin position, which all workers share.
+    dial_counter: AtomicU64,
+    /// Counts filtered dials, to seed their random choices.
+    filtered_dial_counter: AtomicU64,
+    /// Allocated on first use, and inherited by the replacement pool.
+    retry_budget: Arc<OnceLock<Box<RetryBudget>>>,
+    generation: u64,
+    /// Another pool was started to replace this one.
+    replaced: AtomicBool,
+    started_at: Instant,
+}
+
+impl Pool {
+    /// Starts a pool on the current Tokio runtime.
+    ///
+    /// Backends that `previous` also has keep their health, counters, bandwidth limits and queue.
+    /// `previous` keeps running until it is closed, so a failed reload has nothing to undo. `seed`
+    /// determines all random choices, and its upper 32 bits are the initial round-robin position.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn start(plan: PoolPlan, deps: PoolDeps, previous: Option<&Pool>, seed: u64) -> Arc<Pool> {
+        let (settings, carryover, check_slots) = Default::default();
+        Pool::start_with_settings(plan, settings, carryover, check_slots, deps, previous, seed)
+    }
+
+    /// Like [`Pool::start`], with the settings that are not part of the plan.
+    #[doc(hidden)]
+    pub fn start_with_settings(
+        plan: PoolPlan,
+        settings: PoolSettings,
+        carryover: SharedCarryover,
+        check_slots: CheckSlots,
+        deps: PoolDeps,
+        previous: Option<&Pool>,
+        seed: u64,
+    ) -> Arc<Pool> {
+        let now = time::now();
+        if let Some(old) = previous {
+            old.replaced.store(true, Ordering::Relaxed);
+        }
+        let (publisher, view) = publish_and_view(BackendSet::new(SetInputs {
+            policy: plan.policy,
+            panic_threshold: plan.panic_threshold,
+            backup_policy: settings.backup_policy,
+            backends: Vec::new(),
+            eligibility: Vec::new(),
+            last_resort: Vec::new(),
+            unresolved: Vec::new(),
+        }));
+        let inherited = previous
+            .map_or_else(InheritedState::default, |old| old.inherited_state(&plan, &settings));
+        let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
+        let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
+        let request_cap =
+            max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
+        let inner = Arc::new(PoolInner {
+            plan,
+            settings,
+            deps,
+            carryover,
+            check_slots,
+            queue: previous.map_or_else(SharedQueue::default, |old| Arc::clone(&old.inner.queue)),
+            counters_by_address: previous
+                .map(|old| Arc::clone(&old.inner.counters_by_address))
+                .unwrap_or_default(),
+            state: Mutex::new(PoolState { is_running: previous.is_some(), ..PoolState::default() }),
+            publisher,
+            ready: SetOnce::new(),
+            probe_due: AtomicBool::new(false),
+            open_circuits: AtomicU32::new(0),
+            retryable_seen: AtomicBool::new(false),
+            request_cap,
+            maintenance: Maintenance::default(),
+            cut_notify: OnceLock::new(),
+            seed,
+            runtime: Handle::current(),
+        });
+        inner.populate(inherited, now);
+        inner.maintenance.start(&inner);
+        Arc::new(Pool {
+            inner,
+            view,
+            dial_counter: AtomicU64::new(
+                previous.map_or(seed >> 32, |old| old.dial_counter.load(Ordering::Relaxed)),
+            ),
+            filtered_dial_counter: AtomicU64::new(0),
+            retry_budget: previous.map_or_else(Arc::default, |old| Arc::clone(&old.retry_budget)),
+            generation: previous.map_or(0, |old| old.generation + 1),
+            replaced: AtomicBool::new(false),
+            started_at: now,
+        })
+    }
+
+    /// The plan that the pool was started with. It does not include backends from other sources.
+    pub fn plan(&self) -> &PoolPlan {
+        &self.inner.plan
+    }
+
+    /// The settings that the pool was started with, beyond its plan.
+    #[doc(hidden)]
+    pub fn settings(&self) -> &PoolSettings {
+        &self.inner.settings
+    }
+
+    /// Replaces the backends that come from `source` with `backends`. The backends of other sources
+    /// are not affected, and every address that stays keeps its health state and connections.
+    ///
+    /// May be called from any thread. Does nothing if the list is unchanged or the pool is closed.
+    #[doc(hidden)]
+    pub fn update(&self, source: Source, backends: Vec<BackendPlan>) {
+        self.inner.update(source, backends);
+    }
+
+    pub(crate) fn retry_budget(&self) -> &RetryBudget {
+        self.retry_budget.get_or_init(|| Box::new(RetryBudget::new(self.started_at)))
+    }
+
+    /// Waits until every backend has had its first check and every name its first lookup. The wait
+    /// ends at most one check timeout after the pool started, so waiting for several pools in turn
+    /// takes no longer than waiting for one.
+    pub async fn first_checks(&self) {
+        let deadline = self.started_at + self.plan().check.timeout + CHECK_GRACE_PERIOD;
+        // Both readiness and the timeout end the wait.
+        let _ = tokio::time::timeout_at(deadline.into(), self.inner.ready.wait()).await;
+    }
+
+    /// Replaces the set of drained backends, given as configured names or single addresses. They
+    /// receive no new connections; open connections and health checks continue.
+    pub fn drain(&self, drained: HashSet<Endpoint>) {
+        let mut state = self.inner.state.lock();
+        if state.drained != drained {
+            state.drained = drained;
+            self.inner.publish_if_changed(&mut state, time::now(), false);
+        }
+    }
+
+    /// Sets which backends also lose their sticky sessions while they are drained. Other drained
+    /// backends continue to serve their sticky clients.
+    pub fn dismiss_clients(&self, dismissed: HashSet<Endpoint>) {
+        let mut state = self.inner.state.lock();
+        if state.dismissed != dismissed {
+            state.dismissed = dismissed;
+            self.inner.publish_if_changed(&mut state, time::now(), false);
+        }
+    }
+
+    /// Closes the open connections of a drained backend, given as a configured name or an address.
+    pub fn cut_drained(&self, backend: &Endpoint) {
+        let state = self.inner.state.lock();
+        let is_match = |entry: &&BackendEntry| {
+            entry.backend.name == *backend || Endpoint::from(entry.address()) == *backend
+        };
+        for entry in state.backends().filter(is_match) {
+            self.inner.cut_sessions(&entry.backend.counters, CutReason::Drained, time::now());
+        }
+    }
+
+    /// Registers `wake` to be notified when open connections must close because their backend went
+    /// down or was drained. Their tasks notice this on their next poll. Only the first call has an
+    /// effect.
+    pub fn wake_on_cut(&self, wake: Arc<Notify>) {
+        let _ = self.inner.cut_notify.set(wake);
+    }
+
+    /// The name and address of every backend. An unresolved name has the unspecified address.
+    pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
+        let set = self.view().load();
+        let backends = &set.inputs().backends;
+        let resolved =
+            backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
+        let unresolved = set.inputs().unresolved.iter();
+        let unspecified = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
+    }
+
+    /// Adds the names that this pool has resolved to `lookups`.
+    #[doc(hidden)]
+    pub fn export_lookups(&self, lookups: &mut Lookups) {
+        lookups.add(&self.inner.state.lock().sources);
+    }
+
+    /// Adds the verdicts of this pool's health checks to `health`.
+    #[doc(hidden)]
+    pub fn export_health(&self, health: &mut SavedHealth) {
+        health.add(self.plan(), self.settings(), &self.inner.state.lock());
+    }
+
+    /// The current state of the pool and its backends.
+    pub fn snapshot(&self) -> PoolStatus {
+        let now = time::now();
+        let mut status = self.inner.state.lock().status(&self.inner.plan, now);
+        status.panic = self.view.load().is_panic_mode();
+        status.queued = self.inner.queue.waiter_count();
+        let oldest = self.inner.queue.oldest_enqueued_at();
+        status.longest_wait =
+            oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        status
+    }
+
+    /// The `Retry-After` value, in seconds, for a client that found all backends full.
+    pub(crate) fn retry_after(&self) -> u32 {
+        self.queue().retry_after()
+    }
+
+    /// Stops health checks, DNS lookups and vote processing. Call this once a replacement has been
+    /// started with this pool as `previous`, because open connections may keep the pool alive for
+    /// days.
+    ///
+    /// Dials in flight continue with the last backend set. A rule's queued connections move to the
+    /// replacement pool.
+    pub fn close(&self) {
+        self.inner.close();
+        if self.replaced.load(Ordering::Relaxed) {
+            self.queue().pool_replaced(self.generation);
+        }
+    }
+
+    /// The state that the replacement pool, which will run `next_plan`, starts with.
+    fn inherited_state(&self, next_plan: &PoolPlan, next: &PoolSettings) -> InheritedState {
+        let (old, new) = (&self.plan().check, &next_plan.check);
+        let settings = self.settings();
+        // Renewed TLS files do not make it a different check.
+        let all_changed = old.kind != new.kind
+            || discriminant(&settings.check_tls) != discriminant(&next.check_tls);
+        let check_changed = |backend: &Endpoint| {
+            all_changed || settings.check_port(old, backend) != next.check_port(new, backend)
+        };
+        self.inner.state.lock().inherited_state(check_changed)
+    }
+
+    pub(super) fn inner(&self) -> &Arc<PoolInner> {
+        &self.inner
+    }
+
+    /// Whether any backend could serve a request: not all are down, ejected, drained or at weight
+    /// 0.
+    pub(crate) fn has_available_backend(&self) -> bool {
+        self.view.load().has_available_backend()
+    }
+
+    /// Whether all backends are down and connections to them are attempted anyway.
+    pub(crate) fn is_last_resort(&self) -> bool {
+        self.view.load().order().last_resort
+    }
+
+    /// Whether some backend is waiting for a probe request.
+    pub(super) fn is_probe_due(&self) -> bool {
+        self.inner.probe_due.load(Ordering::Relaxed)
+    }
+
+    /// Whether the circuit breaker's `max_requests` is reached.
+    pub(super) fn is_at_max_requests(&self) -> bool {
+        self.inner.request_cap.as_ref().is_some_and(|cap| cap.is_reached())
+    }
+
+    /// Records that a retryable request arrived while a circuit is open. Circuit breaker probes
+    /// then wait briefly for another such request, instead of risking one that cannot be retried.
+    pub(super) fn record_retryable_request(&self) {
+        let inner = &self.inner;
+        if self.has_open_circuit() && !inner.retryable_seen.load(Ordering::Relaxed) {
+            inner.retryable_seen.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether any backend is excluded by an open circuit.
+    pub(super) fn has_open_circuit(&self) -> bool {
+        self.inner.open_circuits.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn view(&self) -> &View<BackendSet> {
+        &self.view
+    }
+
+    pub(super) fn queue(&self) -> &SharedQueue {
+        &self.inner.queue
+    }
+
+    pub(super) fn permits(&self) -> &PermitStore {
+        &self.inner.deps.permits
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns the balancer's input for a selection among all backends: the round-robin position, a
+    /// random value and the hash key. Advances the round-robin position.
+    pub(super) fn next_seed(&self, client_key: u64) -> PickSeed {
+        PickSeed::new(
+            self.inner.seed,
+            self.dial_counter.fetch_add(1, Ordering::Relaxed),
+            client_key,
+        )
+    }
+
+    /// Returns the balancer's input for a selection without advancing the pool's round-robin
+    /// position. Filtered selections get their position later, from `next_seed_in_subset`.
+    pub(super) fn filtered_seed(&self, client_key: u64) -> PickSeed {
+        PickSeed::new(
+            !self.inner.seed,
+            self.filtered_dial_counter.fetch_add(1, Ordering::Relaxed),
+            client_key,
+        )
+    }
+
+    /// Gives `seed` the next round-robin position of `subset`, the backends that a client may use.
+    /// The pool-wide position advances only if the subset contains all backends, so that round
+    /// robin stays exact for other clients.
+    pub(super) fn next_seed_in_subset(&self, subset: &Subset, seed: PickSeed) -> PickSeed {
+        match subset.next_position() {
+            Some(number) => PickSeed { number, ..seed },
+            None => self.next_seed(seed.client),
+        }
+    }
+
+    /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
+    pub(super) fn record_connect_failure(&self, counters: &BackendCounters, error: &DialError) {
+        let consecutive_failures = counters.record_connect_failure();
+        tracing::debug!(target: LOG_TARGET, rule = %self.plan().rule, address = %BackendAddr(counters.address), fault = %error, "connect failed");
+        let now = time::now();
+        if counters.delegated.load(Ordering::Relaxed) {
+            self.inner.take_over_checks(counters, now);
+        }
+        self.inner.eject_if_failing(
+            counters,
+            "connection attempts failed",
+            consecutive_failures,
+            now,
+        );
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        self.inner.close();
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("rule", &self.plan().rule).finish_non_exhaustive()
+    }
+}

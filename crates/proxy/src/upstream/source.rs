@@ -1,0 +1,219 @@
+//! Where a pool's backends come from, and how the lists of several sources are merged.
+//!
+//! ```text
+//! Config ─┐                        ┌─ IP address ──────────────┐
+//!         ├─→ listed backends ─────┤                           ├─→ one backend per address
+//! Admin  ─┘                        └─ host name ─→ Dns(name) ──┘
+//! ```
+//!
+//! Each source reports its complete list, which replaces only its own previous list. Any source may
+//! list host names: the pool starts a [`Source::Dns`] source for each of them. An SRV name is a host
+//! name whose records also supply ports, weights and priorities, and a Unix socket is treated like
+//! an IP address.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::plan::BackendPlan;
+use super::target::Target;
+use crate::base::Endpoint;
+use crate::net::resolver::SrvRecord;
+
+/// How long the records of an SRV name are kept while the name servers deny that they exist. This is
+/// HAProxy's default for `hold nx`.
+pub(super) const SRV_HOLD_TIME: Duration = Duration::from_secs(30);
+
+/// The origin of some of a pool's backends. If two sources list the same endpoint, the settings of
+/// the earlier variant apply.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Source {
+    /// The pool's plan.
+    Config,
+    /// `tidegate backend add`.
+    Admin,
+    /// The A and AAAA records of a name that another source lists. Only the addresses in the report
+    /// are used; weight, TLS and other settings come from the entry that lists the name.
+    Dns(Endpoint),
+}
+
+/// The latest report of every source.
+#[derive(Debug, Default)]
+pub(super) struct Sources(HashMap<Source, Report>);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Report {
+    backends: Vec<BackendPlan>,
+    /// Used instead of `backends` for an SRV name.
+    srv_records: Vec<SrvRecord>,
+    /// The name under which the SRV records were found, including its search domain.
+    srv_owner: Option<String>,
+    /// The start of an unbroken series of lookups that denied the SRV records.
+    denied_since: Option<Instant>,
+    /// The error of the last refresh. The list is then the last successful result.
+    error: Option<String>,
+}
+
+impl Sources {
+    /// Replaces the list of `source` and clears its error. Returns whether anything changed.
+    pub(super) fn set(&mut self, source: Source, backends: Vec<BackendPlan>) -> bool {
+        self.replace(source, Report { backends, ..Report::default() })
+    }
+
+    /// Replaces the records of the SRV name `name`. Returns whether anything changed.
+    pub(super) fn set_srv(&mut self, name: &Endpoint, srv_records: Vec<SrvRecord>) -> bool {
+        let unavailable = || "the SRV record declares the service unavailable".to_owned();
+        let error = srv_records.is_empty().then(unavailable);
+        let srv_owner = self.srv_owner(name);
+        let report = Report { srv_records, srv_owner, error, ..Report::default() };
+        self.replace(Source::Dns(name.clone()), report)
+    }
+
+    /// The name under which the records of the SRV name `name` were last found.
+    pub(super) fn srv_owner(&self, name: &Endpoint) -> Option<String> {
+        self.lookup(name)?.srv_owner.clone()
+    }
+
+    pub(super) fn set_srv_owner(&mut self, name: &Endpoint, owner: String) {
+        if let Some(report) = self.0.get_mut(&Source::Dns(name.clone())) {
+            report.srv_owner = Some(owner);
+        }
+    }
+
+    /// Records a lookup of the SRV name `name` that found nothing. Returns the time until its records
+    /// expire, or `None` if it has none or they are kept indefinitely.
+    pub(super) fn hold_srv(
+        &mut self,
+        name: &Endpoint,
+        is_denied: bool,
+        now: Instant,
+    ) -> Option<Duration> {
+        let report = self.0.get_mut(&Source::Dns(name.clone()))?;
+        let is_expiring = is_denied && !report.srv_records.is_empty();
+        report.denied_since = is_expiring.then_some(report.denied_since.unwrap_or(now));
+        Some((report.denied_since? + SRV_HOLD_TIME).saturating_duration_since(now))
+    }
+
+    /// The last known records of the SRV name `name`.
+    pub(super) fn srv_records(&self, name: &Endpoint) -> &[SrvRecord] {
+        self.lookup(name).map_or(&[], |report| &report.srv_records)
+    }
+
+    fn replace(&mut self, source: Source, report: Report) -> bool {
+        let changed = self.0.get(&source) != Some(&report);
+        self.0.insert(source, report);
+        changed
+    }
+
+    /// Records that `source` could not be refreshed, and keeps its list. Returns whether this is
+    /// the first failure since its last success.
+    pub(super) fn set_error(&mut self, source: Source, error: String) -> bool {
+        self.0.entry(source).or_default().error.replace(error).is_none()
+    }
+
+    /// Whether `source` has reported a list or an error.
+    pub(super) fn has_reported(&self, source: &Source) -> bool {
+        self.0.contains_key(source)
+    }
+
+    /// Whether `endpoint` is a host name whose first lookup has not finished.
+    pub(super) fn is_pending(&self, endpoint: &Endpoint) -> bool {
+        endpoint.fixed_address().is_none() && self.lookup(endpoint).is_none()
+    }
+
+    /// The error of the last lookup of the host name `endpoint`, if it failed.
+    pub(super) fn lookup_error(&self, endpoint: &Endpoint) -> Option<&str> {
+        self.lookup(endpoint)?.error.as_deref()
+    }
+
+    /// The known addresses of `endpoint`, which is an IP address, a Unix socket or a host name.
+    pub(super) fn addresses(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
+        if let Some(address) = endpoint.fixed_address() {
+            return vec![address];
+        }
+        let records = self.lookup(endpoint).into_iter().flat_map(|report| &report.backends);
+        records.filter_map(|record| record.address.literal()).collect()
+    }
+
+    fn targets(&self, plan: &BackendPlan) -> Vec<Target> {
+        if plan.address.srv_name().is_some() {
+            return Target::from_srv(plan, self.srv_records(&plan.address));
+        }
+        let addresses = self.addresses(&plan.address).into_iter();
+        addresses.map(|address| Target::new(plan, address)).collect()
+    }
+
+    /// Every listed backend in order, with the addresses that it serves.
+    ///
+    /// An address is assigned to one entry only. It stays with its current `owner` while that
+    /// endpoint still has it, so that an update of one source cannot change the name or weight of
+    /// another source's backend. Otherwise it goes to the first entry that has it.
+    pub(super) fn merge<'a>(
+        &self,
+        owner: impl Fn(SocketAddr) -> Option<&'a Endpoint>,
+    ) -> Vec<(BackendPlan, Vec<Target>)> {
+        let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
+        let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
+        let mut retained = HashMap::new();
+        for (index, (plan, targets)) in merged.iter().enumerate() {
+            for &Target { address, .. } in targets {
+                if owner(address) == Some(&plan.address) {
+                    retained.entry(address).or_insert(index);
+                }
+            }
+        }
+        let mut assigned = HashSet::new();
+        for (index, (_, targets)) in merged.iter_mut().enumerate() {
+            targets.retain(|Target { address, .. }| {
+                retained.get(address).is_none_or(|owner| *owner == index)
+                    && assigned.insert(*address)
+            });
+        }
+        merged
+    }
+
+    /// The listed host names and SRV names.
+    pub(super) fn names(&self) -> Vec<Endpoint> {
+        let endpoints = self.listed().into_iter().map(|plan| &plan.address);
+        endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect()
+    }
+
+    /// Drops the DNS results of all names except `names`.
+    pub(super) fn retain_lookups(&mut self, names: &HashSet<Endpoint>) {
+        self.0.retain(|source, _| !matches!(source, Source::Dns(name) if !names.contains(name)));
+    }
+
+    /// The lists that a replacement pool starts with. Errors and empty lists are left out, so that
+    /// a reload waits for a new lookup of each unresolved name.
+    pub(super) fn inherited(&self) -> Sources {
+        let non_empty = self
+            .0
+            .iter()
+            .filter(|(_, report)| !report.backends.is_empty() || !report.srv_records.is_empty());
+        let copy = |(source, report): (&Source, &Report)| {
+            (source.clone(), Report { error: None, ..report.clone() })
+        };
+        Sources(non_empty.map(copy).collect())
+    }
+
+    /// The backends that the configuration and the admin API list, before DNS resolution. If both
+    /// list an endpoint, only the configuration's entry is returned.
+    fn listed(&self) -> Vec<&BackendPlan> {
+        let mut listed = Vec::new();
+        let mut earlier: HashSet<&Endpoint> = HashSet::new();
+        for source in [Source::Config, Source::Admin] {
+            if let Some(report) = self.0.get(&source) {
+                let backends = &report.backends;
+                listed.extend(backends.iter().filter(|plan| !earlier.contains(&plan.address)));
+                earlier.extend(backends.iter().map(|plan| &plan.address));
+            }
+        }
+        listed
+    }
+
+    /// The latest DNS result for `name`, or `None` if its first lookup has not finished.
+    fn lookup(&self, name: &Endpoint) -> Option<&Report> {
+        self.0.get(&Source::Dns(name.clone()))
+    }
+}

@@ -1,0 +1,488 @@
+//! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
+//! and publishes the result.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+use super::backend::PoolBackend;
+use super::exclusions::Exclusions;
+use super::plan::{BackendPlan, PoolPlan};
+use super::probe_permit::ProbePermit;
+use super::source::Sources;
+use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
+use super::verdict_entry::VerdictEntry;
+use crate::base::{BackendAddr, Endpoint};
+use crate::health::{
+    BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
+    HealthTracker, RequestTotals, SlowStart, most_out,
+};
+use crate::http::RequestCounts;
+
+/// A pool with more backends publishes changes in batches, because each new backend set takes time
+/// in proportion to the size of the pool.
+const MAX_UNBATCHED_BACKENDS: usize = 64;
+/// The time between two batches, per backend. It keeps their share of the CPU constant.
+const BATCH_INTERVAL_PER_BACKEND: Duration = Duration::from_micros(20);
+
+/// All backends of a pool.
+#[derive(Debug, Default)]
+pub(super) struct PoolState {
+    /// The latest report of each source.
+    pub(super) sources: Sources,
+    /// The merged list of all sources.
+    pub(super) listed: Vec<ListedBackend>,
+    /// Each address in sorted order, with its index in `listed` and among the entries there.
+    pub(super) positions: Vec<(SocketAddr, (usize, usize))>,
+    /// `sources` has DNS results that the next batch will add to `listed`.
+    pub(super) has_unmerged_lookups: bool,
+    /// Counted on first use in each batch.
+    pub(super) exclusions: Option<Exclusions>,
+    /// The task that resolves each listed host name.
+    pub(super) dns_tasks: HashMap<Endpoint, AbortOnDropTask>,
+    /// Startup is over, so new backends begin with a slow start.
+    pub(super) is_running: bool,
+    /// The eligibility in the published backend set.
+    pub(super) eligibility: Vec<Eligibility>,
+    /// Backends that receive no new connections, as configured names or single addresses.
+    pub(super) drained: HashSet<Endpoint>,
+    /// The drained backends that also lose their sticky clients.
+    pub(super) dismissed: HashSet<Endpoint>,
+    /// The time at which a retryable request was last seen.
+    pub(super) last_retryable_at: Option<Instant>,
+    /// The pool was replaced or dropped, and ignores further changes.
+    pub(super) closed: bool,
+}
+
+/// A backend as a source lists it: an IP address, or a host name with any number of addresses.
+#[derive(Debug)]
+pub(super) struct ListedBackend {
+    pub(super) plan: BackendPlan,
+    pub(super) entries: Vec<BackendEntry>,
+}
+
+/// One backend address and its health.
+#[derive(Debug)]
+pub(super) struct BackendEntry {
+    pub(super) backend: Arc<PoolBackend>,
+    pub(super) verdict: Arc<VerdictEntry>,
+    pub(super) health: BackendHealth,
+    /// The health check does nothing but connect to the traffic port. A client's own connect then
+    /// tests the same thing, and is more recent.
+    pub(super) has_connect_check: bool,
+    /// Triggers an immediate health check.
+    pub(super) check_now: Arc<Notify>,
+    pub(super) _checker: Option<AbortOnDropTask>,
+}
+
+/// The health of an address, which persists across reloads.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BackendHealth {
+    pub(super) tracker: HealthTracker,
+    pub(super) ejection: Ejection,
+    pub(super) slow_start: SlowStart,
+    /// The backend's circuit is open, and the pool has applied that change.
+    pub(super) circuit_open: bool,
+    pub(super) error_rate: ErrorRate,
+    /// The request totals at the last evaluation of the circuits.
+    pub(super) last_totals: RequestTotals,
+    /// The backend was added to a running pool, so even its first successful check begins a slow
+    /// start.
+    pub(super) added_at_runtime: bool,
+    /// The check has changed, and has no result yet.
+    pub(super) has_new_check: bool,
+    /// The verdict from the carryover, until the first check has finished.
+    pub(super) was_healthy: Option<bool>,
+    pub(super) last_check: String,
+}
+
+/// A task that is aborted on drop.
+#[derive(Debug)]
+pub(super) struct AbortOnDropTask(pub(super) JoinHandle<()>);
+
+impl Drop for AbortOnDropTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl BackendEntry {
+    pub(super) fn address(&self) -> SocketAddr {
+        self.backend.counters.address
+    }
+
+    /// The state that a replacement for this entry starts with.
+    pub(super) fn inherited_state(&self) -> InheritedBackend {
+        InheritedBackend {
+            backend: Arc::clone(&self.backend),
+            verdict: Arc::clone(&self.verdict),
+            health: self.health.clone(),
+        }
+    }
+
+    /// The backend's health according to this node's checks combined with the peers' checks.
+    pub(super) fn combined_verdict(&self, plan: &PoolPlan) -> CombinedVerdict {
+        match plan.check.kind {
+            // Without checks, every backend counts as healthy.
+            None => CombinedVerdict::Good,
+            Some(_) => self.health.tracker.combined(),
+        }
+    }
+
+    /// Whether the backend may receive traffic. It is `Out` while it is ejected or its circuit is
+    /// open, and otherwise depends on the health checks.
+    fn condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
+        match self.health.ejection.until().is_some() || self.health.circuit_open {
+            true => Condition::Out,
+            false => self.condition_from_checks(plan, now),
+        }
+    }
+
+    /// Whether, and at what percentage of its weight, the backend may receive traffic according to
+    /// health checks and slow start alone. The weight is halved if most peers report it down
+    /// (`Doubted`).
+    fn condition_from_checks(&self, plan: &PoolPlan, now: Instant) -> Condition {
+        let percent = self.health.slow_start.percent(plan.slow_start, now);
+        match self.combined_verdict(plan) {
+            CombinedVerdict::Good => Condition::Usable { percent },
+            CombinedVerdict::Doubted => Condition::Usable { percent: percent / 2 },
+            CombinedVerdict::Bad => Condition::Out,
+            CombinedVerdict::Unknown => Condition::Unknown,
+        }
+    }
+
+    /// The state to show in the admin API. An open circuit appears as `Ejected`. A backend that
+    /// only the peers report down (`Doubted`) still appears as `Up`.
+    fn state(&self, plan: &PoolPlan) -> BackendState {
+        if self.health.ejection.until().is_some() || self.health.circuit_open {
+            return BackendState::Ejected;
+        }
+        match self.combined_verdict(plan) {
+            CombinedVerdict::Good | CombinedVerdict::Doubted => BackendState::Up,
+            CombinedVerdict::Bad => BackendState::Down,
+            CombinedVerdict::Unknown => BackendState::Unchecked,
+        }
+    }
+
+    /// A snapshot of this backend for the admin API and metrics. `elsewhere` counts the connections
+    /// of other nodes, `own` is this node's health check result, and `votes` are the peers'
+    /// results.
+    fn status(&self, plan: &PoolPlan, now: Instant) -> BackendStatus {
+        let (counters, tracker) = (&self.backend.counters, &self.health.tracker);
+        let count = |counter: &std::sync::atomic::AtomicU64| {
+            counter.load(std::sync::atomic::Ordering::Relaxed)
+        };
+        BackendStatus {
+            name: self.backend.name.clone(),
+            address: Some(BackendAddr(counters.address)),
+            state: self.state(plan),
+            weight: self.backend.weight,
+            backup: self.backend.is_backup(),
+            active: counters.active(),
+            elsewhere: counters.load.elsewhere(),
+            limit: self.backend.limit(),
+            connections: count(&counters.connections),
+            connect_failures: count(&counters.connect_failures),
+            requests: counters.request_stats.counts(),
+            last_check: self.health.last_check.clone(),
+            own: plan.check.kind.as_ref().and(tracker.own()).and_then(|_| self.verdict.report()),
+            votes: tracker.votes().to_vec(),
+            checked_here: plan.check.kind.is_some() && !tracker.delegated(),
+            circuit: self.circuit_status(plan, now),
+        }
+    }
+
+    /// Adopts the state of a circuit that the previous pool may have opened.
+    pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
+        let is_open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
+        let breaker_enabled = breaker.is_some_and(BreakerPlan::opens);
+        let was_open =
+            std::mem::replace(&mut self.health.circuit_open, breaker_enabled && is_open());
+        if !breaker_enabled {
+            if was_open {
+                // A breaker that is enabled again later starts with a closed circuit.
+                self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
+            }
+            // Release the permit: other nodes may still have a breaker and need to probe.
+            *self.backend.counters.probe_permit.lock() = ProbePermit::default();
+        }
+    }
+
+    /// The state of the backend's circuit, or `None` without a circuit breaker.
+    fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
+        plan.breaker.filter(BreakerPlan::opens)?;
+        let open_state = self.backend.counters.circuit().with(|circuit| circuit.state(now));
+        Some(open_state.map_or(CircuitStatus::Closed, CircuitStatus::Open))
+    }
+
+    /// Makes the next probe due now, for example because health checks saw the backend recover.
+    pub(super) fn make_probe_due(&self, now: Instant) {
+        if self.health.circuit_open {
+            self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
+        }
+    }
+}
+
+impl PoolState {
+    /// All backends, in listed order.
+    pub(super) fn backends(&self) -> impl Iterator<Item = &BackendEntry> {
+        self.listed.iter().flat_map(|listed| &listed.entries)
+    }
+
+    pub(super) fn backends_mut(&mut self) -> impl Iterator<Item = &mut BackendEntry> {
+        self.listed.iter_mut().flat_map(|listed| &mut listed.entries)
+    }
+
+    /// The listed host names that have no backend.
+    pub(super) fn unresolved_names(&self) -> Vec<Endpoint> {
+        let empty = self.listed.iter().filter(|listed| listed.entries.is_empty());
+        let endpoints = empty.map(|listed| &listed.plan.address);
+        endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect()
+    }
+
+    /// The backend at `address`.
+    pub(super) fn find(&mut self, address: SocketAddr) -> Option<&mut BackendEntry> {
+        let (listed, entry) = self.position(address)?;
+        self.listed.get_mut(listed)?.entries.get_mut(entry)
+    }
+
+    fn position(&self, address: SocketAddr) -> Option<(usize, usize)> {
+        let index = self.positions.binary_search_by_key(&address, |(address, _)| *address).ok()?;
+        Some(self.positions[index].1)
+    }
+
+    /// The minimum time between two batches, or `None` if each change is published immediately.
+    pub(super) fn batch_interval(&self) -> Option<Duration> {
+        let size = self.listed.len().max(self.positions.len());
+        (size > MAX_UNBATCHED_BACKENDS).then(|| BATCH_INTERVAL_PER_BACKEND * size as u32)
+    }
+
+    /// Whether changes are left for the maintenance task to publish.
+    pub(super) fn is_batched(&self) -> bool {
+        self.batch_interval().is_some()
+    }
+
+    /// Whether a backend is drained.
+    pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
+        is_listed(&self.drained, entry)
+    }
+
+    /// Returns the weight, backup flag and usability of each backend, in listed order. If no
+    /// backend is usable and `max_ejected` is below 100%, ejections and open circuits are ignored.
+    pub(super) fn eligibility(&self, plan: &PoolPlan, now: Instant) -> Vec<Eligibility> {
+        let eligibility_of = |entry: &BackendEntry| Eligibility {
+            // Weight 0 excludes it even in panic mode, and from the healthy share.
+            weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
+            backup: entry.backend.is_backup(),
+            condition: match is_listed(&self.dismissed, entry) && self.is_drained(entry) {
+                true => Condition::Out,
+                false => entry.condition(plan, now),
+            },
+        };
+        let mut eligibilities: Vec<_> = self.backends().map(eligibility_of).collect();
+        let weighted = || eligibilities.iter().filter(|eligibility| eligibility.weight > 0);
+        let total = weighted().count();
+        if weighted().all(|eligibility| eligibility.condition == Condition::Out)
+            && most_out(&plan.outlier, total) < total
+        {
+            // No other backend is left since these were ejected, so use the ejected ones.
+            for (eligibility, entry) in eligibilities.iter_mut().zip(self.backends()) {
+                if eligibility.weight > 0 {
+                    eligibility.condition = entry.condition_from_checks(plan, now);
+                    entry.make_probe_due(now);
+                }
+            }
+        }
+        eligibilities
+    }
+
+    /// For each backend in listed order, whether it may be tried when no backend is usable. This
+    /// applies to a down backend whose check is a plain TCP connect, because it may have restarted
+    /// since then.
+    pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
+        let accepts_traffic =
+            |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let total = self.backends().filter(accepts_traffic).count();
+        // With `max_ejected: 100%`, ejections and open circuits apply to the last backend too.
+        let can_eject_all = most_out(&plan.outlier, total) >= total;
+        let may_try = |entry: &BackendEntry| {
+            entry.combined_verdict(plan) == CombinedVerdict::Bad
+                && entry.has_connect_check
+                && !(can_eject_all && entry.state(plan) == BackendState::Ejected)
+        };
+        self.backends().map(may_try).collect()
+    }
+
+    /// Whether every backend has a result from its current check, and every name was looked up.
+    pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
+        let is_checked = |entry: &BackendEntry| {
+            plan.check.kind.is_none()
+                || entry.health.tracker.checked_once() && !entry.health.has_new_check
+        };
+        let is_pending = |listed: &ListedBackend| self.sources.is_pending(&listed.plan.address);
+        !self.has_unmerged_lookups
+            && !self.listed.iter().any(is_pending)
+            && self.backends().all(is_checked)
+    }
+
+    /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
+    pub(super) fn eject(
+        &mut self,
+        address: SocketAddr,
+        plan: &PoolPlan,
+        now: Instant,
+    ) -> Option<Duration> {
+        let entry = self.find(address)?;
+        let in_use = entry.health.ejection.until().is_none()
+            && matches!(
+                entry.combined_verdict(plan),
+                CombinedVerdict::Good | CombinedVerdict::Doubted
+            );
+        if !in_use {
+            return None;
+        }
+        let (pool, backend) = self.count_exclusions(address, plan)?;
+        if !pool.try_eject(backend, &plan.outlier) {
+            return None;
+        }
+        Some(self.find(address)?.health.ejection.eject(&plan.outlier, now))
+    }
+
+    /// Whether the circuit of the backend at `address` may open. If so, the caller must open it.
+    pub(super) fn reserve_open_circuit(&mut self, address: SocketAddr, plan: &PoolPlan) -> bool {
+        self.count_exclusions(address, plan)
+            .is_some_and(|(pool, backend)| pool.try_open_circuit(backend, &plan.outlier))
+    }
+
+    /// The counts of the pool, and those of the backend at `address`.
+    fn count_exclusions(
+        &mut self,
+        address: SocketAddr,
+        plan: &PoolPlan,
+    ) -> Option<(&mut Exclusions, Exclusions)> {
+        let count = |entry: &BackendEntry| {
+            let is_undrained = !self.is_drained(entry);
+            let is_candidate = is_undrained && entry.backend.weight > 0;
+            let state = entry.state(plan);
+            let is_in_use = matches!(state, BackendState::Up | BackendState::Unchecked);
+            Exclusions {
+                undrained: is_undrained.into(),
+                ejected: entry.health.ejection.until().is_some().into(),
+                candidates: is_candidate.into(),
+                excluded: (is_candidate && state == BackendState::Ejected).into(),
+                in_use: (is_candidate && is_in_use).into(),
+            }
+        };
+        let (listed, entry) = self.position(address)?;
+        let backend = count(self.listed.get(listed)?.entries.get(entry)?);
+        let cached = self.exclusions.filter(|_| self.is_batched());
+        let pool = cached.or_else(|| self.backends().map(count).reduce(Exclusions::sum))?;
+        Some((self.exclusions.insert(pool), backend))
+    }
+
+    /// The time at which the next ejection ends or the next slow start step is due.
+    pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
+        let next_step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
+        self.backends()
+            .filter_map(|entry| entry.health.ejection.until().or_else(|| next_step(&entry.health)))
+            .min()
+    }
+
+    /// The pool's status, except for panic mode and the queue, which the caller fills in.
+    pub(super) fn status(&self, plan: &PoolPlan, now: Instant) -> PoolStatus {
+        let mut backends = Vec::with_capacity(self.positions.len());
+        for ListedBackend { plan: configured, entries } in &self.listed {
+            backends.extend(entries.iter().map(|entry| {
+                let status = entry.status(plan, now);
+                let state =
+                    if self.is_drained(entry) { BackendState::Draining } else { status.state };
+                BackendStatus { state, ..status }
+            }));
+            if entries.is_empty() {
+                let error = self.sources.lookup_error(&configured.address);
+                backends.push(BackendStatus {
+                    name: configured.address.clone(),
+                    address: None,
+                    state: match error {
+                        Some(_) => BackendState::Down,
+                        None => BackendState::Unchecked,
+                    },
+                    weight: configured.weight,
+                    backup: configured.backup,
+                    active: 0,
+                    elsewhere: 0,
+                    limit: None,
+                    connections: 0,
+                    connect_failures: 0,
+                    requests: RequestCounts::default(),
+                    last_check: match error {
+                        Some(error) => error.to_owned(),
+                        None if self.has_unmerged_lookups => String::new(),
+                        None if self.sources.is_pending(&configured.address) => String::new(),
+                        None => {
+                            "all of its addresses belong to other backends in this pool".to_owned()
+                        }
+                    },
+                    own: None,
+                    votes: Vec::new(),
+                    checked_here: false,
+                    circuit: None,
+                });
+            }
+        }
+        let eligibility = self.eligibility(plan, now);
+        let is_usable = |(candidate, entry): &(&Eligibility, &BackendEntry)| {
+            matches!(candidate.condition, Condition::Usable { .. }) && !self.is_drained(entry)
+        };
+        let usable = eligibility.iter().zip(self.backends()).filter(is_usable).count();
+        let total = backends.len();
+        PoolStatus { backends, usable, total, ..PoolStatus::default() }
+    }
+}
+
+/// Whether `entry` is among `backends`, by its name or its address.
+fn is_listed(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
+    !backends.is_empty()
+        && (backends.contains(&entry.backend.name)
+            || backends.contains(&Endpoint::from(entry.address())))
+}
+
+/// The state that a pool passes to its replacement.
+#[derive(Debug, Default)]
+pub(super) struct InheritedState {
+    pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
+    pub(super) sources: Sources,
+}
+
+/// The state of one address that a replacement takes over.
+#[derive(Debug)]
+pub(super) struct InheritedBackend {
+    pub(super) backend: Arc<PoolBackend>,
+    pub(super) verdict: Arc<VerdictEntry>,
+    pub(super) health: BackendHealth,
+}
+
+impl PoolState {
+    /// The state for the replacement pool. If `check_changed` is true for a backend's name, the
+    /// first result of the new check decides its health.
+    pub(super) fn inherited_state(
+        &self,
+        check_changed: impl Fn(&Endpoint) -> bool,
+    ) -> InheritedState {
+        let inherit = |entry: &BackendEntry| {
+            let mut previous = entry.inherited_state();
+            if check_changed(&entry.backend.name) {
+                previous.health.tracker.reset();
+                previous.health.was_healthy = None;
+                previous.health.has_new_check = true;
+            }
+            (entry.address(), previous)
+        };
+        let by_address = self.backends().map(inherit).collect();
+        InheritedState { by_address, sources: self.sources.inherited() }
+    }
+}

@@ -1,0 +1,148 @@
+//! Visits the values of a plan that were read from files.
+
+use std::collections::HashMap;
+use std::iter;
+use std::sync::Arc;
+
+use crate::acme::IssuerPlan;
+use crate::base::RuleName;
+use crate::config::plan::Plan;
+use crate::http::error_page::{ErrorPage, ErrorPages};
+use crate::net::tls::{Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, Trust};
+use crate::proxy::RulePlan;
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
+use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction};
+use crate::traffic::request_limits::OverridePlan;
+use crate::upstream::{CheckTls, PoolPlan, PoolSettings};
+
+/// Certificates, revocation lists, users, overrides or pages that were read from files.
+pub(super) enum Material<'a> {
+    Certificate(&'a mut Arc<Certificate>),
+    Roots(&'a mut Arc<Roots>),
+    /// Pinned certificates, whose dates do not matter.
+    Pinned(&'a mut Arc<Roots>),
+    Crl(&'a mut Arc<RevocationLists>),
+    Users(&'a mut Arc<UserFile>),
+    Overrides(&'a mut Arc<OverridePlan>),
+    Page(&'a mut Arc<ErrorPage>),
+}
+
+/// Visits all file-backed values in a plan. Shared values remain shared.
+pub(super) fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+    if let Some(certificate) = &mut plan.admin.tls {
+        visit(Material::Certificate(certificate));
+    }
+    let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
+    for issuer in plan.acme.names.values_mut().filter(|issuer| issuer.ca.is_some()) {
+        let updated = visited_issuers.entry(Arc::as_ptr(issuer)).or_insert_with(|| {
+            let mut plan = IssuerPlan::clone(issuer);
+            plan.ca.iter_mut().for_each(|ca| visit(Material::Roots(ca)));
+            Arc::new(plan)
+        });
+        *issuer = Arc::clone(updated);
+    }
+    for rule in plan.filters.values_mut() {
+        let settings = iter::once(&mut rule.rule).chain(&mut rule.routes);
+        let overrides = settings.flat_map(|settings| &mut settings.quotas.overrides);
+        let shared = rule.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
+        overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
+    }
+    for rule in &mut plan.rules {
+        for_each_rule_material(rule, &mut plan.pools, &mut visit);
+    }
+}
+
+pub(super) fn for_each_rule_material(
+    rule: &mut RulePlan,
+    pool_settings: &mut HashMap<RuleName, PoolSettings>,
+    visit: &mut impl FnMut(Material<'_>),
+) {
+    if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
+        for served in &mut tls.certificates {
+            visit(Material::Certificate(&mut served.certificate));
+        }
+        if let Some(clients) = &mut tls.clients {
+            visit(Material::Roots(&mut clients.ca));
+            clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
+        }
+    }
+    let mut visited_tls = VisitedTlsPlans::new();
+    for pool in pools(rule) {
+        let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
+        let check_tls = pool_settings.get_mut(&pool.rule).and_then(check_tls);
+        for tls in backend_tls.chain(pool.tls.as_mut()).chain(check_tls) {
+            visit_backend_tls(tls, &mut visited_tls, visit);
+        }
+    }
+    let Some(http) = &mut rule.http else { return };
+    let mut visited_pages: HashMap<*const ErrorPages, Arc<ErrorPages>> = HashMap::new();
+    for pages in all_options(http).map(|options| &mut options.error_pages) {
+        let updated = visited_pages.entry(Arc::as_ptr(pages)).or_insert_with(|| {
+            let mut pages = ErrorPages::clone(pages);
+            pages.pages_mut().for_each(|page| visit(Material::Page(page)));
+            Arc::new(pages)
+        });
+        *pages = Arc::clone(updated);
+    }
+    let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
+    for auth in all_options(http).filter_map(|options| options.auth.as_mut()) {
+        let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
+            let mut plan = AuthPlan::clone(auth);
+            match &mut plan.by {
+                AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
+                AuthMethod::Forward(forward) => {
+                    for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
+                        visit_backend_tls(tls, &mut visited_tls, visit);
+                    }
+                }
+            }
+            Arc::new(plan)
+        });
+        *auth = Arc::clone(new);
+    }
+}
+
+/// Plans that were already visited, keyed by their original address.
+type VisitedTlsPlans = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
+
+/// Visits the certificate and CA files of one backend TLS plan, and replaces `tls` with the
+/// updated plan. `visited_tls` ensures that a shared plan is visited once and stays shared.
+fn visit_backend_tls(
+    tls: &mut Arc<OriginatePlan>,
+    visited_tls: &mut VisitedTlsPlans,
+    visit: &mut impl FnMut(Material<'_>),
+) {
+    let updated = visited_tls.entry(Arc::as_ptr(tls)).or_insert_with(|| {
+        let mut plan = OriginatePlan::clone(tls);
+        plan.certificate.iter_mut().for_each(|current| visit(Material::Certificate(current)));
+        match &mut plan.trust {
+            Trust::Roots(roots) => visit(Material::Roots(roots)),
+            Trust::Pinned(pinned) => visit(Material::Pinned(pinned)),
+            Trust::System | Trust::Anybody => {}
+        }
+        Arc::new(plan)
+    });
+    *tls = Arc::clone(updated);
+}
+
+/// The pools of a rule and of its routes.
+fn pools(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPlan> {
+    let routes = rule.http.iter_mut().flat_map(|http| &mut http.routes);
+    let groups = routes.flat_map(|route| match &mut route.action {
+        RouteAction::Forward(groups) => &mut groups[..],
+        RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
+    });
+    iter::once(&mut rule.pool).chain(groups.map(|group| &mut group.pool))
+}
+
+/// The HTTP options of a rule and of its routes.
+fn all_options(http: &mut HttpPlan) -> impl Iterator<Item = &mut HttpOptions> {
+    iter::once(&mut http.options).chain(http.routes.iter_mut().map(|route| &mut route.options))
+}
+
+fn check_tls(settings: &mut PoolSettings) -> Option<&mut Arc<OriginatePlan>> {
+    match &mut settings.check_tls {
+        CheckTls::Enabled(tls) => Some(tls),
+        CheckTls::Inherited | CheckTls::Disabled => None,
+    }
+}

@@ -1,0 +1,207 @@
+//! Ties a node's state to one cluster, so that a host that moves to another cluster brings no rules,
+//! overrides, usage, peers or certificates with it. `docs/internals/state-owner.md` has the rules.
+
+mod archive;
+mod evidence;
+mod monitor;
+mod query;
+mod record;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use self::evidence::{Doubt, Evidence};
+pub(super) use self::monitor::maintain;
+pub(super) use self::record::OwnerRecord;
+use super::shared_config::stored_revisions;
+use crate::base::time;
+use crate::cluster::replication::Revision;
+use crate::cluster::replication::channel::Channel;
+use crate::cluster::state::StateDir;
+use crate::cluster::{ClusterPlan, Quarantine, resolve_seeds};
+use crate::config::Plan;
+use crate::net::Resolver;
+
+/// Time limit for resolving the seeds.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of seeds that a starting node queries.
+const MAX_QUERIED_SEEDS: usize = 16;
+/// How long a conflict is reported. A node that is kept out retries at least once a minute.
+const CONFLICT_TTL: Duration = Duration::from_secs(90);
+const UPGRADE_ERROR: &str = "this node's state belongs to a cluster with another label or other \
+                             members; restart the node to move it to the new cluster";
+
+/// A node's knowledge of the cluster that its state belongs to.
+pub(super) struct StateOwner {
+    record: Mutex<OwnerRecord>,
+    pub(super) quarantine: Arc<Quarantine>,
+    /// `None` without cluster keys.
+    pub(super) channel: Option<Arc<Channel>>,
+    /// The peer whose state this node has agreed to take. It binds the node before the state arrives.
+    source: Mutex<Option<Evidence>>,
+    /// Serializes admissions, so that a node without state cannot admit two clusters.
+    admission: Mutex<()>,
+    /// When and why a node was last kept out.
+    conflict: Mutex<Option<(Instant, String)>>,
+}
+
+/// The running process in a binary upgrade.
+pub(super) struct Predecessor {
+    /// `None` for a standalone node or an older version.
+    pub(super) record: Option<OwnerRecord>,
+    pub(super) has_overrides: bool,
+}
+
+impl StateOwner {
+    /// Replaces the contents of `state_dir` if they belong to another cluster than that of `plan`. It
+    /// must run before anything reads the directory. Returns `None` for a standalone node.
+    ///
+    /// # Errors
+    /// The files cannot be moved, or the `predecessor` would hand over another cluster's state.
+    pub(super) async fn claim(
+        plan: &Plan,
+        resolver: &Resolver,
+        predecessor: Option<Predecessor>,
+    ) -> Result<Option<StateOwner>, String> {
+        let Some(cluster) = &plan.cluster else { return Ok(None) };
+        let channel = query::channel(cluster)
+            .map_err(|error| format!("cannot derive the keys for peer queries: {error}"))?;
+        let (dir, fresh) =
+            (cluster.state_dir.as_deref(), OwnerRecord::new(cluster, time::unix_ms()));
+        let stored = dir.and_then(OwnerRecord::read);
+        let inherited = predecessor.as_ref().filter(|p| p.has_overrides || dir.is_some());
+        let inherited = inherited.and_then(|predecessor| predecessor.record.clone());
+        // An upgrade can also switch to the directory of a third cluster.
+        let has_foreign_dir =
+            stored.as_ref().zip(inherited.as_ref()).is_some_and(|(disk, running)| {
+                !disk.has_credentials_of(running) && !disk.has_credentials_of(&fresh)
+            });
+        let previous = inherited.or(stored);
+        let mut record = match &previous {
+            Some(previous) => previous.with_settings_of(&fresh),
+            None => {
+                let doubt = dir.is_some_and(archive::has_state).then_some(Doubt::NO_RECORD);
+                let first_use = doubt.and(dir).and_then(archive::first_use_ms);
+                let earlier_ms = first_use.map_or(0, |at| fresh.since_ms.saturating_sub(at));
+                OwnerRecord { earlier_ms, doubt, ..fresh.clone() }
+            }
+        };
+        let addresses = dir.map(|dir| recall_peers(dir, &mut record)).unwrap_or_default();
+        let has_archive = dir.is_some_and(|dir| archive::path(dir, &fresh).exists());
+        let mut is_foreign = has_foreign_dir
+            || record.is_foreign
+            || previous.as_ref().is_some_and(|previous| {
+                let is_returning = has_archive && cluster.keys.is_some();
+                previous.label != fresh.label
+                    || is_returning && !previous.has_credentials_of(&fresh)
+            });
+        let mut source = None;
+        if let (Some(channel), Some(_), false) = (&channel, record.doubt, is_foreign) {
+            let revisions = dir.map(stored_revisions).unwrap_or_default();
+            let own = Evidence { revisions, ..record.evidence(time::unix_ms()) };
+            let seeds = query_seeds(cluster, channel, resolver, &addresses).await;
+            source = own.destination(&seeds).cloned();
+            is_foreign = source.is_some();
+        }
+        if predecessor.is_some() {
+            if is_foreign {
+                return Err(UPGRADE_ERROR.to_owned());
+            }
+        } else if let Some(dir) = dir.filter(|_| is_foreign || has_archive) {
+            let _lock = StateDir::open(dir).map_err(|error| error.to_string())?;
+            let describe = |error: std::io::Error| {
+                format!(
+                    "cannot set aside the state of another cluster in {}: {error}",
+                    dir.display()
+                )
+            };
+            if is_foreign {
+                archive::set_aside(dir, previous.as_ref(), &fresh, !plan.rules.is_empty())
+                    .map_err(describe)?;
+                // An archive contains no record.
+                record = OwnerRecord { doubt: has_archive.then_some(Doubt::NO_RECORD), ..fresh };
+                if let Some(source) = &source {
+                    record.inherit(source, time::unix_ms());
+                }
+            }
+            archive::restore(dir, &record).map_err(describe)?;
+        }
+        let checks_peers = cluster.shared_config
+            || record.doubt.is_some_and(|doubt| channel.is_some() || doubt.needs_evidence());
+        let quarantine = match (checks_peers, is_foreign) {
+            (true, false) => Quarantine::new(record.trusted_nodes(), addresses),
+            (true, true) => Quarantine::new(BTreeSet::new(), BTreeSet::new()),
+            (false, _) => Quarantine::default(),
+        };
+        Ok(Some(StateOwner {
+            record: Mutex::new(record),
+            quarantine: Arc::new(quarantine),
+            channel: channel.map(Arc::new),
+            source: Mutex::new(source),
+            admission: Mutex::default(),
+            conflict: Mutex::default(),
+        }))
+    }
+
+    pub(super) fn record(&self) -> OwnerRecord {
+        self.record.lock().clone()
+    }
+
+    /// Why this node does not gossip with a node that has the same keys and label.
+    pub(super) fn conflict(&self) -> Option<String> {
+        let (at, message) = self.conflict.lock().clone()?;
+        (time::now() < at + CONFLICT_TTL).then_some(message)
+    }
+
+    /// Whether `revision` would start a second history in the cluster that this node is joining.
+    pub(super) fn is_second_history(&self, revision: &Revision) -> bool {
+        let excludes = |source: &Evidence| {
+            !source.revisions.is_empty() && !source.revisions.contains(&revision.id)
+        };
+        revision.parent.is_none() && self.source.lock().as_ref().is_some_and(excludes)
+    }
+
+    pub(super) fn not_ready_reason(&self) -> Option<String> {
+        let is_foreign = self.record.lock().is_foreign;
+        is_foreign.then(|| "its state belongs to another cluster: restart the node".to_owned())
+    }
+}
+
+/// Adds the node IDs in `state.json` to an unverified `record`. If the record was lost, returns the
+/// addresses of previous peers, because that file has no IDs for the peers that were running.
+fn recall_peers(dir: &Path, record: &mut OwnerRecord) -> BTreeSet<SocketAddr> {
+    let Some(saved) = record.doubt.and_then(|_| StateDir::peek(dir)) else {
+        return BTreeSet::new();
+    };
+    let departed = &saved.state.departed.rows;
+    record.node = record.node.or(Some(saved.node));
+    record.nodes.extend(departed.iter().map(|row| row.identity.actor.node).chain([saved.node]));
+    if record.doubt != Some(Doubt::NO_RECORD) {
+        return BTreeSet::new();
+    }
+    let addresses = departed.iter().map(|row| row.identity.address);
+    addresses.chain(saved.state.peers.keys().copied()).collect()
+}
+
+/// Returns the evidence of the seeds that respond, except for those at `known` addresses.
+async fn query_seeds(
+    cluster: &ClusterPlan,
+    channel: &Channel,
+    resolver: &Resolver,
+    known: &BTreeSet<SocketAddr>,
+) -> Vec<Evidence> {
+    let seeds = resolve_seeds(resolver, &cluster.peers, RESOLVE_TIMEOUT).await;
+    let mut queries = Vec::new();
+    for seed in seeds.addresses {
+        if !known.contains(&seed) && queries.len() < MAX_QUERIED_SEEDS {
+            queries.push(query::request(cluster, channel, seed, None));
+        }
+    }
+    join_all(queries).await.into_iter().flatten().collect()
+}

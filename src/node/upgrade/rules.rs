@@ -1,0 +1,109 @@
+//! Keeps the rules of old processes equal to those of the current process, so that every revocation
+//! also applies to the requests on their connections.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::link::CallError;
+use super::old_process::OldProcess;
+use super::old_processes::OldProcesses;
+use super::protocol::Request;
+use crate::base::time;
+use crate::config::{ExportedSource, Plan};
+use crate::node::instance::Node;
+use crate::node::{backend_overrides, build, cache};
+use crate::upstream::Carryover;
+
+/// Maximum time by which an old process can delay a reload or a command.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for which an old process waits for the first health checks of new backends.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long an old process with outdated rules still serves the requests that are in transit.
+const OUTDATED_GRACE: Duration = Duration::from_millis(500);
+
+impl OldProcesses {
+    /// Sends the node's overrides to all old processes, and waits until they apply them.
+    pub(in crate::node) async fn update_overrides(&self) {
+        // Every request for a report carries the changed overrides.
+        let reports = self.list().into_iter().map(|process| async move {
+            process.recount(Duration::MAX).await;
+        });
+        let _ = timeout(CONFIRM_TIMEOUT, join_all(reports)).await;
+    }
+
+    /// Sends the node's new rules to all old processes, and waits until they apply them.
+    pub(in crate::node) async fn update_rules(&self) {
+        self.rules_version.send_modify(|version| *version += 1);
+        let (version, processes) = (*self.rules_version.borrow(), self.list());
+        let confirmations = processes.into_iter().map(|process| async move {
+            // `process` owns the sender, so this cannot fail.
+            let _ = process.rules_version.subscribe().wait_for(|sent| *sent >= version).await;
+        });
+        let _ = timeout(CONFIRM_TIMEOUT, join_all(confirmations)).await;
+    }
+}
+
+impl OldProcess {
+    /// Sends the node's rules to the process, now and after every change. Never returns.
+    pub(super) async fn send_rules(&self, node: &Weak<Node>) {
+        let mut is_first = true;
+        while let Some(node) = node.upgrade() {
+            let mut versions = node.upgrade.old_processes.rules_version.subscribe();
+            let version = *versions.borrow_and_update();
+            let request = Request::Configure(Box::new(node.plan().written.export()));
+            drop(node);
+            let result = self.link.call::<()>(&request).await;
+            // An earlier version cannot follow a change, but it can close its idle connections.
+            if matches!(result, Err(CallError::Failed(_))) && !is_first {
+                self.stop(Duration::from_millis(self.remaining_ms()));
+            }
+            is_first = false;
+            self.rules_version.send_replace(version);
+            // This fails only if the node is gone, which also ends the loop.
+            let _ = versions.changed().await;
+        }
+        std::future::pending().await
+    }
+}
+
+impl Node {
+    /// Applies the rules of the current process in an old process. If that fails, for example because
+    /// they use settings of a later version, this process stops serving HTTP requests.
+    pub(super) async fn follow_rules(&self, source: ExportedSource) {
+        // This lock serializes snapshot changes.
+        let listeners = self.listeners.lock().await;
+        let result = Box::pin(self.publish_rules(source)).await;
+        drop(listeners);
+        if let Err(error) = result {
+            let error = error.lines().next().unwrap_or_default();
+            tracing::warn!(error, "old process: cannot load the rules; closing idle connections");
+            self.workers.unlisten_all().await;
+            sleep(OUTDATED_GRACE).await;
+            self.workers.reject_requests();
+        }
+    }
+
+    async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
+        let load = move || source.load().map_err(|errors| errors.to_string());
+        let loaded = spawn_blocking(load).await.map_err(|error| error.to_string())??;
+        let plan = Plan { access_log: self.plan().access_log.clone(), ..loaded };
+        let _carryover = self.carry_over(Carryover::default());
+        let previous = self.snapshot.current();
+        let with_overrides = self
+            .overrides
+            .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
+        let next = build::build_snapshot(&with_overrides, &previous, &self.rule_deps);
+        let next = next.map_err(|error| error.to_string())?;
+        self.update_added_backends(&plan, &next);
+        // Purges do not reach this process.
+        cache::empty_stores(&next);
+        let _ = timeout(CHECK_TIMEOUT, build::wait_for_first_checks(&next, &previous)).await;
+        self.plan.store(plan.into());
+        self.publish_snapshot(next, &previous);
+        Ok(())
+    }
+}

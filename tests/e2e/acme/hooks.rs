@@ -1,0 +1,98 @@
+//! dns-01 through a DNS hook.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use serde_json::json;
+
+use super::ca::{Ca, CaOptions};
+use super::front::CHALLENGE;
+use super::scenario;
+use super::site::{REDIRECT, Site, rules, wait_for};
+use crate::harness::Requirement;
+
+const CURL: [Requirement; 1] = [Requirement::Tool("curl", "curl")];
+const DNS: &str = ", dns: { hook: api, propagation_delay: 0s }";
+/// Like many real hooks, it removes the whole record set. It fails while `hook.broken` exists.
+const HOOK: &str = r#"#!/bin/sh -e
+test ! -e "$0.broken"
+case $1 in present) action=set;; cleanup) action=clear;; esac
+curl -sf --noproxy '*' -d "{\"host\": \"$2\", \"value\": \"$3\"}" 10.0.0.254:8055/$action-txt
+echo "$1 $2" >> "$0.calls"
+"#;
+
+/// Returns the `dns_hooks` section, and a function that lists the successful calls.
+fn install_hook(site: &Site) -> (String, impl Fn() -> Vec<String> + use<>) {
+    let (hook, calls) = (site.write("hook", HOOK), site.write("hook.calls", ""));
+    fs::set_permissions(&hook, Permissions::from_mode(0o755)).unwrap();
+    let list = move || fs::read_to_string(&calls).unwrap().lines().map(str::to_owned).collect();
+    (format!("dns_hooks: {{ api: {hook:?} }}\n"), list)
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn name_and_wildcard_take_turns_at_the_target_of_their_alias() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(2), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        site.change_dns(
+            "set-cname",
+            &json!({"host": "_acme-challenge.a.test.", "target": "b.test."}),
+        );
+        site.start(&rules(&ca.section(&["a.test", "*.a.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "a.test");
+        site.wait_for_certificate(&ca, "www.a.test");
+        assert_eq!(calls(), ["present b.test.", "cleanup b.test."].repeat(2));
+        assert_eq!(ca.counts(), [1, 2, 2]);
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn cleanup_is_retried_after_a_crash_although_the_name_is_gone() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        ca.front().hold(CHALLENGE);
+        site.start(&rules(&ca.section(&["*.a.test"], DNS), &hooks));
+        wait_for("the value is published", || calls().pop());
+        site.nodes[0].kill();
+        let broken = site.write("hook.broken", "");
+        let config = site.config(0, &format!("rules:\n{REDIRECT}{hooks}"));
+        site.nodes[0].rewrite_config(&config);
+        site.nodes[0].relaunch();
+        wait_for("a failure", || site.nodes[0].log().find("`api cleanup` failed"));
+        fs::remove_file(broken).unwrap();
+        let retry = wait_for("the retry", || calls().get(1).cloned());
+        assert_eq!(retry, "cleanup _acme-challenge.a.test.");
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn value_is_removed_when_the_whole_cluster_stops() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(2), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        ca.front().hold(CHALLENGE);
+        site.start(&rules(&ca.section(&["*.a.test"], DNS), &hooks));
+        wait_for("the value is published", || calls().pop());
+        site.nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
+        wait_for("the value is removed", || {
+            calls().pop().filter(|call| call.starts_with("cleanup"))
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn hook_is_not_called_while_the_alias_is_unknown() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        site.change_dns("set-servfail", &json!({"host": "_acme-challenge.a.test."}));
+        site.start(&rules(&ca.section(&["*.a.test"], DNS), &hooks));
+        wait_for("a failure", || site.nodes[0].log().find("cannot look up the CNAME record"));
+        assert_eq!(calls(), [""; 0]);
+    });
+}

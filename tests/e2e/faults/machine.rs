@@ -1,0 +1,144 @@
+//! A node's host, with its own disk, wall clock and process group.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::acme::TIMEOUT;
+use crate::harness::host::Host;
+use crate::harness::{binary, run};
+
+/// Leads the process group, which keeps its ID reserved across upgrades. It kills the group when its
+/// input closes, so an interrupted test leaves no node behind.
+const GUARD_SCRIPT: &str = "trap '' HUP TERM; read line; kill -KILL 0";
+/// Where distributions install libfaketime. The dynamic loader expands `$LIB`.
+const FAKETIME_LIBRARY: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
+
+pub(super) struct Machine {
+    pub(super) host: Host,
+    dir: PathBuf,
+    /// The guard and the node's first process.
+    children: Mutex<Option<[Child; 2]>>,
+}
+
+impl Machine {
+    /// The calling thread must have its own mount namespace.
+    pub(super) fn new(host: Host, dir: PathBuf, config: &str) -> Machine {
+        fs::create_dir_all(dir.join("disk")).unwrap();
+        mount_tmpfs(&dir.join("disk"));
+        fs::write(dir.join("lb.yaml"), config).unwrap();
+        let machine = Machine { host, dir, children: Mutex::default() };
+        machine.set_clock(0);
+        machine
+    }
+
+    pub(super) fn start(&self) {
+        let mut guard = Command::new("sh");
+        guard.args(["-c", GUARD_SCRIPT]).stdin(Stdio::piped()).process_group(0);
+        let guard = guard.spawn().unwrap();
+        let log = File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
+        let mut node = Command::new(binary());
+        node.args(["run", "--config", "lb.yaml"]).current_dir(&self.dir);
+        node.env("LD_PRELOAD", FAKETIME_LIBRARY);
+        node.env("FAKETIME_TIMESTAMP_FILE", self.dir.join("clock"));
+        node.env("FAKETIME_CACHE_DURATION", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        node.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        node.process_group(guard.id() as i32);
+        let node = self.host.run_inside(|| node.spawn()).unwrap();
+        *self.children.lock() = Some([guard, node]);
+    }
+
+    /// Sends a signal to all of the node's processes.
+    pub(super) fn signal(&self, signal: i32) {
+        if let Some([guard, _]) = &*self.children.lock() {
+            // SAFETY: killpg takes no pointers. The guard has not been reaped, so the group is ours.
+            unsafe { libc::killpg(guard.id() as libc::pid_t, signal) };
+        }
+    }
+
+    pub(super) fn kill(&self) {
+        self.signal(libc::SIGKILL);
+        self.wait_for_exit(TIMEOUT);
+        for mut child in self.children.lock().take().into_iter().flatten() {
+            let _ = child.wait();
+        }
+    }
+
+    /// Returns whether all of the node's processes have exited in time.
+    pub(super) fn wait_for_exit(&self, timeout: Duration) -> bool {
+        tidegate_test_support::wait::becomes_true(timeout, || {
+            // Listing the processes is too expensive for the usual polling interval.
+            std::thread::sleep(Duration::from_millis(100));
+            self.processes().is_empty()
+        })
+    }
+
+    /// The IDs of the node's live processes.
+    pub(super) fn processes(&self) -> Vec<u32> {
+        let group = self.children.lock().as_ref().map(|[guard, _]| guard.id());
+        let member = |entry: io::Result<fs::DirEntry>| {
+            let pid: u32 = entry.ok()?.file_name().to_str()?.parse().ok()?;
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+            let (state, its_group) = (fields.next()?, fields.nth(1)?.parse::<u32>().ok()?);
+            (state != "Z" && its_group == group? && pid != its_group).then_some(pid)
+        };
+        fs::read_dir("/proc").unwrap().filter_map(member).collect()
+    }
+
+    /// Whether [`Machine::set_clock`] has an effect. A static binary cannot load libfaketime.
+    pub(super) fn has_fake_clock(&self) -> bool {
+        let maps = |pid| fs::read_to_string(format!("/proc/{pid}/maps")).ok();
+        self.processes().into_iter().filter_map(maps).any(|maps| maps.contains("libfaketime"))
+    }
+
+    /// Sets the offset of the wall clock in seconds. The node notices within 2 s.
+    pub(super) fn set_clock(&self, offset: i64) {
+        fs::write(self.dir.join("clock.new"), format!("{offset:+}\n")).unwrap();
+        fs::rename(self.dir.join("clock.new"), self.dir.join("clock")).unwrap();
+    }
+
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        let filler = self.dir.join("disk/filler");
+        if is_full {
+            let result = io::copy(&mut io::repeat(0), &mut File::create(filler).unwrap());
+            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
+        } else {
+            fs::remove_file(filler).unwrap();
+        }
+    }
+
+    pub(super) fn erase_state(&self) {
+        // A running node can create a file during the removal.
+        while fs::remove_dir_all(self.dir.join("disk/state"))
+            .is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty)
+        {}
+    }
+
+    pub(super) fn has_state_files(&self) -> bool {
+        let files = ["state.json", "shared-config/history.json", "acme"];
+        files.iter().all(|file| self.dir.join("disk/state").join(file).exists())
+    }
+
+    pub(super) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.join("log")).unwrap()).into_owned()
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.kill();
+        // The disk disappears with its mount, so keep a copy next to the log.
+        let script = "cp -r disk/state state; umount --lazy disk";
+        let _ = Command::new("sh").args(["-c", script]).current_dir(&self.dir).output();
+    }
+}
+
+pub(super) fn mount_tmpfs(path: &Path) {
+    run(Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]).arg(path), TIMEOUT);
+}

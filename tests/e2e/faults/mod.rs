@@ -1,0 +1,66 @@
+//! One seeded fault test for the whole cluster. `docs/internals/fault-test.md` describes it.
+
+mod check;
+mod clients;
+mod history;
+mod inject;
+mod machine;
+mod observe;
+mod operator;
+mod origin;
+mod rules;
+mod runner;
+mod schedule;
+mod step;
+mod testbed;
+mod timeline;
+
+use std::thread;
+use std::time::Duration;
+
+use self::schedule::Schedule;
+use crate::harness::{Requirement, acquire_permit, report};
+use crate::namespace::isolated;
+
+/// The default schedules of this seed contain every kind of fault and command.
+const DEFAULT_SEED: u64 = 36;
+const DEFAULT_SECONDS: u64 = 120;
+const DEFAULT_SIZES: [usize; 3] = [2, 3, 5];
+
+#[test]
+#[ignore = "needs root, Pebble and faketime, and takes two minutes"]
+fn cluster_keeps_its_invariants() {
+    let Some(_permit) = acquire_permit(&[
+        Requirement::Root,
+        Requirement::Tool("ip", "iproute2"),
+        Requirement::Tool("iptables", "iptables"),
+        Requirement::Tool("pebble", "pebble"),
+        Requirement::Tool("faketime", "faketime"),
+        // Ten unoptimized nodes need more than one CPU.
+        Requirement::IdleHost,
+    ]) else {
+        return;
+    };
+    let seed = setting("FAULT_SEED").unwrap_or(DEFAULT_SEED);
+    let duration = Duration::from_secs(setting("FAULT_SECONDS").unwrap_or(DEFAULT_SECONDS));
+    let sizes = setting("FAULT_NODES").map_or(DEFAULT_SIZES.to_vec(), |size| vec![size as usize]);
+    let first_round = setting("FAULT_FIRST_ROUND").unwrap_or(1) as usize;
+    thread::scope(|scope| {
+        for size in sizes {
+            assert!((2..=9).contains(&size), "FAULT_NODES must be between 2 and 9");
+            let schedule = Schedule::generate(seed, size, duration);
+            let rounds = 1..=schedule.rounds.len();
+            assert!(rounds.contains(&first_round), "the schedule has no round {first_round}");
+            if setting("FAULT_LIST") == Some(1) {
+                report(&timeline::render_schedule(&schedule));
+            } else {
+                scope.spawn(move || isolated(|| runner::run(&schedule, first_round)));
+            }
+        }
+    });
+}
+
+fn setting(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+}

@@ -1,0 +1,80 @@
+//! Samples a node's behavior from its own host.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::time::UNIX_EPOCH;
+
+use serde_json::Value;
+
+use super::clients::{admin_view, client_address, get};
+use super::history::{Observation, Resources, State};
+use super::rules::DOMAINS;
+use super::testbed::Testbed;
+use crate::acme::Connection;
+
+/// Records one observation. The calling thread must be in the node's network namespace.
+pub(super) fn observe(bed: &Testbed, node: usize) {
+    let (span, seen) = bed.timed(|| sample(bed, node).unwrap_or_default());
+    bed.history.lock().observations.push(Observation { span, node, ..seen });
+}
+
+fn sample(bed: &Testbed, node: usize) -> Option<Observation> {
+    let status = admin_view("status")?;
+    let (shared, gossip) = (&status["shared_config"], &status["gossip"]);
+    let number = |path| {
+        get(Ipv4Addr::LOCALHOST, path).filter(|(status, _)| *status == 200)?.1.trim().parse().ok()
+    };
+    let state = State {
+        rules: number("/version"),
+        weight: Some(status["overlay"][0]["weight"].as_u64().unwrap_or(0) as u32),
+        bans: bans(),
+        page: number("/page"),
+    };
+    let holder = &admin_view("ips")?["ips"][0]["holder"];
+    let mut detail = format!("pid={} alive={} holder={holder}", status["pid"], gossip["alive"]);
+    let errors = [&status["not_ready"][0], &shared["error"], &gossip["fault"]];
+    detail.extend(errors.into_iter().filter_map(Value::as_str).map(|text| format!("; {text}")));
+    Some(Observation {
+        is_ready: status["ready"] == true,
+        is_settled: gossip["alive"] == bed.machines.len()
+            && shared["confirmed"] == true
+            && shared["on_probation"] != true,
+        has_state_files: bed.machines[node].has_state_files(),
+        state,
+        backend_status: get(Ipv4Addr::LOCALHOST, "/").map(|(status, _)| status),
+        // A connection to a local address has that address as its source.
+        blocks_client: !matches!(get(client_address(0), "/version"), Some((200, _))),
+        certificates_left: certificates_left(bed),
+        resources: resources(&status)?,
+        detail,
+        ..Observation::default()
+    })
+}
+
+fn bans() -> Option<u128> {
+    let bit = |ban: &Value| {
+        let address: Ipv4Addr = ban["client"].as_str()?.split('/').next()?.parse().ok()?;
+        Some(1_u128 << (address.to_bits() - client_address(0).to_bits()))
+    };
+    admin_view("bans")?["bans"].as_array()?.iter().map(bit).sum()
+}
+
+fn certificates_left(bed: &Testbed) -> Option<f64> {
+    let expiry = |name| {
+        let connection = Connection::open((Ipv4Addr::LOCALHOST, 443).into(), name, &bed.ca.trust);
+        Some(connection.ok()?.certificate().not_after_ms)
+    };
+    // `None` sorts first.
+    let first_expiry = DOMAINS.into_iter().map(expiry).min()??;
+    Some(first_expiry as f64 / 1000.0 - UNIX_EPOCH.elapsed().ok()?.as_secs_f64())
+}
+
+fn resources(status: &Value) -> Option<Resources> {
+    let process = format!("/proc/{}", status["pid"]);
+    let fields = fs::read_to_string(format!("{process}/status")).ok()?;
+    Some(Resources {
+        memory_kib: fields.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?,
+        descriptors: fs::read_dir(format!("{process}/fd")).ok()?.count(),
+        old_processes: status["old_processes"].as_array().map_or(0, Vec::len),
+    })
+}

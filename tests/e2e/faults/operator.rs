@@ -1,0 +1,109 @@
+//! Runs operator commands, and records whether they were acknowledged.
+
+use std::process::Command;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use super::clients::{admin_request, client_address};
+use super::history::{Key, Register, Write};
+use super::origin::HTTP_PORT;
+use super::rules::{self, BACKEND_NAME, DOMAINS, FLOATING_IP};
+use super::step::Operation;
+use super::testbed::{ADMIN_PORT, Testbed};
+use crate::acme::TIMEOUT;
+use crate::harness::{binary, try_run};
+
+/// Short enough that some bans arrive during the handover of an upgrade.
+const BAN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An operator who is logged in to one node.
+pub(super) struct Operator<'a> {
+    pub(super) bed: &'a Testbed,
+    pub(super) node: usize,
+    pub(super) round: usize,
+}
+
+impl Operator<'_> {
+    /// Returns whether the command was acknowledged.
+    pub(super) fn run(&self, operation: Operation) -> bool {
+        let Operator { bed, node, round } = *self;
+        bed.machines[node].host.run_inside(|| match operation {
+            Operation::Apply => self.write(Register::Rules, || self.apply()),
+            Operation::ToggleBans => self.toggle_bans(),
+            Operation::SetWeight => self.write(Register::Weight, || {
+                let weight = round as u32 + 1;
+                let line = format!("backend weight --rule web {BACKEND_NAME}:{HTTP_PORT} {weight}");
+                (weight, self.cli(&line))
+            }),
+            Operation::Purge => {
+                self.write(Register::Page, || (bed.origin.publish(), self.cli("purge /page")))
+            }
+            Operation::ResetQuota => {
+                let is_acknowledged = self.cli(&format!("limits reset {}", Key::Spent.name(round)));
+                bed.history.lock().resets.push(is_acknowledged);
+                is_acknowledged
+            }
+            // The other names are left to the automatic renewal.
+            Operation::Renew => self.cli(&format!("certificates renew {}", DOMAINS[0])),
+            Operation::Reload => self.cli("reload"),
+            Operation::Upgrade => self.cli("upgrade"),
+            Operation::Forget(peer) => self.cli(&format!("forget n{peer}")),
+            Operation::MoveIp => self.cli(&format!("ips move {FLOATING_IP} n{node}")),
+        })
+    }
+
+    fn apply(&self) -> (u32, bool) {
+        let bed = self.bed;
+        let version = bed.applies.fetch_add(1, Ordering::Relaxed) + 1;
+        let quota = rules::overridden_quota(version);
+        let line = |round| format!("{} {quota}\n", Key::Overridden.name(round));
+        let overrides: String = (0..=bed.round_count).map(line).collect();
+        let overrides = bed.site.write(&format!("overrides-{version}"), &overrides);
+        let text = rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides);
+        let file = bed.site.write(&format!("rules-{version}.yaml"), &text);
+        let option = if bed.allows_missing { " --allow-missing" } else { "" };
+        (version, self.cli(&format!("apply {file}{option}")))
+    }
+
+    fn toggle_bans(&self) -> bool {
+        let (start, initial) = (self.bed.now(), self.bed.history.lock().initial);
+        let mut count = 0;
+        for client in 0..u128::BITS {
+            let value = u32::from(initial.get(Register::Ban(client)) == Some(0));
+            let request = if value == 1 { "POST /api/v1/bans" } else { "POST /api/v1/bans/lift" };
+            let body = format!(r#"{{"client": "{}"}}"#, client_address(client));
+            let send = || (value, matches!(admin_request(request, &body), Some((200, _))));
+            count += u32::from(self.write(Register::Ban(client), send));
+            thread::sleep(BAN_INTERVAL);
+        }
+        let (node, end) = (self.node, self.bed.now());
+        self.bed.note(start, format!("n{node} $ ban/unban: {count} acknowledged until {end:.2}"));
+        count > 0
+    }
+
+    /// `command` returns the value that it wrote, and whether it was acknowledged.
+    fn write(&self, register: Register, command: impl FnOnce() -> (u32, bool)) -> bool {
+        let (span, (value, is_acknowledged)) = self.bed.timed(command);
+        let write = Write { span, node: self.node, register, value, is_acknowledged };
+        self.bed.history.lock().writes.push(write);
+        is_acknowledged
+    }
+
+    fn cli(&self, line: &str) -> bool {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).env("TIDEGATE_TOKEN_FILE", &self.bed.token_file);
+        command.env("TIDEGATE_ADMIN", format!("http://127.0.0.1:{ADMIN_PORT}"));
+        let (span, output) = self.bed.timed(|| try_run(&mut command, TIMEOUT));
+        let code = output.as_ref().and_then(|output| output.status.code());
+        let text = output.map_or(Vec::new(), |output| [output.stdout, output.stderr].concat());
+        let text = String::from_utf8_lossy(&text);
+        assert_ne!(code, Some(2), "invalid command line {line:?}: {text}");
+        let words: Vec<_> = text.split_whitespace().collect();
+        let tail = words[words.len().saturating_sub(40)..].join(" ");
+        let outcome = if code == Some(0) { "ok" } else { "failed" };
+        let note = format!("n{} $ {line}: {outcome} at {:.2}: {tail}", self.node, span.end);
+        self.bed.note(span.start, note);
+        code == Some(0)
+    }
+}

@@ -1,0 +1,52 @@
+//! The shared rules, and the numbers in them that clients and checkers need.
+
+use super::origin::{ECHO_PORT, HTTP_PORT};
+
+pub(super) const FLOATING_IP: &str = "10.0.0.100";
+pub(super) const BACKEND_NAME: &str = "app.test";
+pub(super) const DOMAINS: [&str; 3] = ["a.test", "b.test", "c.test"];
+/// In seconds. The last third outlasts the faults of a round, because a validation that fails after
+/// the expiry is not retried for minutes.
+pub(super) const CERTIFICATE_LIFETIME: u64 = 75;
+pub(super) const QUOTA: usize = 100;
+pub(super) const CONNECTION_LIMIT: usize = 6;
+pub(super) const LIMITED_PORT: u16 = 7000;
+
+/// The override in a version of the rules. The values repeat, so changes are also undone.
+pub(super) fn overridden_quota(version: u32) -> usize {
+    QUOTA + 10 + 10 * (version as usize % 3)
+}
+
+pub(super) fn render(version: u32, acme: &str, overrides_file: &str) -> String {
+    let cache_scope = std::env::var("FAULT_CACHE_SCOPE").unwrap_or("cluster".into());
+    format!(
+        "rules:
+  - name: web
+    listen: 0.0.0.0:80
+    protocol: http
+    backends: ['{BACKEND_NAME}:{HTTP_PORT}']
+    health_check: {{ interval: 1s, fall: 2, rise: 1 }}
+    cache: {{ scope: {cache_scope}, max_size: 4MiB }}
+    routes:
+      - {{ name: version, match: {{ path: /version }}, respond: {{ body: '{version}' }} }}
+      - name: quota
+        match: {{ path: /quota }}
+        respond: {{ body: admitted }}
+        rate_limit:
+          key: header:X-Api-Key
+          limit: {QUOTA}
+          window: 30d
+          overrides_file: {overrides_file}
+  - name: secure
+    listen: 0.0.0.0:443
+    protocol: http
+    tls: {{ {acme} }}
+    routes: [{{ respond: {{ body: secure }} }}]
+  - name: limited
+    listen: 0.0.0.0:{LIMITED_PORT}
+    backends: ['{BACKEND_NAME}:{ECHO_PORT}']
+    health_check: {{ interval: 1s, fall: 2, rise: 1 }}
+    connection_limit: {{ total: {CONNECTION_LIMIT}, scope: cluster }}
+"
+    )
+}

@@ -1,0 +1,105 @@
+//! The faults and commands that a schedule consists of. Nodes are numbered from 0.
+
+use std::time::Duration;
+
+pub(super) const HOUR: i64 = 3600;
+pub(super) const YEAR: i64 = 365 * 24 * HOUR;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Step {
+    /// The time since the start of the round.
+    pub(super) at: Duration,
+    pub(super) node: usize,
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Inject(Fault, Duration),
+    Run(Operation),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    /// SIGKILL, and a restart when the fault ends.
+    Kill,
+    /// A graceful shutdown, and a restart when the fault ends.
+    Stop,
+    /// Like `Kill`, but the node restarts with an empty disk.
+    Wipe,
+    Freeze,
+    /// The state files are deleted while the node runs.
+    DeleteState,
+    FullDisk,
+    /// The wall clock is off by this many seconds.
+    Clock(i64),
+    /// The node receives nothing from this peer. The other direction works.
+    DropFrom(usize),
+    /// The node is partitioned from all peers, but not from clients, backends or the CA.
+    Isolate,
+    /// The node can send but not receive.
+    DropInbound,
+    /// The node can receive but not send.
+    DropOutbound,
+    /// The switch port on the floating IP's network stops forwarding, but keeps its carrier.
+    DeadPort,
+    NoBackend,
+    /// Affects all nodes and the CA.
+    DnsOutage,
+    /// Affects all nodes.
+    CaOutage,
+}
+
+impl Fault {
+    pub(super) fn is_crash(self) -> bool {
+        matches!(self, Fault::Kill | Fault::Wipe)
+    }
+
+    pub(super) fn restarts(self) -> bool {
+        self.is_crash() || self == Fault::Stop
+    }
+
+    pub(super) fn halts(self) -> bool {
+        self.restarts() || self == Fault::Freeze
+    }
+
+    pub(super) fn erases_disk(self) -> bool {
+        matches!(self, Fault::Wipe | Fault::DeleteState)
+    }
+
+    pub(super) fn cuts_backends(self) -> bool {
+        matches!(
+            self,
+            Fault::DropInbound | Fault::DropOutbound | Fault::DeadPort | Fault::NoBackend
+        )
+    }
+
+    /// Whether running nodes may lose contact. A process that starts with its clock more than a day
+    /// ahead cannot join.
+    pub(super) fn partitions(self) -> bool {
+        match self {
+            Fault::DropFrom(_) | Fault::Isolate => true,
+            Fault::DropInbound | Fault::DropOutbound | Fault::DeadPort => true,
+            Fault::Clock(offset) => offset > 24 * HOUR,
+            _ => false,
+        }
+    }
+}
+
+/// An operator command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Operation {
+    /// Applies a new version of the rules, which also changes a quota override.
+    Apply,
+    /// Bans or unbans each of many clients in quick succession.
+    ToggleBans,
+    SetWeight,
+    Purge,
+    ResetQuota,
+    Renew,
+    Reload,
+    Upgrade,
+    Forget(usize),
+    /// Moves the floating IP to the node.
+    MoveIp,
+}

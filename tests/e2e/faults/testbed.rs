@@ -1,0 +1,126 @@
+//! The hosts and servers of one run, and the history that all its threads record.
+//!
+//! Node `n{i}` has 10.0.0.`i+1` on the service network, and 10.0.1.`i+1` on the gossip network. The
+//! calling thread's namespace contains both bridges, the backends, the DNS server and the CA.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::AtomicU32;
+use std::time::{Instant, SystemTime};
+
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::history::{History, Span, State};
+use super::machine::{Machine, mount_tmpfs};
+use super::origin::Origin;
+use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP};
+use super::schedule::Schedule;
+use crate::acme::{Ca, CaOptions, Site, TIMEOUT};
+use crate::harness::host::Host;
+use crate::harness::{binary, run};
+
+pub(super) const TOKEN: &str = "token-of-the-fault-test";
+pub(super) const ADMIN_PORT: u16 = 9900;
+
+pub(super) struct Testbed {
+    pub(super) machines: Vec<Machine>,
+    pub(super) site: Site,
+    pub(super) ca: Ca,
+    pub(super) origin: Origin,
+    pub(super) history: Mutex<History>,
+    pub(super) token_file: String,
+    pub(super) round_count: usize,
+    /// The number of applies so far.
+    pub(super) applies: AtomicU32,
+    /// False for releases that lack `apply --allow-missing`.
+    pub(super) allows_missing: bool,
+    pub(super) started_at: SystemTime,
+    started: Instant,
+}
+
+impl Testbed {
+    /// Starts the nodes, without rules. Their files go to `dir`.
+    pub(super) fn start(schedule: &Schedule, dir: &Path) -> Testbed {
+        // libfaketime leaves shared memory behind when its process is killed.
+        mount_tmpfs(Path::new("/dev/shm"));
+        let site = Site::new(schedule.size);
+        site.change_dns("set-default-ipv4", &json!({ "ip": FLOATING_IP }));
+        let backend = format!("10.0.{}.254", u8::from(schedule.has_gossip_network));
+        site.change_dns("add-a", &json!({ "host": BACKEND_NAME, "addresses": [backend] }));
+        let ca = Ca::start(&CaOptions { lifetime: CERTIFICATE_LIFETIME, ..CaOptions::default() });
+        let token_file = site.write("token", TOKEN);
+        shell(&Host::local(), &format!("chmod 600 {token_file}; ip link add br1 up type bridge"));
+        shell(&Host::local(), "ip link set br1 address 02:00:00:00:01:fe");
+        shell(&Host::local(), "ip address add 10.0.1.254/24 dev br1");
+        let switch = Path::new("/proc").join(std::fs::read_link("/proc/thread-self").unwrap());
+        let add_machine = |node| {
+            let (host, number, switch) = (site.host(node), node + 1, switch.display());
+            let setup = format!(
+                "echo 0 > /proc/sys/net/ipv4/ip_forward
+                 ip link add eth1 up type veth peer name gossip{number} netns {switch}/ns/net
+                 ip address add 10.0.1.{number}/24 dev eth1
+                 ip address add 192.0.2.1/32 dev lo"
+            );
+            shell(&host, &setup);
+            shell(&Host::local(), &format!("ip link set gossip{number} master br1 up"));
+            Machine::new(host, dir.join(format!("n{node}")), &config(schedule, node, &token_file))
+        };
+        let machines: Vec<_> = (0..schedule.size).map(add_machine).collect();
+        machines.iter().for_each(Machine::start);
+        let help = run(Command::new(binary()).args(["apply", "--help"]), TIMEOUT);
+        let initial = State { rules: None, weight: Some(0), page: Some(0), bans: Some(0) };
+        Testbed {
+            machines,
+            site,
+            ca,
+            origin: Origin::start(),
+            history: Mutex::new(History { size: schedule.size, initial, ..History::default() }),
+            token_file,
+            round_count: schedule.rounds.len(),
+            applies: AtomicU32::new(0),
+            allows_missing: help.contains("--allow-missing"),
+            started_at: SystemTime::now(),
+            started: Instant::now(),
+        }
+    }
+
+    pub(super) fn now(&self) -> f64 {
+        self.started.elapsed().as_secs_f64()
+    }
+
+    pub(super) fn timed<T>(&self, task: impl FnOnce() -> T) -> (Span, T) {
+        let (start, result) = (self.now(), task());
+        (Span { start, end: self.now() }, result)
+    }
+
+    pub(super) fn note(&self, at: f64, text: String) {
+        self.history.lock().notes.push((at, text));
+    }
+}
+
+pub(super) fn shell(host: &Host, script: &str) {
+    host.run_inside(|| run(Command::new("sh").args(["-ec", script]), TIMEOUT));
+}
+
+fn config(schedule: &Schedule, node: usize, token_file: &str) -> String {
+    let ip = |node: usize| format!("10.0.{}.{}", u8::from(schedule.has_gossip_network), node + 1);
+    let peers: Vec<_> = (0..schedule.size).map(|peer| format!("{}:9090", ip(peer))).collect();
+    let (address, keys_file) = (ip(node), Path::new(token_file).with_file_name("cluster.keys"));
+    format!(
+        "workers: 1
+shutdown_timeout: 500ms
+upgrade_timeout: 10s
+state_dir: disk/state
+admin: {{ listen: '127.0.0.1:{ADMIN_PORT}', token_file: {token_file:?} }}
+floating_ips: [{{ address: {FLOATING_IP} }}]
+cluster:
+  node_name: n{node}
+  bind_addr: {address}:9090
+  cache_addr: {address}:9091
+  peers: {peers:?}
+  keys_file: {keys_file:?}
+  shared_config: true
+"
+    )
+}

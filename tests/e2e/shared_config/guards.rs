@@ -1,0 +1,160 @@
+//! Checks that keep an operator from losing traffic by accident.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use super::site::{REQUIREMENTS, Site, rules};
+use crate::harness::backend::Backend;
+use crate::harness::certs::Certs;
+use crate::harness::server::temp_dir;
+use crate::harness::{acquire_permit, run};
+use crate::namespace::isolated;
+
+#[test]
+#[ignore = "needs root"]
+fn expiry_warning_names_the_operators_file() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let (site, certs) = (Site::start(1), Certs::generate());
+    site.write("tls.yaml", &rules(81, &format!("    tls: {{ {} }}\n", certs.yaml_pair("expired"))));
+    let subject = format!("the certificate {} expired", certs.path("expired.crt"));
+    let output = site.nodes[0].run("apply tls.yaml --dry-run");
+    let text = output.expect(true, &[&subject, "then run `tidegate apply` again"]);
+    let mut warnings = text.lines().filter(|line| line.starts_with("warning"));
+    assert!(!warnings.any(|warning| warning.contains("shared-config")), "{text}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn reload_keeps_the_nodes_own_rules_until_the_first_apply() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let node = &site.nodes[0];
+    node.edit_config("workers: 1\n", &format!("workers: 1\n{}", rules(81, "")));
+    node.run("reload").expect(true, &[]);
+    node.edit_config(&rules(81, ""), "");
+    node.run("reload").expect(false, &["keep the rules in the file"]);
+    assert_eq!(node.backend().as_deref(), Ok("blue"));
+    node.run("apply green.yaml").expect(true, &[]);
+    node.run("reload").expect(true, &[]);
+    site.wait_for_revision(1, "green");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn dry_run_finds_a_disk_that_cannot_be_written() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(2);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    site.nodes[1].set_store_writable(false);
+    // The node already has the bundle of the rollback.
+    for command in ["apply green.yaml", "config rollback 1"] {
+        for option in [" --dry-run", ""] {
+            let output = site.nodes[0].run(&format!("{command}{option}"));
+            output.expect(false, &["lb2  REJECTED: cannot write to", "was rejected by lb2"]);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn probation_fails_if_an_address_stops_serving() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    site.write("renamed.yaml", &rules(83, "").replace("name: web", "name: www"));
+    let expected = ["`www` no longer has an available", "traffic was affected", "ran on lb1"];
+    let text = site.nodes[0].run("apply renamed.yaml").expect(false, &expected);
+    assert!(!text.contains("nothing was applied"), "{text}");
+    site.wait_for_revision(1, "blue");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn allow_missing_needs_a_majority_and_a_successful_probation() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    site.write("dead.yaml", &rules(83, ""));
+    site.wait_for_voters(&[0, 1, 2]);
+    site.nodes[2].kill();
+    let lb1 = &site.nodes[0];
+    lb1.run("apply blue.yaml").expect(false, &["lb3 cannot take part", "--allow-missing"]);
+    lb1.run("apply blue.yaml --allow-missing").expect(true, &["revision 1 is active on 2 of 3"]);
+    lb1.run("apply dead.yaml --allow-missing").expect(false, &["failed its probation"]);
+    site.nodes[1].kill();
+    site.nodes[0].run("apply green.yaml --allow-missing").expect(false, &["no majority"]);
+    assert_eq!(site.nodes[0].backend().as_deref(), Ok("blue"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn rollback_restores_addresses_that_no_longer_resolve() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        for (name, text) in
+            [("hosts", "10.0.0.254 app.test\n"), ("resolv.conf", "nameserver 127.0.0.1\n")]
+        {
+            let file = directory.path().join(name);
+            fs::write(&file, text).unwrap();
+            let mut mount = Command::new("mount");
+            run(mount.arg("--bind").arg(file).arg(format!("/etc/{name}")), Duration::from_secs(60));
+        }
+        let mut site = Site::start(1);
+        site.write("named.yaml", &rules(81, "").replace("10.0.0.254", "app.test"));
+        site.write("dead.yaml", &rules(83, ""));
+        site.nodes[0].run("apply named.yaml").expect(true, &[]);
+        fs::write(directory.path().join("hosts"), "").unwrap();
+        // The resolver of a new process has nothing cached.
+        site.nodes[0].upgrade();
+        site.wait_for_revision(1, "blue");
+        site.nodes[0].run("apply dead.yaml").expect(false, &["failed its probation"]);
+        site.wait_for_revision(1, "blue");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn probation_reports_why_requests_are_no_longer_served() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    for (setting, cause) in [
+        (
+            "routes: [{ match: { path_prefix: / }, backends: ['10.0.0.254:83'] }]",
+            "backend 10.0.0.254:83",
+        ),
+        ("auth: { forward: 'http://10.0.0.254:83/' }", "auth service 10.0.0.254:83"),
+        ("health_check: { type: http, expect_body: typo }", "backend 10.0.0.254:81"),
+    ] {
+        site.write("broken.yaml", &rules(81, &format!("    {setting}\n")));
+        let expected = format!("failed its probation: {cause} failed its health check (");
+        site.nodes[0].run("apply broken.yaml").expect(false, &[&expected]);
+        site.wait_for_revision(1, "blue");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn dry_run_finds_the_conflict_of_a_widened_listener() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let node = &site.nodes[0];
+    site.write("narrow.yaml", &rules(81, "").replace("0.0.0.0:", "10.0.0.1:"));
+    node.run("apply narrow.yaml").expect(true, &[]);
+    node.run("apply blue.yaml --dry-run").expect(true, &[]);
+    let _other = Backend::start(node.host(), ([127, 0, 0, 1], 8080).into(), "other", &["--http"]);
+    node.run("apply blue.yaml --dry-run").expect(false, &["cannot listen on 0.0.0.0:8080"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn upgrade_does_not_return_to_the_rules_in_the_file() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    let node = &mut site.nodes[0];
+    node.run("apply green.yaml").expect(true, &[]);
+    node.edit_config("  shared_config: true\n", &rules(81, ""));
+    node.try_upgrade().unwrap_err().expect(false, &["revision 1", "`cluster.shared_config`"]);
+    assert_eq!(node.backend().as_deref(), Ok("green"));
+}

@@ -1,0 +1,72 @@
+//! Commands and signals that arrive during an upgrade take effect in the new process.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread;
+
+use tidegate::admin::commands::CommandKind;
+use tidegate::admin::{Client, Target};
+
+use super::traffic::SetOnDrop;
+use super::{TIMEOUT, UpgradableNode, wait_for_exit};
+use crate::harness::server::free_loopback_addr;
+use crate::harness::{acquire_permit, binary, signal, wait_until};
+
+fn start_node() -> UpgradableNode {
+    let web = free_loopback_addr();
+    let rule = format!("{{ listen: '{web}', backends: ['127.0.0.1:1'] }}");
+    UpgradableNode::start("n", &format!("workers: 1\nrules: [{rule}]"))
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn every_command_succeeds_and_is_kept() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (node, stop) = (start_node(), AtomicBool::new(false));
+    let target: Target = format!("http://{}", node.admin).parse().unwrap();
+    let client = Client::new(target, None).with_timeout(TIMEOUT);
+    // Each unban fails if the ban before it was lost, and a lost unban leaves a ban behind.
+    let issue_commands = async || {
+        let mut count = 0;
+        while !stop.load(SeqCst) {
+            let [kept, lifted] = [1, 2].map(|network| {
+                serde_json::json!({ "client": format!("10.{network}.{}.{}", count / 256, count % 256) })
+            });
+            client.run_command(CommandKind::Ban, &lifted).await.unwrap();
+            client.run_command(CommandKind::Ban, &kept).await.unwrap();
+            client.run_command(CommandKind::Unban, &lifted).await.unwrap();
+            count += 1;
+        }
+        count
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let count = thread::scope(|scope| {
+        scope.spawn(|| {
+            let _stop = SetOnDrop(&stop);
+            (0..8).for_each(|_| wait_for_exit(node.upgrade()));
+        });
+        runtime.block_on(issue_commands())
+    });
+    assert_eq!(node.api_view("bans")["bans"].as_array().unwrap().len(), count);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn reload_signal_reaches_the_new_process() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let node = start_node();
+    let pid = node.pid();
+    node.install_script(&format!(
+        "touch started; until [ -e signaled ]; do sleep 0.02; done; exec {:?} \"$@\"",
+        binary()
+    ));
+    thread::scope(|scope| {
+        scope.spawn(|| node.upgrade());
+        wait_until("the upgrade starts", TIMEOUT, || node.path("started").exists().then_some(()));
+        signal(pid, libc::SIGHUP);
+        fs::write(node.path("signaled"), "").unwrap();
+    });
+    wait_until("the new process reloads", TIMEOUT, || {
+        (node.status()["config"]["reloads"] == 1).then_some(())
+    });
+}

@@ -1,0 +1,49 @@
+//! An upgrade or a reload during a DNS outage keeps the addresses of backends.
+
+use std::fs;
+use std::process::Command;
+
+use super::{TIMEOUT, UpgradableNode};
+use crate::backend_kinds::start_dnsmasq;
+use crate::harness::backend::Backend;
+use crate::harness::load::send_request;
+use crate::harness::server::{free_loopback_addr, path_string, temp_dir};
+use crate::harness::{Requirement, acquire_permit, run};
+use crate::namespace::isolated;
+
+#[test]
+#[ignore = "needs root and dnsmasq: run with cargo test --test e2e -- --ignored"]
+fn host_names_srv_names_and_added_backends_keep_their_addresses() {
+    let tools = [Requirement::Tool("dnsmasq", "dnsmasq-base"), Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&[Requirement::Root, tools[0], tools[1]]) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        let resolv_conf = path_string(&directory.path().join("resolv.conf"));
+        fs::write(&resolv_conf, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n").unwrap();
+        run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
+        let backend = Backend::http("b");
+        let port = backend.address().port();
+        let dnsmasq = start_dnsmasq(&[format!("a.app.test,{port},10,1")]);
+        let listeners = [(); 3].map(|()| free_loopback_addr());
+        let [host, srv, added] = listeners;
+        let config = format!(
+            "workers: 1
+rules:
+  - {{ listen: '{host}', protocol: http, backends: ['a.app.test:{port}'] }}
+  - {{ listen: '{srv}', protocol: http, backends: [{{ srv: _web._tcp.app.test }}] }}
+  - {{ name: added, listen: '{added}', protocol: http, backends: ['127.0.0.1:1'] }}"
+        );
+        let mut node = UpgradableNode::start("n", &config);
+        node.command(&format!("backend add b.app.test:{port} --rule added")).unwrap();
+        node.wait_for_metric("tidegate_rule_backends_usable", &[], 3.0);
+
+        drop(dnsmasq);
+        node.upgrade();
+        node.upgrade();
+        node.replace_config(&config.replacen("{ listen", "{ name: renamed, listen", 1));
+        node.command("reload").unwrap();
+        for listen in listeners {
+            assert_eq!(send_request(listen, "/").as_deref(), Ok("b"), "{listen}");
+        }
+    });
+}

@@ -1,0 +1,112 @@
+//! Revocations apply to the next request on a connection that an old process holds.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::{HttpConnection, TIMEOUT, UpgradableNode};
+use crate::harness::server::{free_loopback_addr, temp_dir};
+use crate::harness::{acquire_permit, wait_until};
+
+/// Both users have the password `secret`.
+const ALICE_LINE: &str = "alice:$apr1$7d6wiI0P$bWu92.GOX16JvGhGSnVZi/\n";
+const BOB_LINE: &str = "bob:$apr1$7d6wiI0P$bWu92.GOX16JvGhGSnVZi/\n";
+const ALICE: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
+const BOB: &str = "Authorization: Basic Ym9iOnNlY3JldA==\r\n";
+
+fn config(web: SocketAddr, settings: &str) -> String {
+    format!(
+        "workers: 1\nrules: [{{ listen: '{web}', protocol: http, http: {{ keep_alive: 1h }}, \
+         routes: [{{ respond: 200 }}], {settings} }}]"
+    )
+}
+
+fn open_connection(web: SocketAddr) -> HttpConnection {
+    let mut connection = HttpConnection::open(web).unwrap();
+    assert_eq!(connection.get_with("/", BOB).unwrap().status, 200);
+    connection
+}
+
+/// Repeats the request on one connection after another until it gets `status`, because a busy old
+/// process can finish a reload after the command has returned.
+#[track_caller]
+fn wait_for_status(connections: &mut Vec<HttpConnection>, headers: &str, status: u16) {
+    while connections
+        .pop()
+        .expect("no old connection is left")
+        .get_with("/", headers)
+        .unwrap()
+        .status
+        != status
+    {
+        std::thread::sleep(TIMEOUT / 60);
+    }
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn users_and_access_lists_apply_to_all_old_processes() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (directory, web) = (temp_dir(), free_loopback_addr());
+    let users = directory.path().join("users");
+    fs::write(&users, [ALICE_LINE, BOB_LINE].concat()).unwrap();
+    let auth = format!("auth: {{ basic: {users:?} }}");
+    let mut node = UpgradableNode::start("n", &config(web, &auth));
+    let mut held = [(); 2].map(|()| {
+        let connections: Vec<_> = (0..12).map(|_| open_connection(web)).collect();
+        node.upgrade();
+        connections
+    });
+
+    fs::write(&users, ALICE_LINE).unwrap();
+    node.command("reload").unwrap();
+    for connections in &mut held {
+        wait_for_status(connections, BOB, 401);
+        assert_eq!(connections.pop().unwrap().get_with("/", ALICE).unwrap().status, 200);
+    }
+
+    // This change takes effect through the upgrade itself.
+    node.replace_config(&config(web, &format!("{auth}, access: {{ deny: [127.0.0.0/8] }}")));
+    node.upgrade();
+    held.iter_mut().for_each(|connections| wait_for_status(connections, ALICE, 403));
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn old_process_that_cannot_load_the_rules_serves_no_more_requests() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (directory, web) = (temp_dir(), free_loopback_addr());
+    let users = directory.path().join("users");
+    fs::write(&users, [ALICE_LINE, BOB_LINE].concat()).unwrap();
+    let node = UpgradableNode::start("n", &config(web, &format!("auth: {{ basic: {users:?} }}")));
+    let mut idle = open_connection(web);
+    node.upgrade();
+    // The current process still revokes the users that an invalid file lacks.
+    fs::write(&users, [ALICE_LINE, "invalid\n"].concat()).unwrap();
+    wait_until("the user is revoked", TIMEOUT, || {
+        (HttpConnection::open(web).ok()?.get_with("/", BOB).ok()?.status == 401).then_some(())
+    });
+    node.wait_for_old_processes(&[]);
+    assert!(idle.get_with("/", BOB).is_err());
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn acknowledged_ban_applies_in_old_processes() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let web = free_loopback_addr();
+    let node = UpgradableNode::start("n", &config(web, ""));
+    let connections: Vec<_> = (0..20).map(|_| open_connection(web)).collect();
+    node.upgrade();
+    let commands = [("ban 127.0.0.1", 403), ("unban 127.0.0.1", 200)].into_iter().cycle();
+    for (mut connection, (command, expected)) in connections.into_iter().zip(commands) {
+        let started = Instant::now();
+        node.command(command).unwrap();
+        let status = connection.get("/").unwrap().status;
+        // A command does not wait for a process that a busy host has stalled.
+        if started.elapsed() >= Duration::from_secs(1) {
+            break;
+        }
+        assert_eq!(status, expected, "{command}");
+    }
+}

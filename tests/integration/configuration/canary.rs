@@ -1,0 +1,33 @@
+//! A route that clients can opt in to needs the protections of its main route.
+
+use super::load_text;
+
+#[test]
+fn unprotected_route_that_only_adds_client_conditions_is_reported() {
+    let access = "access: { allow: [10.0.0.0/8] }";
+    for condition in [
+        "headers: { x-canary: '1' }",
+        "headers: { x-stable: { present: false } }",
+        "headers: { cookie: { regex: beta } }",
+        "query: { v: '2' }",
+    ] {
+        for (main, canary, protection, count) in [
+            ("path_prefix: /admin", "path_prefix: /admin", "", 1),
+            ("path_prefix: /admin", "path_regex: '^/admin/(.*)$'", "", 1),
+            ("path: /admin, method: POST", "path: /admin, method: POST", "", 1),
+            ("path_regex: '/keys$'", "path_regex: '/keys$'", "", 1),
+            ("host: a.example", "host: a.example", "", 1),
+            ("path_prefix: /admin", "path_prefix: /admin", access, 0),
+            ("path_prefix: /admin", "path_prefix: /admin/health", "", 0),
+            ("path_prefix: /admin", "path_prefix: /admin, method: OPTIONS", "", 0),
+        ] {
+            let text = format!(
+                "rules: [{{ listen: \"127.0.0.1:80\", protocol: http, routes: [\
+                 {{ match: {{ {main} }}, backends: [\"b:1\"], {access} }}, \
+                 {{ match: {{ {canary}, {condition} }}, backends: [\"b:2\"], {protection} }}] }}]"
+            );
+            let warnings = load_text(&text).unwrap().warnings;
+            assert_eq!(warnings.len(), count, "{text}: {warnings:?}");
+        }
+    }
+}

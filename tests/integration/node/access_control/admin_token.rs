@@ -1,0 +1,79 @@
+//! A replaced admin token ends dashboard sessions and their open streams.
+
+use std::fs;
+
+use tidegate::config;
+use tidegate::node::{Node, ReloadOutcome};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::client::{Client, Version};
+use super::{ALWAYS_200, http_rule};
+use crate::node::world::unique_host;
+use crate::support::TEST_TIMEOUT;
+
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while !bytes.ends_with(end.as_bytes()) {
+            bytes.push(stream.read_u8().await.unwrap());
+        }
+    };
+    timeout(TEST_TIMEOUT, read).await.unwrap_or_else(|_| panic!("timed out waiting for {end:?}"));
+    String::from_utf8(bytes).unwrap()
+}
+
+/// Replacing the admin token invalidates a dashboard session: its cookie, its open event streams,
+/// and a command whose body has not arrived yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_token_ends_sessions_streams_and_pending_commands() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let (file, token) = (dir.path().join("lb.yaml"), dir.path().join("token"));
+    let admin = format!("workers: 1\nadmin: {{ listen: \"{host}:9900\", token_file: token }}\n");
+    fs::write(&file, admin + &http_rule(host, ALWAYS_200)).unwrap();
+    fs::write(&token, "old").unwrap();
+    let node = Node::start(config::load(&file).unwrap().plan).await.unwrap();
+    let send = async |line: &str, headers: &str| {
+        let mut stream = TcpStream::connect((host, 9900)).await.unwrap();
+        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream
+    };
+
+    let mut sign_in = send("POST /api/v1/session", "Authorization: Bearer old").await;
+    let response = read_until(&mut sign_in, "}").await;
+    let extract = |start: &str, end: char| {
+        response.split_once(start).unwrap().1.split_once(end).unwrap().0.to_owned()
+    };
+    let (cookie, change_token) = (extract("set-cookie: ", ';'), extract("\"change\":\"", '"'));
+    let mut keep_alive = Client::plain(Version::Http1, (host, 9900).into()).await;
+    assert_eq!(keep_alive.get("/api/v1/status", &[("cookie", &cookie)]).await, Some(200));
+    let mut streams = Vec::new();
+    for path in ["/api/v1/events/stream", "/api/v1/overview/stream"] {
+        let mut stream = send(&format!("GET {path}"), &format!("Cookie: {cookie}")).await;
+        assert!(read_until(&mut stream, "\r\n\r\n").await.starts_with("HTTP/1.1 200 "));
+        streams.push(stream);
+    }
+    let ban = "{\"client\": \"192.0.2.7\"}";
+    let headers = format!(
+        "Cookie: {cookie}\r\nOrigin: http://localhost\r\nX-Tidegate-Change: {change_token}\r\n\
+         Expect: 100-continue\r\nContent-Length: {}",
+        ban.len()
+    );
+    let mut command = send("POST /api/v1/bans", &headers).await;
+    assert!(read_until(&mut command, "\r\n\r\n").await.starts_with("HTTP/1.1 100 "));
+
+    fs::write(&token, "new").unwrap();
+    assert_eq!(node.reload(&file).await, ReloadOutcome::Applied);
+    command.write_all(ban.as_bytes()).await.unwrap();
+    assert!(read_until(&mut command, "\r\n").await.starts_with("HTTP/1.1 401 "));
+    for stream in &mut streams {
+        read_until(stream, "\r\n0\r\n\r\n").await;
+    }
+    assert_eq!(keep_alive.get("/api/v1/status", &[("cookie", &cookie)]).await, Some(401));
+    // The bearer token has a grace period.
+    for token in ["Bearer old", "Bearer new"] {
+        assert_eq!(keep_alive.get("/api/v1/status", &[("authorization", token)]).await, Some(200));
+    }
+}

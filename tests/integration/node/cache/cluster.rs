@@ -1,0 +1,250 @@
+//! `scope: cluster`, and purges of responses that the data plane has stored.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use futures_util::future::join_all;
+use tidegate::admin::purge::PurgeRequest;
+use tidegate::cli::keys;
+
+use super::*;
+use crate::node::purges::purge;
+
+struct CacheCluster {
+    nodes: Vec<TestNode>,
+    origin: Origin,
+    _dir: tempfile::TempDir,
+}
+
+impl CacheCluster {
+    /// Starts one node for each of `rules`, which are the further keys of its rule.
+    async fn start(rules: &[&str]) -> CacheCluster {
+        let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start().await);
+        let keys_file = dir.path().join("keys");
+        keys::generate(&keys_file).unwrap();
+        let hosts = Vec::from_iter(rules.iter().map(|_| unique_host()));
+        let mut nodes = Vec::new();
+        for (index, (host, keys)) in hosts.iter().zip(rules).enumerate() {
+            let rule =
+                web_rule(*host, &origin.rule_keys(&format!("cache: {{ scope: cluster }}, {keys}")));
+            let cluster = format!(
+                "cluster: {{ node_name: n{index}, bind_addr: \"{host}:9090\", cache_addr: \"{host}:0\", \
+                 peers: [\"{}:9090\"], keys_file: \"{}\" }}",
+                hosts[0],
+                keys_file.display()
+            );
+            nodes.push(TestNode::start(*host, &format!("{rule}{cluster}")).await);
+        }
+        CacheCluster { nodes, origin, _dir: dir }
+    }
+
+    fn send(&self, node: usize, path: &str) -> Pending {
+        Pending::start(self.nodes[node].address(8001), &format!("GET {path}"), "")
+    }
+
+    /// Requests `path` from `node`. If the request reaches the origin, it responds with `response`.
+    async fn get(&self, node: usize, path: &str, response: (&str, &str)) -> Response {
+        self.complete(self.send(node, path), response).await
+    }
+
+    /// Waits for `client`. Meanwhile, the origin responds to every request with `headers` and `body`.
+    async fn complete(&self, client: Pending, (headers, body): (&str, &str)) -> Response {
+        let origin = async {
+            loop {
+                self.origin.next().await.respond(200, headers, body).await;
+            }
+        };
+        tokio::select! {
+            response = client.complete() => response,
+            never = origin => never,
+        }
+    }
+
+    /// Finds a path that `node` fetches through another node. Its response is stored with `headers`.
+    async fn fetch_through_owner(&self, node: usize, prefix: &str, headers: &str) -> String {
+        let next = AtomicU32::new(0);
+        let path = || format!("/{prefix}{}", next.load(Relaxed));
+        wait_until("a request goes through an owner", || async {
+            next.fetch_add(1, Relaxed);
+            self.get(node, &path(), (headers, "old")).await.cache_status().ends_with("detail=peer")
+        })
+        .await;
+        path()
+    }
+
+    /// Purges `path` through the first node, and waits until every node has confirmed that.
+    async fn purge(&self, path: &str) {
+        let request = PurgeRequest { urls: vec![format!("site.test{path}")], ..Default::default() };
+        let is_confirmed =
+            || async { purge(&self.nodes[0], &request).await.nodes.len() == self.nodes.len() };
+        wait_until("all nodes confirm the purge", is_confirmed).await;
+    }
+
+    /// Fetches through an owner that did not return its response.
+    async fn fallbacks(&self) -> u64 {
+        let mut total = 0;
+        for node in &self.nodes {
+            for result in ["\"failed\"", "\"declined\"", "\"skipped\""] {
+                total += metric(node, &["peer_fetches_total", result]).await;
+            }
+        }
+        total
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
+    let cluster = CacheCluster::start(&["", "", ""]).await;
+    let path = cluster.fetch_through_owner(1, "a", FRESH).await;
+    // On a busy host, an owner can miss its 250 ms. Such a round proves nothing, and is repeated.
+    let version = AtomicU32::new(0);
+    wait_until("one origin request serves all nodes", || async {
+        cluster.purge(&path).await;
+        let body = format!("version {}", version.fetch_add(1, Relaxed));
+        let fallbacks = cluster.fallbacks().await;
+        let clients = Vec::from_iter((0..30).map(|index| cluster.send(index % 3, &path)));
+        let responses = join_all(clients.into_iter().map(Pending::complete));
+        let (mut responses, mut requests) = (pin!(responses), 0);
+        let responses = loop {
+            tokio::select! {
+                responses = &mut responses => break responses,
+                request = cluster.origin.next() => {
+                    requests += 1;
+                    request.respond(200, FRESH, &body).await;
+                }
+            }
+        };
+        assert!(responses.iter().all(|response| response.text() == body), "{responses:?}");
+        requests == 1 && cluster.fallbacks().await == fallbacks
+    })
+    .await;
+    for node in 0..3 {
+        let is_hit = || async {
+            cluster.get(node, &path, (FRESH, "")).await.cache_status().contains("; hit")
+        };
+        wait_until("the node has its own copy", is_hit).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_from_the_owner_keeps_its_age() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", &format!("{FRESH}|Age: 500")).await;
+    let age: u32 = cluster.get(0, &path, ("", "")).await.header("age").parse().unwrap();
+    assert!((500..600).contains(&age), "{age}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_does_not_undo_an_invalidation() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    let write = Pending::start(cluster.nodes[0].address(8001), &format!("PUT {path}"), "");
+    cluster.complete(write, (FRESH, "old")).await;
+    assert_eq!(cluster.get(0, &path, (FRESH, "new")).await.text(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_response_passes_through_the_owner_without_being_stored() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    cluster.purge(&path).await;
+    let private = cluster.get(0, &path, (&format!("{FRESH}|Set-Cookie: id=1"), "mine")).await;
+    assert_eq!((private.text(), &*private.header("set-cookie")), ("mine", "id=1"));
+    for node in 0..2 {
+        assert_eq!(cluster.get(node, &path, ("", "other")).await.text(), "other");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn losing_the_owner_before_the_body_fails_no_request() {
+    let mut cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    cluster.purge(&path).await;
+    let client = cluster.send(0, &path);
+    let mut from_owner = cluster.origin.next().await;
+    from_owner.send_head(200, &format!("{FRESH}|Content-Length: 5")).await;
+    drop(cluster.nodes.pop());
+    // If the first node had already given up on the owner, this is its own request.
+    from_owner.send("hello").await;
+    let response = cluster.complete(client, (FRESH, "hello")).await;
+    assert_eq!((response.status, response.text()), (200, "hello"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_with_other_settings_declines() {
+    let cluster = CacheCluster::start(&["", "request_headers: { set: { X-Version: 2 } }"]).await;
+    let next = AtomicU32::new(0);
+    wait_until("an owner has declined", || async {
+        let response =
+            cluster.get(0, &format!("/{}", next.fetch_add(1, Relaxed)), (FRESH, "a")).await;
+        assert!(response.cache_status().ends_with("stored"), "{response:?}");
+        metric(&cluster.nodes[0], &["peer_fetches_total", "\"declined\""]).await > 0
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_the_owner_cuts_no_stream_of_another_node() {
+    for headers in ["Content-Type: text/event-stream", "Cache-Control: no-store", FRESH] {
+        let mut cluster = CacheCluster::start(&["", ""]).await;
+        let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+        cluster.purge(&path).await;
+        let (client, owner) = (cluster.send(0, &path), cluster.nodes.pop().unwrap());
+        let (stopped, has_stopped) = tokio::sync::watch::channel(false);
+        let origin = async {
+            loop {
+                let (mut request, mut has_stopped) =
+                    (cluster.origin.next().await, has_stopped.clone());
+                tokio::spawn(async move {
+                    request.send_head(200, &format!("{headers}|Transfer-Encoding: chunked")).await;
+                    request.send_chunk("first").await;
+                    let _ = has_stopped.wait_for(|has_stopped| *has_stopped).await;
+                    request.send_chunk("-last").await;
+                    request.send_chunk("").await;
+                });
+            }
+        };
+        let download = async {
+            let mut response = client.head().await;
+            assert!(response.read_to(5).await);
+            if headers == FRESH {
+                drop(owner);
+            } else {
+                // An uncacheable response is not requested again, so the owner must finish it.
+                let address = owner.address(8001);
+                tokio::spawn(async move {
+                    owner.node.drain().await;
+                    drop(owner);
+                });
+                let is_closed = || async { tokio::net::TcpStream::connect(address).await.is_err() };
+                wait_until("the owner is shutting down", is_closed).await;
+            }
+            stopped.send_replace(true);
+            assert_eq!(
+                (response.read_to_end().await, response.text()),
+                (true, "first-last"),
+                "{headers}"
+            );
+        };
+        tokio::select! {
+            () = download => {}
+            never = origin => never,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_uncacheable_response_is_relayed_by_the_owner() {
+    let (cluster, body) = (CacheCluster::start(&["", ""]).await, "x".repeat(1_100_000));
+    let round = AtomicU32::new(0);
+    // On a busy host, an owner can miss its 250 ms. Such a round is repeated.
+    wait_until("the request is not repeated", || async {
+        let prefix = format!("{}-", round.fetch_add(1, Relaxed));
+        let path = cluster.fetch_through_owner(0, &prefix, FRESH).await;
+        cluster.purge(&path).await;
+        let fallbacks = cluster.fallbacks().await;
+        let response = cluster.get(0, &path, ("Cache-Control: no-store", &body)).await;
+        response.text() == body && cluster.fallbacks().await == fallbacks
+    })
+    .await;
+}

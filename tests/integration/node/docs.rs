@@ -1,0 +1,115 @@
+//! The documentation lists every metric and field that a node exposes.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use tidegate::proxy::Reason;
+use tidegate_test_support::wait::{TEST_TIMEOUT, wait_within_async};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use crate::node::certificates::self_signed;
+use crate::node::world::{TestNode, is_served, unique_host};
+use crate::support::backend::Backend;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn docs_list_every_metric_status_field_and_reason() {
+    let backend = Backend::echo().await;
+    let host = unique_host();
+    let limit = "rate_limit: { requests_per_second: 5 }";
+    // Certificate expiry is reported only if there is a certificate.
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = self_signed("localhost");
+    let path_of = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path_of("a.crt"), cert).unwrap();
+    std::fs::write(path_of("a.key"), key).unwrap();
+    tidegate::cli::keys::generate(&dir.path().join("keys")).unwrap();
+    let rule = format!(
+        "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [\"{to}\"], {limit} }}\n  \
+         - {{ name: tls, listen: \"{host}:8002\", backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
+         - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
+         routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, backends: [\"{to}\"] }}] }}] }}\n\
+         \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\" }} }} }}\n\
+         cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
+         floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
+        path_of("a.crt"),
+        path_of("a.key"),
+        path_of("keys"),
+        path_of("state"),
+        to = backend.address
+    );
+    let node = TestNode::start(host, &rule).await;
+    // A reason appears only after a session has ended with it.
+    assert!(is_served(node.address(8001)).await);
+    // The response to this call does not matter.
+    let mut client = TcpStream::connect(node.address(8003)).await.unwrap();
+    let call = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\
+                 Content-Length: 0\r\nConnection: close\r\n\r\n";
+    client.write_all(call).await.unwrap();
+    client.read_to_end(&mut Vec::new()).await.unwrap();
+    // A node without peers waits 30 s before its first order.
+    wait_within_async(
+        2 * TEST_TIMEOUT,
+        "the session has ended and the ACME order has failed",
+        || async {
+            let metrics = node.metrics().await;
+            metrics.contains("reason=\"ok\"")
+                && metrics.contains("tidegate_acme_consecutive_failures")
+        },
+    )
+    .await;
+    let page = include_str!("../../../docs/reference/metrics.md");
+
+    let exported: BTreeSet<String> = node
+        .metrics()
+        .await
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE "))
+        .map(|line| line.replacen(' ', "` | ", 1))
+        .collect();
+    let documented: BTreeSet<String> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `"))
+        .filter(|line| line.starts_with("tidegate_") || line.starts_with("process_"))
+        .map(|line| line.split(" | ").take(2).collect::<Vec<_>>().join(" | "))
+        .collect();
+    let mismatches: Vec<_> = documented.symmetric_difference(&exported).collect();
+    assert!(mismatches.is_empty(), "only on the page, or only shown: {mismatches:?}");
+
+    let page = include_str!("../../../docs/reference/admin-api.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
+    let documented_fields: BTreeSet<String> =
+        rows.flat_map(|names| names.split(['`', ',', ' '])).map(str::to_owned).collect();
+    let status: Value = node.get_json("/api/v1/status").await;
+    let mut status_fields = BTreeSet::new();
+    collect_field_paths("", &status, &mut status_fields);
+    assert!(status_fields.len() > 20, "{status_fields:?}");
+    let missing: Vec<_> = status_fields.difference(&documented_fields).collect();
+    assert!(missing.is_empty(), "not on the page: {missing:?}");
+
+    let page = include_str!("../../../docs/reference/metrics.md");
+    for reason in Reason::ALL {
+        let row = format!("| `{}` | {:?} |", reason.label(), reason.level()).to_lowercase();
+        assert!(page.contains(&row), "the page lacks {row}");
+    }
+}
+
+/// Adds the dotted path of each leaf field in the JSON value `view` to `out`, prefixed by `path`.
+fn collect_field_paths(path: &str, view: &Value, out: &mut BTreeSet<String>) {
+    match view {
+        Value::Object(children) => {
+            for (name, view) in children {
+                let dot = if path.is_empty() { "" } else { "." };
+                collect_field_paths(&format!("{path}{dot}{name}"), view, out);
+            }
+        }
+        Value::Array(children) if children.iter().any(Value::is_object) => {
+            children.iter().for_each(|view| collect_field_paths(&format!("{path}[]"), view, out));
+        }
+        // An absent section or an empty list has no fields.
+        Value::Null if path == "gossip.state" => {}
+        Value::Array(children)
+            if ["overlay", "unserved"].contains(&path) && children.is_empty() => {}
+        _ => drop(out.insert(path.to_owned())),
+    }
+}

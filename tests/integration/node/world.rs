@@ -1,0 +1,138 @@
+//! Test helpers: a unique loopback address per test, an in-process node, and an echo client.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use serde::de::DeserializeOwned;
+use tidegate::admin::{Client, Target};
+use tidegate::config;
+use tidegate::node::{MemorySource, Node};
+pub(crate) use tidegate_test_support::wait::wait_until_async as wait_until;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::support::TEST_TIMEOUT;
+use crate::support::backend::Backend;
+
+/// A loopback address that no other test uses, so that tests can use fixed ports.
+pub(crate) fn unique_host() -> Ipv4Addr {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let index = NEXT.fetch_add(1, Relaxed);
+    let process = std::process::id();
+    // The last octet runs from 1 to 254, then carries into the third.
+    let third_octet = (process / 250 + index / 254) % 250;
+    Ipv4Addr::new(127, 1 + (process % 250) as u8, third_octet as u8, 1 + (index % 254) as u8)
+}
+
+/// The YAML for one rule, `web`, on port 8001 of `host`. `keys` contains the rule's other keys.
+pub(crate) fn web_rule(host: Ipv4Addr, keys: &str) -> String {
+    format!("rules:\n  - {{ name: web, listen: \"{host}:8001\", {keys} }}\n")
+}
+
+/// The YAML for a rule's `backends` key.
+pub(crate) fn backends_yaml(backends: &[&Backend]) -> String {
+    let addresses: Vec<String> = backends.iter().map(|b| format!("\"{}\"", b.address)).collect();
+    format!("backends: [{}]", addresses.join(", "))
+}
+
+/// A node and the file that it was started with.
+pub(crate) struct TestNode {
+    pub(crate) host: Ipv4Addr,
+    pub(crate) node: Arc<Node>,
+    pub(crate) file: PathBuf,
+    _dir: tempfile::TempDir,
+}
+
+impl TestNode {
+    /// Starts a node on `host` with `config_body`, two workers, and an admin listener on port 9900.
+    pub(crate) async fn start(host: Ipv4Addr, config_body: &str) -> TestNode {
+        TestNode::start_with_memory(host, config_body, None).await
+    }
+
+    /// Like [`TestNode::start`]. `memory` replaces the measurement of the process's memory.
+    pub(crate) async fn start_with_memory(
+        host: Ipv4Addr,
+        config_body: &str,
+        memory: Option<Box<dyn MemorySource>>,
+    ) -> TestNode {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("lb.yaml");
+        std::fs::write(&file, Self::full_config(host, config_body)).unwrap();
+        let plan = config::load(&file).unwrap_or_else(|errors| panic!("{errors}")).plan;
+        let node = match memory {
+            Some(memory) => Node::start_with_memory_source(plan, memory).await.unwrap(),
+            None => Node::start(plan).await.unwrap(),
+        };
+        TestNode { host, node, file, _dir: dir }
+    }
+
+    fn full_config(host: Ipv4Addr, config_body: &str) -> String {
+        format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{config_body}")
+    }
+
+    /// Writes another configuration and reloads it.
+    pub(crate) async fn reload(&self, config_body: &str) -> tidegate::node::ReloadOutcome {
+        std::fs::write(&self.file, Self::full_config(self.host, config_body)).unwrap();
+        self.node.reload(&self.file).await
+    }
+
+    pub(crate) fn address(&self, port: u16) -> SocketAddr {
+        SocketAddr::from((self.host, port))
+    }
+
+    /// The admin API's response for `path`.
+    pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> T {
+        let target: Target = format!("http://{}:9900", self.host).parse().unwrap();
+        Client::new(target, None).get_json::<T>(path).await.unwrap().1
+    }
+
+    /// The full text of `/metrics`.
+    pub(crate) async fn metrics(&self) -> String {
+        let mut admin = TcpStream::connect(self.address(9900)).await.unwrap();
+        let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        admin.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        timeout(TEST_TIMEOUT, admin.read_to_string(&mut response)).await.unwrap().unwrap();
+        response
+    }
+}
+
+/// A client of a rule with an echo backend.
+pub(crate) struct EchoClient(TcpStream);
+
+impl EchoClient {
+    pub(crate) async fn connect(address: SocketAddr) -> std::io::Result<EchoClient> {
+        let stream = timeout(TEST_TIMEOUT, TcpStream::connect(address)).await.unwrap()?;
+        Ok(EchoClient(stream))
+    }
+
+    /// Whether the connection echoes data.
+    pub(crate) async fn echoes(&mut self) -> bool {
+        let mut echo = [0; 4];
+        self.0.write_all(b"ping").await.is_ok()
+            && timeout(TEST_TIMEOUT, self.0.read_exact(&mut echo)).await.unwrap().is_ok()
+            && echo == *b"ping"
+    }
+
+    /// Sends `bytes` without waiting for a reply.
+    pub(crate) async fn send(&mut self, bytes: &[u8]) {
+        self.0.write_all(bytes).await.unwrap();
+    }
+
+    /// Waits until the server closes the connection.
+    pub(crate) async fn wait_for_close(&mut self) {
+        let mut buffer = [0; 64];
+        while let Ok(1..) = timeout(TEST_TIMEOUT, self.0.read(&mut buffer)).await.unwrap() {}
+    }
+}
+
+/// Whether one new connection to `address` is served.
+pub(crate) async fn is_served(address: SocketAddr) -> bool {
+    match EchoClient::connect(address).await {
+        Ok(mut client) => client.echoes().await,
+        Err(_) => false,
+    }
+}
