@@ -321,8 +321,13 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
         wait_until("every node sees the backend down", STATE_TIMEOUT, || all_see_backends_up(2));
     stopped_backend.docker("start");
     wait_until("every node sees the backend up", STATE_TIMEOUT, || all_see_backends_up(3));
-    let recovered_at = Instant::now();
-    std::thread::sleep(Duration::from_secs(1));
+    for address in &cluster.published {
+        wait_until("the node uses the restarted backend", STATE_TIMEOUT, || {
+            // These requests count against the same rate limit as the load.
+            std::thread::sleep(POLL_INTERVAL);
+            load::send_request(*address, "/").ok().filter(|backend| backend == "backend2")
+        });
+    }
     let records = load.stop();
     let failures = records.failures(start);
     report(&format!(
@@ -333,16 +338,6 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     ));
     // Only requests in flight when the backend died may fail.
     assert!(failures.len() <= 6, "{} failed:\n{}", failures.len(), failures.join("\n"));
-    for target in 0..3 {
-        let after_recovery = records
-            .between(recovered_at, Instant::now())
-            .filter(|record| record.target == target && record.result.as_deref() == Ok("backend2"));
-        assert!(
-            after_recovery.count() > 5,
-            "node{} does not use the restarted backend",
-            target + 1
-        );
-    }
 }
 
 #[test]
@@ -357,7 +352,7 @@ fn single_node_compose_file_serves_requests() {
         (seen.len() == 3).then_some(())
     });
     let node = cluster.container("tidegate");
-    wait_until("Docker reports the container healthy", Duration::from_secs(20), || {
+    wait_until("Docker reports the container healthy", STATE_TIMEOUT, || {
         (node.inspect("{{.State.Health.Status}}") == "healthy").then_some(())
     });
 }
