@@ -46,6 +46,13 @@ pub use tidegate_proxy::proxy::{BalanceError, Balancer, BalancerBuilder, Served,
 #[doc(inline)]
 pub use tidegate_proxy::{proxy, upstream};
 
+/// The data plane as the node uses it. Unlike the released modules of the same names, it can change.
+#[doc(hidden)]
+pub mod internal {
+    pub use tidegate_core::base::events;
+    pub use tidegate_proxy::{proxy, upstream};
+}
+
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod acme;

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::commands::{CommandError, parse_body, parse_client};
 use super::query::Query;
 use crate::base::{Endpoint, RuleName};
-pub use crate::proxy::Connection;
-use crate::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
+pub use crate::internal::proxy::Connection;
+use crate::internal::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
 
 /// The path that lists connections.
 pub const PATH: &str = "/api/v1/connections";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::HeaderMap;
 
 use super::query::Query;
-use crate::base::events::EventKind;
+use crate::internal::events::EventKind;
 
 /// The default for `since`.
 pub const DEFAULT_SINCE: Duration = Duration::from_secs(3600);

@@ -9,9 +9,9 @@ use super::ip_problems::{self, IpProblem};
 use super::user::switch_to_user;
 use crate::base::redact::redact_path;
 use crate::config::{self, ConfigError, Plan};
+use crate::internal::proxy::AccessLogOutput;
 use crate::net::is_writable;
 use crate::node::print_failure;
-use crate::proxy::AccessLogOutput;
 
 /// systemd creates this directory before it starts the packaged service.
 const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use crate::admin::api_types::{NodeResponse, NodeResponses};
 use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
 use crate::admin::{Client, tables};
-use crate::proxy::ConnectionOrder;
+use crate::internal::proxy::ConnectionOrder;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::admin_api::{NodeArgs, ViewArgs, admin_client, print_view_checked};

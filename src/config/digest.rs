@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::file::{File, Http, INHERITED, Route, Rule, to_json};
 use super::plan::Plan;
 use crate::base::hex;
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::http_plan::HttpOptions;
 use crate::traffic::request_limits::OverridePlan;
 
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in

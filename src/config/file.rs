@@ -49,7 +49,7 @@ use super::schema::Kind::{
 };
 use super::schema::parsers::any;
 use super::schema::*;
-use crate::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http_plan::HttpOptions;
 
 pub(super) use self::acme::*;
 pub(super) use admin::*;

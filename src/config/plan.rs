@@ -14,11 +14,11 @@ use crate::acme::AcmePlan;
 use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::{AccessLogPlan, RulePlan};
+use crate::internal::upstream::PoolSettings;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::{AccessLogPlan, RulePlan};
-use crate::upstream::PoolSettings;
 
 /// A valid configuration.
 #[derive(Clone, Debug, PartialEq)]

@@ -17,10 +17,10 @@ use super::file_set::FileFingerprints;
 use super::plan::Plan;
 use super::{overrides, user_file};
 use crate::http::error_page::ErrorPage;
+use crate::internal::proxy::auth_plan::UserFile;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
 };
-use crate::proxy::auth_plan::UserFile;
 use crate::traffic::request_limits::OverridePlan;
 use material::{Material, for_each_material, for_each_rule_material};
 

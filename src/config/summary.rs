@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 
 use super::Loaded;
 use super::plan::WrittenRates;
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http_plan::{HttpPlan, StickyPlan};
+use crate::internal::upstream::BackendPlan;
 use crate::net::HeaderVersion;
 use crate::net::tls::{TlsMode, TlsPlan, Trust};
-use crate::proxy::RulePlan;
-use crate::proxy::http_plan::{HttpPlan, StickyPlan};
 use crate::traffic::{Algorithm, AuthorizationPlan, LimitKey, LimitPlan, Permission, Quota};
-use crate::upstream::BackendPlan;
 
 /// The output of `check` for a valid configuration: warnings prefixed with `file`, one line per
 /// rule, and an overall summary line. There is no trailing newline.

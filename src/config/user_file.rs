@@ -6,7 +6,7 @@ use std::path::Path;
 use super::error::Problem;
 use crate::auth::Users;
 use crate::base::file::{open, read_text};
-use crate::proxy::auth_plan::UserFile;
+use crate::internal::proxy::auth_plan::UserFile;
 
 /// Maximum file size, which bounds the load time.
 const MAX_BYTES: u64 = 16 << 20;

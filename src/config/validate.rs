@@ -46,10 +46,10 @@ use super::url::Url;
 use super::written::PlanSource;
 use crate::base::file::{open, read_text};
 use crate::cluster::ClusterPlan;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 
 /// Collects errors, warnings and referenced files while the plan is built.
 pub(super) struct Diagnostics<'a> {

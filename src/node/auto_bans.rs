@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::base::metrics::Sink;
 use crate::base::{LimitId, time};
-use crate::proxy::offenses::OffenseQueue;
+use crate::internal::proxy::offenses::OffenseQueue;
 use crate::traffic::Limiter;
 use crate::traffic::auto_ban::SlidingLog;
 

@@ -17,10 +17,10 @@ use std::time::Instant;
 use crate::base::{Endpoint, RuleName, stable_hash};
 use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http_plan::{HttpPlan, RouteAction};
+use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::net::tls::OriginatePlan;
-use crate::proxy::RulePlan;
-use crate::proxy::http_plan::{HttpPlan, RouteAction};
-use crate::upstream::{BackendPlan, PoolPlan};
 
 /// An override of a backend, as `status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -35,7 +35,6 @@ use super::tickets::rotate_tickets;
 use super::upgrade::{Takeover, UpgradeState};
 use crate::admin::{self, ServerPlan};
 use crate::balance::LoadTable;
-use crate::base::events::EventKind;
 use crate::base::{
     Actor, BootId, Draining, NodeId, drain_signal, publish_and_view, spawn_supervised, stable_hash,
     time,
@@ -48,13 +47,14 @@ use crate::cluster::{Cluster, ClusterDeps, ClusterError, PeerRequestSender};
 use crate::config::{AdminPlan, Plan};
 use crate::health::{CircuitTable, LocalVerdicts, NoVotes, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
+use crate::internal::events::EventKind;
+use crate::internal::proxy::offenses::OffenseQueue;
+use crate::internal::proxy::{Snapshot, Workers};
+use crate::internal::upstream::{Carryover, CheckSlots};
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
 use crate::net::{ResolveError, Resolver, port_in_use_hint};
-use crate::proxy::offenses::OffenseQueue;
-use crate::proxy::{Snapshot, Workers};
 use crate::traffic::{Bans, LimiterRegistry, PermitStore, SharedPacers};
-use crate::upstream::{Carryover, CheckSlots};
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]

@@ -10,24 +10,26 @@ use tokio::sync::Notify;
 
 use crate::acme::AcmePlan;
 use crate::balance::LoadTable;
-use crate::base::events::EventSink;
 use crate::base::{RuleName, time};
 use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
+use crate::internal::events::EventSink;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::{
+    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
+};
+use crate::internal::upstream::{
+    CheckSlots, Pool, PoolDeps, PoolPlan, PoolSettings, SharedCarryover,
+};
 use crate::net::tls::{ManagedCertificates, TicketKeys};
 use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::{
-    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
-};
 use crate::traffic::{
     Access, Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
     ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
 };
-use crate::upstream::{CheckSlots, Pool, PoolDeps, PoolPlan, PoolSettings, SharedCarryover};
 
 mod auth;
 mod http;

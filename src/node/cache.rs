@@ -10,8 +10,8 @@ use crate::cache::Caches;
 use crate::cache::peer::{PeerKeys, PeerResult};
 use crate::cluster::transport::keyring::Keyring;
 use crate::config::Plan;
+use crate::internal::proxy::{Snapshot, Workers};
 use crate::net::socket_registry::{Registration, SocketRegistry};
-use crate::proxy::{Snapshot, Workers};
 
 use super::listeners::ListenError;
 

@@ -18,8 +18,8 @@ use crate::admin::explain_query::{ExplainQuery, ExplainedRequest};
 use crate::admin::humanize;
 use crate::base::text::printable;
 use crate::base::time;
-use crate::proxy::http::HttpRule;
-use crate::proxy::{Rule, Snapshot};
+use crate::internal::proxy::http::HttpRule;
+use crate::internal::proxy::{Rule, Snapshot};
 
 impl Node {
     /// Builds the response to `GET /api/v1/cache/explain`.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::instance::Node;
-use crate::proxy::Snapshot;
-use crate::upstream::{Carryover, Pool, SharedCarryover};
+use crate::internal::proxy::Snapshot;
+use crate::internal::upstream::{Carryover, Pool, SharedCarryover};
 
 /// Empties the node's carryover on drop, so that later backends do not start with outdated state.
 pub(super) struct CarryoverGuard<'a>(&'a SharedCarryover);

@@ -19,12 +19,12 @@ use self::undrain::plan_undrain;
 use super::backend_overrides;
 use super::instance::Node;
 use crate::admin::commands::{BackendSelector, Command, CommandError};
-use crate::base::events::EventKind;
 use crate::base::{Endpoint, RuleName, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{OverrideKey, OverrideValue, format_client};
 use crate::config::{Plan, is_loop};
-use crate::upstream::PoolPlan;
+use crate::internal::events::EventKind;
+use crate::internal::upstream::PoolPlan;
 
 /// The log target of this file, which operators may use in `log.level`.
 const LOG_TARGET: &str = "tidegate::node::orders";

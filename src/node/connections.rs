@@ -13,7 +13,7 @@ use crate::admin::connections::{
     Connections, KillResult,
 };
 use crate::base::{Endpoint, time};
-use crate::proxy::{self, ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim};
+use crate::internal::proxy::{self, ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim};
 
 impl Node {
     /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.

@@ -8,8 +8,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::instance::Node;
-use crate::base::events::EventKind;
 use crate::base::{Draining, time};
+use crate::internal::events::EventKind;
 
 /// Maximum wait for in-flight admin responses at the end of a shutdown.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

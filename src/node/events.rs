@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::cursor::Cursor;
 pub(super) use self::merge::merge;
-use crate::base::events::{Event, EventSink};
 use crate::base::text::push_printable;
 use crate::base::time;
+use crate::internal::events::{Event, EventSink};
 
 /// Maximum number of events that a node keeps.
 const MAX_STORED_EVENTS: usize = 4096;

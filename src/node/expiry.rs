@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::instance::Node;
 use crate::admin::api_types::{AcmeProblemKind, Certificate};
 use crate::admin::certificates::{acme_certificates, acme_status};
-use crate::base::events::EventKind;
 use crate::base::time;
+use crate::internal::events::EventKind;
 
 /// The warning period of a short-lived certificate can be much shorter than a day.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);

@@ -27,15 +27,15 @@ use super::upgrade::context::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
 use crate::base::drain::DrainSignal;
-use crate::base::events::EventKind;
 use crate::base::{NodeName, Publisher, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
 use crate::cluster::purges::Purges;
 use crate::config::{FileFingerprints, Plan};
+use crate::internal::events::EventKind;
+use crate::internal::proxy::{Snapshot, Workers};
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::ManagedCertificates;
-use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
 
 /// How long readiness waits for a cluster peer to respond.

@@ -11,7 +11,7 @@ use crate::admin::limited_clients::{
 use crate::base::time;
 use crate::cluster::MemberState;
 use crate::config::plan::WrittenRates;
-use crate::proxy::Rule;
+use crate::internal::proxy::Rule;
 use crate::traffic::refusals::RefusedClients;
 use crate::traffic::{
     Algorithm, CapReached, ClientPacers, ConnectionCaps, HeldBackClients, LimitKey, LimitScope,

@@ -8,9 +8,9 @@ use std::net::{SocketAddr, TcpListener};
 use socket2::{Domain, Socket, Type};
 
 use crate::base::{DrainWatch, Draining, ListenAddr};
+use crate::internal::proxy::Workers;
 use crate::net::socket_registry::{Registration, SocketRegistry};
 use crate::net::{TcpOptions, has_address, port_in_use_hint};
-use crate::proxy::Workers;
 
 /// The addresses on which the workers currently accept connections.
 #[derive(Debug, Default)]

@@ -14,11 +14,11 @@ use ipnet::IpNet;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::instance::Node;
-use crate::base::events::EventKind;
 use crate::base::time;
 use crate::cluster::overrides::{AutomaticBan, OverrideKey, format_client};
 use crate::config::Plan;
-use crate::proxy::offenses::Offense;
+use crate::internal::events::EventKind;
+use crate::internal::proxy::offenses::Offense;
 use crate::traffic::auto_ban::{AutoBanPlan, Exemptions};
 use crate::traffic::{ClockOrigin, Decision, LimitSubject, Limiter, OwnerReply};
 

@@ -19,9 +19,9 @@ use crate::cluster::overrides::{
 };
 use crate::config::Plan;
 use crate::crdt::Register;
-use crate::proxy::Snapshot;
+use crate::internal::proxy::Snapshot;
+use crate::internal::upstream::Source;
 use crate::traffic::Bans;
-use crate::upstream::Source;
 
 /// The log target of this file, which operators may use in `log.level`.
 const LOG_TARGET: &str = "tidegate::node::acts";

@@ -28,9 +28,9 @@ use crate::base::time;
 use crate::cluster::Cluster;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
 use crate::health::Verdict;
-use crate::proxy::{Level, Reason, RequestCounts, Rule};
+use crate::internal::proxy::{Level, Reason, RequestCounts, Rule};
+use crate::internal::upstream::{BackendState, BackendStatus, Pool};
 use crate::traffic::ConnectionCaps;
-use crate::upstream::{BackendState, BackendStatus, Pool};
 
 /// Interval between overviews, and between peer queries.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);

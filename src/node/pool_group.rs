@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::base::RuleName;
 use crate::http::groups::any_group_available;
-use crate::proxy::Rule;
-use crate::proxy::http_plan::RoutePlan;
-use crate::upstream::{BackendState, BackendStatus, Pool};
+use crate::internal::proxy::Rule;
+use crate::internal::proxy::http_plan::RoutePlan;
+use crate::internal::upstream::{BackendState, BackendStatus, Pool};
 
 /// The pools of one route, or a single pool.
 pub(super) struct PoolGroup<'a> {

@@ -9,10 +9,10 @@ use super::changes::{ConfigChanges, keys_requiring_restart};
 use super::instance::Node;
 use super::problems::LIST_ERRORS_HINT;
 use super::run::log_warnings;
-use crate::base::events::EventKind;
 use crate::base::text::first_fault;
 use crate::cluster::transport::keyring::{self, Keyring, KeyringError};
 use crate::config::{self, FileFingerprints};
+use crate::internal::events::EventKind;
 
 /// The message for a reload of a configuration that came from a pipe.
 const PIPE_RELOAD_ERROR: &str =

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proxy::LatencyCounts;
+use crate::internal::proxy::LatencyCounts;
 use backends::BackendHistory;
 use cache::CacheActivity;
 

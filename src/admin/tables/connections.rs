@@ -134,7 +134,7 @@ mod tests {
     use super::*;
     use crate::admin::api_types::NodeResponse;
     use crate::admin::connections::ConnectionFilter;
-    use crate::proxy::ConnectionOrder;
+    use crate::internal::proxy::ConnectionOrder;
 
     fn connection(id: &str, down: u64) -> Connection {
         Connection {

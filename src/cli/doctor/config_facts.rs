@@ -9,10 +9,10 @@ use crate::base::time;
 use crate::cli::check::unwritable_path_errors;
 use crate::cli::ip_problems::{self, IpProblem};
 use crate::config::{self, Plan};
+use crate::internal::proxy::AccessLogOutput;
+use crate::internal::proxy::http_plan::HttpPlan;
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
-use crate::proxy::AccessLogOutput;
-use crate::proxy::http_plan::HttpPlan;
 
 /// The result of loading the configuration file.
 #[derive(Clone, Debug)]

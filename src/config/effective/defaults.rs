@@ -3,7 +3,7 @@
 
 use crate::config::file::{File, Mapping, Retries, Yaml};
 use crate::config::plan::Plan;
-use crate::proxy::RulePlan;
+use crate::internal::proxy::RulePlan;
 
 /// The value to show for a key that is not set.
 pub(super) enum ShownDefault {

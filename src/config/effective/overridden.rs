@@ -4,7 +4,7 @@ use super::defaults::rule_at;
 use super::render::{Content, Node};
 use crate::base::{Endpoint, RuleName};
 use crate::config::plan::Plan;
-use crate::upstream::PoolPlan;
+use crate::internal::upstream::PoolPlan;
 
 /// An active operator override of a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -253,7 +253,7 @@ fn shows_backend_overrides() {
         "- address: \"127.0.0.1:3\" # drained at n2"
     );
     let rules = parse(&yaml, "lb.yaml", Path::new("")).unwrap().plan.rules;
-    let backends = |pool: &crate::upstream::PoolPlan| {
+    let backends = |pool: &crate::internal::upstream::PoolPlan| {
         pool.backends
             .iter()
             .map(|backend| (backend.address.port, backend.weight))

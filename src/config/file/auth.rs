@@ -4,7 +4,7 @@ use super::*;
 use crate::config::error::Problem;
 use crate::config::schema::parsers::{header_name, realm};
 use crate::config::url::Url;
-use crate::proxy::http::filter::sign_in::SignInUrl;
+use crate::internal::proxy::http::filter::sign_in::SignInUrl;
 
 section! {
     struct Auth {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::error::{Problem, quote};
 use crate::config::schema::parsers::{header_name, method};
-use crate::proxy::http::filter::cors::{OriginError, OriginPattern};
+use crate::internal::proxy::http::filter::cors::{OriginError, OriginPattern};
 
 section! {
     struct Cors {

@@ -6,8 +6,8 @@ use super::*;
 use crate::config::schema::parsers::{
     error_status, forwarded_header, header_size, opt_in_method, request_buffer_size,
 };
-use crate::proxy::http_plan::HttpOptions;
-use crate::upstream;
+use crate::internal::proxy::http_plan::HttpOptions;
+use crate::internal::upstream;
 
 section! {
     /// `http:` of a rule or route. Unset keys use the rule's value or the default.

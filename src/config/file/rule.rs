@@ -3,8 +3,8 @@
 use super::*;
 use crate::base::Ratio;
 use crate::config::schema::parsers::{non_empty_header_value, route_name, route_path};
+use crate::internal::upstream::PoolPlan;
 use crate::traffic::request_limits::MAX_COST;
-use crate::upstream::PoolPlan;
 
 rule_and_route! {
     route name: Option<String> => optional(Text(route_name));

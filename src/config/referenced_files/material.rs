@@ -8,12 +8,12 @@ use crate::acme::IssuerPlan;
 use crate::base::RuleName;
 use crate::config::plan::Plan;
 use crate::http::error_page::{ErrorPage, ErrorPages};
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
+use crate::internal::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction};
+use crate::internal::upstream::{CheckTls, PoolPlan, PoolSettings};
 use crate::net::tls::{Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, Trust};
-use crate::proxy::RulePlan;
-use crate::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
-use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction};
 use crate::traffic::request_limits::OverridePlan;
-use crate::upstream::{CheckTls, PoolPlan, PoolSettings};
 
 /// Certificates, revocation lists, users, overrides or pages that were read from files.
 pub(super) enum Material<'a> {

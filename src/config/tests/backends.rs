@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::RuleName;
 use crate::health::BackupPolicy;
-use crate::upstream::CheckTls;
+use crate::internal::upstream::CheckTls;
 
 fn config(keys: &str) -> String {
     format!("rules: [{{ name: web, listen: \"127.0.0.1:8080\", {keys} }}]")

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use super::*;
 use crate::base::Ratio;
 use crate::health::BreakerPlan;
-use crate::upstream::PoolPlan;
+use crate::internal::upstream::PoolPlan;
 
 const TWO_BACKENDS: &str = "backends: [\"10.0.0.1:1\", \"10.0.0.2:1\"]";
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::health::Password;
-use crate::upstream::OnDown;
+use crate::internal::upstream::OnDown;
 
 fn check_kind(text: &str) -> Option<CheckKind> {
     let loaded = load_valid(&rule(&format!("health_check: {{ {text} }}")));

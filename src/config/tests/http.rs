@@ -18,10 +18,10 @@ use crate::base::Ratio;
 use crate::http::compression::CompressionPlan;
 use crate::http::forward::ForwardedHeaders;
 use crate::http::retry::{RetryPlan, RetryableMethods};
-use crate::proxy::http_plan::{
+use crate::internal::proxy::http_plan::{
     Group, HeaderEdits, HttpOptions, HttpPlan, PathMatch, RouteAction, RouteMatch, RoutePlan,
 };
-use crate::upstream::BackendProtocol;
+use crate::internal::upstream::BackendProtocol;
 
 fn parse_http(text: &str, dir: &Path) -> Result<Loaded, ConfigErrors> {
     parse(text, "lb.yaml", dir)

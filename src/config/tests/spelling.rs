@@ -148,7 +148,7 @@ fn access_log_accepts_every_spelling_of_off() {
         assert_eq!(output(off), None, "{off}");
     }
     let stderr = output("stderr").unwrap().output;
-    assert_eq!(stderr, crate::proxy::AccessLogOutput::Stderr);
+    assert_eq!(stderr, crate::internal::proxy::AccessLogOutput::Stderr);
 }
 
 #[test]

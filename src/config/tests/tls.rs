@@ -8,9 +8,9 @@ use rcgen::ExtendedKeyUsagePurpose;
 use super::certs::{self, CertificateSpec, OTHER_ALGORITHM};
 use super::*;
 use crate::base::Endpoint;
+use crate::internal::proxy::RulePlan;
 use crate::net::HeaderVersion;
 use crate::net::tls::{TerminatePlan, TlsMode, TlsVersion, Trust};
-use crate::proxy::RulePlan;
 use crate::traffic::Permission;
 
 /// A directory with certificates: `a`, `b`, `client`, `ca.crt`, `ca.crl`, `a.der`.

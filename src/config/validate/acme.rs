@@ -15,7 +15,7 @@ use crate::acme::{
 };
 use crate::config::error::quote;
 use crate::config::file::{self, File, Mode};
-use crate::proxy::RulePlan;
+use crate::internal::proxy::RulePlan;
 
 /// Top-level domains that do not exist in the public DNS.
 const PRIVATE_SUFFIXES: [&str; 8] =

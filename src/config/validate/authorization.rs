@@ -4,9 +4,9 @@ use super::Diagnostics;
 use super::context::RuleContext;
 use crate::base::{Endpoint, Host};
 use crate::config::file::{self, ClientAuth, Mode};
+use crate::internal::upstream::BackendPlan;
 use crate::net::tls::TlsRoute;
 use crate::traffic::{AuthorizationPlan, AuthorizationRule, Permission, doubtful_sign};
-use crate::upstream::BackendPlan;
 
 /// Builds the authorization plan. Reports rules that name an unknown backend or TLS route, have
 /// a suspicious identity pattern, or are overridden by an earlier allow rule.

@@ -8,8 +8,8 @@ use super::context::RuleContext;
 use super::{Diagnostics, originate};
 use crate::base::Endpoint;
 use crate::config::file::{self, BackendTls, Items, Mode};
+use crate::internal::upstream::BackendPlan;
 use crate::net::tls::{OriginatePlan, TlsRoute};
-use crate::upstream::BackendPlan;
 
 /// TLS settings for backends that do not have their own.
 #[derive(Clone, Default)]

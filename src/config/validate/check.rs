@@ -7,7 +7,7 @@ use crate::base::Endpoint;
 use crate::config::file::{CheckType, HealthCheck, OnDown};
 use crate::config::scalars::unescape;
 use crate::health::{CheckKind, CheckPlan, Password};
-use crate::upstream::{BackendPlan, PoolPlan};
+use crate::internal::upstream::{BackendPlan, PoolPlan};
 
 /// The default user and database of PostgreSQL.
 const POSTGRES: &str = "postgres";

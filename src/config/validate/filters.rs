@@ -14,10 +14,10 @@ use super::context::RuleContext;
 use super::{Diagnostics, conditions, quotas};
 use crate::base::RuleName;
 use crate::config::file::{self, File};
-use crate::proxy::RulePlan;
-use crate::proxy::http::filter::sign_in::SignInUrl;
-use crate::proxy::http::filter::{FilterSettings, RuleFilterSettings};
-use crate::proxy::http_plan::RoutePlan;
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http::filter::sign_in::SignInUrl;
+use crate::internal::proxy::http::filter::{FilterSettings, RuleFilterSettings};
+use crate::internal::proxy::http_plan::RoutePlan;
 use cache::CacheContext;
 
 /// The settings of each HTTP rule. `rules` has each rule's plan with its index in the file.

@@ -24,11 +24,13 @@ use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, BackendReuse, PathForm};
 use crate::http::forward::ForwardedHeaders;
-use crate::proxy::http::find_shadowed;
-use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan};
-use crate::proxy::{HttpRule, ShadowedRoute};
+use crate::internal::proxy::http::find_shadowed;
+use crate::internal::proxy::http_plan::{
+    HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
+};
+use crate::internal::proxy::{HttpRule, ShadowedRoute};
+use crate::internal::upstream::PoolPlan;
 use crate::traffic::request_limits::MAX_REQUEST_LIMITS;
-use crate::upstream::PoolPlan;
 
 /// Builds the HTTP plan of a rule and its routes, and reports duplicate routes. `pool` and
 /// `tls` belong to the rule, and are inherited by routes that do not override them.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::Diagnostics;
 use crate::base::{Endpoint, ListenAddr};
-use crate::proxy::RulePlan;
+use crate::internal::proxy::RulePlan;
 
 /// Reports address conflicts and proxy loops. `rules` are paired with their index in the file.
 /// `node_listeners` lists the node's own listeners and the keys that set them. Port 0 conflicts

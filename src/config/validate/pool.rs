@@ -9,10 +9,10 @@ use super::{Diagnostics, backends, check, limits};
 use crate::balance::Policy;
 use crate::config::file::{self, Balance, SendProxy};
 use crate::health::{BreakerPlan, CheckKind, OutlierPlan, most_out};
+use crate::internal::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 use crate::net::tls::TlsRoute;
 use crate::net::{HeaderVersion, TcpOptions};
 use crate::traffic::BandwidthPlan;
-use crate::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 
 /// The default [`PoolPlan::slow_start`] for load-aware balancing algorithms.
 const DEFAULT_SLOW_START: Duration = Duration::from_secs(10);

@@ -6,9 +6,9 @@ use super::{Diagnostics, backends, originate};
 use crate::base::RuleName;
 use crate::config::file::{self, CheckType, File, HealthCheck, Items};
 use crate::health::{BackupPolicy, CheckKind};
+use crate::internal::proxy::RulePlan;
+use crate::internal::upstream::{CheckTls, PoolPlan, PoolSettings};
 use crate::net::tls::TlsMode;
-use crate::proxy::RulePlan;
-use crate::upstream::{CheckTls, PoolPlan, PoolSettings};
 
 /// The settings of each pool that has any, by pool name. `rules` has each rule's plan with its
 /// index in the file.

@@ -4,7 +4,7 @@
 use crate::config::file::{File, Items, RateLimit};
 use crate::config::plan::WrittenRates;
 use crate::config::scalars::format_window;
-use crate::proxy::RulePlan;
+use crate::internal::proxy::RulePlan;
 use crate::traffic::LimitPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
 

@@ -10,12 +10,12 @@ use super::{Diagnostics, authorization, backends, http, limits, pool, protocol, 
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, Items, Protocol, values};
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http_plan::HttpPlan;
+use crate::internal::upstream::{BackendPlan, BackendProtocol, PoolPlan};
 use crate::net::TcpOptions;
 use crate::net::tls::TlsRoute;
-use crate::proxy::RulePlan;
-use crate::proxy::http_plan::HttpPlan;
 use crate::traffic::{AccessPlan, AuthorizationPlan};
-use crate::upstream::{BackendPlan, BackendProtocol, PoolPlan};
 
 /// Builds the plan of each rule, paired with the rule's index in the file.
 pub(super) fn plans(

@@ -7,11 +7,11 @@ use super::Diagnostics;
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, ClientAuth, MinVersion, Mode, Protocol, values};
+use crate::internal::proxy::RulePlan;
 use crate::net::tls::{
     Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
     TlsRoute, TlsVersion,
 };
-use crate::proxy::RulePlan;
 
 pub(super) fn plan(
     tls: &file::Tls,

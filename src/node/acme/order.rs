@@ -9,9 +9,9 @@ use crate::acme::{
     Record, Task, Validity, back_off, cluster_failure, corrected_time, count_early_renewals,
     directory_pause,
 };
-use crate::base::events::EventKind;
 use crate::base::time;
 use crate::cluster::MemberView;
+use crate::internal::events::EventKind;
 use crate::net::tls::CertInfo;
 
 /// An unusable certificate is downloaded this often, for about a day, before another is ordered.

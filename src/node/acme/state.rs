@@ -14,9 +14,9 @@ use crate::acme::{
     FailureStatus, IssuerPlan, OrderCounts, PeerTable, Queue, Record, RecordId, RecordKey, Replica,
     SelfSigner, Store, Turns, Version, challenge_server_name,
 };
-use crate::base::events::EventSink;
 use crate::base::{NodeName, time};
 use crate::cluster::replication::channel::Channel;
+use crate::internal::events::EventSink;
 use crate::net::Resolver;
 use crate::net::tls::{ChallengeResponses, ManagedCertificates};
 

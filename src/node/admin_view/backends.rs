@@ -9,8 +9,8 @@ use crate::admin::api_types;
 use crate::admin::humanize::natural_order;
 use crate::base::time;
 use crate::health::HealthReport;
+use crate::internal::upstream::{BackendState, BackendStatus, CircuitStatus, Pool};
 use crate::node::instance::Node;
-use crate::upstream::{BackendState, BackendStatus, CircuitStatus, Pool};
 
 /// Builds the response to `GET /api/v1/backends`, which includes the backends of auth services.
 pub(super) fn view(node: &Node) -> api_types::Backends {

@@ -2,7 +2,7 @@
 
 use crate::admin::api_types::CacheStats;
 use crate::http::cache::status::CacheResult;
-use crate::proxy::Rule;
+use crate::internal::proxy::Rule;
 
 /// Sums the counters of the rule's routes. Returns `None` if no route has a cache.
 pub(in crate::node) fn cache_stats(rule: &Rule) -> Option<CacheStats> {

@@ -2,8 +2,8 @@
 
 use crate::admin::api_types;
 use crate::config::plan::WrittenRates;
+use crate::internal::proxy::Rule;
 use crate::node::instance::Node;
-use crate::proxy::Rule;
 use crate::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
 
 /// Builds the response to `GET /api/v1/limits`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::admin::api_types;
 use crate::http::grpc::GrpcStatus;
-use crate::proxy::RequestCounts;
+use crate::internal::proxy::RequestCounts;
 
 /// Converts request counters to their API form, omitting statuses that never occurred.
 pub(super) fn view(counts: &RequestCounts) -> api_types::Requests {

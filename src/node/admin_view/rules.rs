@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::{cache_stats, requests};
 use crate::admin::api_types;
 use crate::balance::Policy;
+use crate::internal::proxy::http_plan::RoutePlan;
+use crate::internal::proxy::{RequestCounts, Rule};
 use crate::node::instance::Node;
-use crate::proxy::http_plan::RoutePlan;
-use crate::proxy::{RequestCounts, Rule};
 
 /// Builds the response to `GET /api/v1/rules`.
 pub(super) fn view(node: &Node) -> api_types::Rules {

@@ -7,12 +7,12 @@ use crate::admin::certificates::acme_status;
 use crate::base::time;
 use crate::cluster::overrides::OverrideValue;
 use crate::cluster::{Cluster, MemberState};
+use crate::internal::upstream::{BackendState, PoolStatus};
 use crate::net::tls::Expiring;
 use crate::node::backend_overrides::OverrideEntry;
 use crate::node::changes::keys_requiring_restart;
 use crate::node::instance::Node;
 use crate::node::pool_group::PoolGroup;
-use crate::upstream::{BackendState, PoolStatus};
 
 /// The warning for unauthenticated gossip.
 const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can join";

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::base::RuleName;
-use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use crate::proxy::{Authenticator, HttpRule};
-use crate::upstream::PoolPlan;
+use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::internal::proxy::{Authenticator, HttpRule};
+use crate::internal::upstream::PoolPlan;
 
 use super::{RuleDeps, SettingsByPool, start_pool};
 

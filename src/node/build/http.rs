@@ -4,17 +4,17 @@ use std::collections::HashMap;
 use std::slice;
 use std::sync::Arc;
 
+use crate::internal::proxy::http::RuleCache;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
+use crate::internal::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
+use crate::internal::upstream::{Pool, PoolPlan};
 use crate::net::prefetch;
 use crate::net::tls::TlsMode;
-use crate::proxy::http::RuleCache;
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
-use crate::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
 use crate::traffic::request_limits::{
     OverridePlan, PreviousLimits, RequestLimit, RequestLimitPlan, load_limits,
 };
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
-use crate::upstream::{Pool, PoolPlan};
 
 use super::auth::Authenticators;
 use super::{RuleDeps, SettingsByPool, clock_origin, has_settings, ipv6_prefix, start_pool};
@@ -198,7 +198,7 @@ impl<'a> PreviousRule<'a> {
     }
 
     /// The request counters of the previous route called `name`, or new ones if there was none.
-    fn stats(&self, name: &str) -> Arc<crate::proxy::RequestStats> {
+    fn stats(&self, name: &str) -> Arc<crate::internal::proxy::RequestStats> {
         self.route(name).map(|route| Arc::clone(&route.parts.stats)).unwrap_or_default()
     }
 }

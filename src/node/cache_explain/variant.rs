@@ -10,7 +10,7 @@ use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::tags::tags;
 use crate::http::compression::ContentEncoding;
-use crate::proxy::http::Route;
+use crate::internal::proxy::http::Route;
 
 /// Maximum number of listed tags and key headers. With [`MAX_CHARS`], it keeps the variants of a URL
 /// within the size limit for responses between nodes.

@@ -6,8 +6,8 @@ use super::scope::{NamedPool, join_truncated};
 use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;
+use crate::internal::upstream::{BackendStatus, Pool};
 use crate::node::pool_group::PoolGroup;
-use crate::upstream::{BackendStatus, Pool};
 
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve

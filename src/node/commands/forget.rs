@@ -2,8 +2,8 @@
 
 use super::LOG_TARGET;
 use crate::admin::commands::CommandError;
-use crate::base::events::EventKind;
 use crate::cluster::MemberView;
+use crate::internal::events::EventKind;
 use crate::node::instance::Node;
 
 impl Node {

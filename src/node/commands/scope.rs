@@ -13,10 +13,10 @@ use crate::admin::commands::{BackendSelector, CommandError};
 use crate::base::{Endpoint, RuleName};
 use crate::cluster::overrides::BackendRef;
 use crate::config::Plan;
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http_plan::RoutePlan;
+use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::node::backend_overrides;
-use crate::proxy::RulePlan;
-use crate::proxy::http_plan::RoutePlan;
-use crate::upstream::{BackendPlan, PoolPlan};
 
 /// Maximum number of names listed in a message.
 const MAX_LISTED: usize = 20;

@@ -1,8 +1,8 @@
 use super::cursor::DeliveredEvent;
 use super::*;
 use crate::admin::api_types::{Event as Shown, Events, NodeResponse, NodeResponses};
-use crate::base::events::EventKind;
 use crate::base::time;
+use crate::internal::events::EventKind;
 
 /// Nodes that share a clock.
 struct TestCluster {

@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::health::Verdict;
-use crate::proxy::Snapshot;
-use crate::upstream::{BackendState, BackendStatus, Pool};
+use crate::internal::proxy::Snapshot;
+use crate::internal::upstream::{BackendState, BackendStatus, Pool};
 
 /// Allows for the jitter of a peer's checks, and for its verdict to arrive.
 const VOTE_DELAY: Duration = Duration::from_millis(1500);

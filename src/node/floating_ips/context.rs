@@ -11,8 +11,8 @@ use super::backends::UnreachablePools;
 use super::diagnosis::Problem;
 use super::hooks::Hooks;
 use crate::base::NodeName;
-use crate::base::events::EventSink;
 use crate::cluster::floating_ips::{Fitness, FloatingIpPlan, FloatingIps};
+use crate::internal::events::EventSink;
 
 pub(super) struct Context {
     pub(super) name: NodeName,

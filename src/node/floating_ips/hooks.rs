@@ -13,9 +13,9 @@ use humantime::format_duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::base::events::{EventKind, EventSink};
 use crate::base::{NodeName, time};
 use crate::cluster::floating_ips::{FloatingIpPlan, FloatingIps};
+use crate::internal::events::{EventKind, EventSink};
 use crate::net::capabilities::drop_thread_capabilities;
 
 /// A hook that runs longer is killed, together with its child processes.

@@ -14,11 +14,11 @@ use tokio::time::{sleep, timeout};
 use super::context::{Context, Inputs, Mode};
 use super::driver;
 use super::hooks::{HOOK_TIMEOUT, Hooks};
-use crate::base::events::EventSink;
 use crate::base::{NodeName, time};
 use crate::cluster::floating_ips::{
     Fitness, FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL, SavedElection,
 };
+use crate::internal::events::EventSink;
 use crate::net::netlink::reset::has_undelivered_data;
 
 /// Maximum time for which a shutdown waits until other nodes have taken the addresses.

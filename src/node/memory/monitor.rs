@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 
 use super::policy::{Budget, MIN_CLOSED_BYTES, PressureState, count_to_close};
 use super::source::{MemorySample, MemorySource};
-use crate::base::events::{EventKind, EventSink};
 use crate::base::metrics::Sink;
 use crate::base::{NodeName, time};
 use crate::config::MaxMemory;
+use crate::internal::events::{EventKind, EventSink};
+use crate::internal::proxy::MemoryControl;
+use crate::internal::proxy::MemoryPressure::{self, *};
 use crate::net::raise_thread_priority;
-use crate::proxy::MemoryControl;
-use crate::proxy::MemoryPressure::{self, *};
 
 /// How often freed memory is returned to the system while no connections are being closed.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);

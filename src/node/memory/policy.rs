@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::source::MemorySample;
 use crate::config::MaxMemory;
-use crate::proxy::MemoryPressure::{self, *};
+use crate::internal::proxy::MemoryPressure::{self, *};
 
 /// A connection that holds less than this is never closed.
 pub(super) const MIN_CLOSED_BYTES: usize = 64 * 1024;

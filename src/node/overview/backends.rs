@@ -3,8 +3,8 @@
 use crate::admin::overview::aggregate::ReportResponse;
 use crate::admin::overview::history::TrafficCounters;
 use crate::admin::overview::history::backends::PoolCounters;
-use crate::proxy::Rule;
-use crate::upstream::BackendStatus;
+use crate::internal::proxy::Rule;
+use crate::internal::upstream::BackendStatus;
 
 /// The counters of every backend of `rule`, by pool. Unused backends provide a zero baseline.
 pub(super) fn pool_counters(rule: &Rule) -> impl Iterator<Item = (String, PoolCounters)> {

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use tokio::sync::MutexGuard;
 
 use super::state::{ActiveRules, SharedConfig, Staged};
-use crate::base::events::EventKind;
 use crate::base::text::first_fault;
 use crate::cluster::replication::quorum::Decision;
 use crate::cluster::replication::{History, Objection, Revision, Store};
 use crate::config::Plan;
 use crate::config::bundle::{Bundle, Extraction};
+use crate::internal::events::EventKind;
+use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::problems::LIST_ERRORS_HINT;
-use crate::upstream::Carryover;
 
 /// Maximum number of warnings that a node reports about a bundle.
 const MAX_WARNINGS: usize = 20;

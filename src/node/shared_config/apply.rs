@@ -14,7 +14,6 @@ use super::report::{self, Recorder};
 use crate::admin::commands::CommandError;
 use crate::admin::humanize;
 use crate::admin::shared_config::{ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange};
-use crate::base::events::EventKind;
 use crate::base::time;
 use crate::cluster::MemberView;
 use crate::cluster::replication::quorum::Survey;
@@ -23,6 +22,7 @@ use crate::cluster::replication::{
     Revision, RevisionId, Step,
 };
 use crate::config::bundle::{Bundle, Extraction};
+use crate::internal::events::EventKind;
 use crate::node::instance::Node;
 
 /// The error for a node without `cluster.shared_config`.

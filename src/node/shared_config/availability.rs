@@ -1,7 +1,7 @@
 //! Determines whether a route can serve clients, and if not, why.
 
+use crate::internal::upstream::{BackendState, BackendStatus};
 use crate::node::pool_group::{PoolGroup, is_usable};
-use crate::upstream::{BackendState, BackendStatus};
 
 /// Maximum number of backends that a cause describes.
 const MAX_LISTED_BACKENDS: usize = 3;

@@ -3,7 +3,7 @@
 //! it is certain to match them.
 
 use crate::http::route::Condition;
-use crate::proxy::http_plan::{PathMatch, RouteMatch};
+use crate::internal::proxy::http_plan::{PathMatch, RouteMatch};
 
 /// The requests or TLS connections that a route matches. The default matches all.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use super::availability::Availability;
 use super::request_scope::RequestScope;
 use crate::base::ListenAddr;
+use crate::internal::proxy::http_plan::PathMatch;
+use crate::internal::proxy::{Rule, Snapshot};
+use crate::internal::upstream::BackendStatus;
 use crate::net::tls::TlsRoute;
 use crate::node::pool_group::PoolGroup;
-use crate::proxy::http_plan::PathMatch;
-use crate::proxy::{Rule, Snapshot};
-use crate::upstream::BackendStatus;
 
 /// A rule's default backends, an HTTP route or a TLS route.
 #[derive(Clone, Debug)]

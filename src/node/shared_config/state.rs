@@ -19,7 +19,7 @@ use crate::cluster::replication::{
 };
 use crate::config::bundle::{FileDir, REPLICATION_PROTOCOL};
 use crate::config::{ConfigErrors, Plan, SharedRules};
-use crate::upstream::Carryover;
+use crate::internal::upstream::Carryover;
 
 /// The subdirectory of `state_dir`.
 const DIR_NAME: &str = "shared-config";

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::base::{KeyHash, LimitId};
-use crate::proxy::Snapshot;
+use crate::internal::proxy::Snapshot;
+use crate::internal::upstream::InheritedLoad;
 use crate::traffic::{CapKey, CapUsage, ConnectionCaps, PermitStore, Recount, UsedPermits};
-use crate::upstream::InheritedLoad;
 
 /// The open connections of one process, or the sum for several. Zero counts are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

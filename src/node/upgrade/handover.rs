@@ -24,11 +24,11 @@ use super::retired::Retired;
 use super::successor::wait_for_first_peer;
 use super::{UpgradeRequest, state};
 use crate::admin::api_types::{NodeProcess, Upgraded};
-use crate::base::events::EventKind;
 use crate::base::text::first_fault;
 use crate::base::version::version as local_version;
 use crate::base::{Draining, time};
 use crate::cluster::{Cluster, SuspendedState};
+use crate::internal::events::EventKind;
 use crate::node::instance::Node;
 use crate::node::{cache, service_manager};
 

@@ -18,8 +18,8 @@ use super::protocol::Request;
 use crate::admin::api_types::DrainingProcess;
 use crate::admin::connections::ConnectionOperation;
 use crate::base::time;
+use crate::internal::upstream::InheritedLoad;
 use crate::traffic::Recount;
-use crate::upstream::InheritedLoad;
 
 /// Maximum time for which a connection at a limit waits for current counts.
 const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -14,10 +14,10 @@ use super::permit_requests::PermitRequests;
 use crate::admin::connections::ConnectionOperation;
 use crate::base::{KeyHash, LimitId, NodeId};
 use crate::config::ExportedSource;
+use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
 use crate::node::floating_ips::InheritedAddress;
 use crate::node::state_owner::OwnerRecord;
-use crate::upstream::{Lookups, SavedHealth};
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 

@@ -14,9 +14,9 @@ use super::old_processes::OldProcesses;
 use super::protocol::Request;
 use crate::base::time;
 use crate::config::{ExportedSource, Plan};
+use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::{backend_overrides, build, cache};
-use crate::upstream::Carryover;
 
 /// Maximum time by which an old process can delay a reload or a command.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,12 +12,12 @@ use super::link::{Incoming, Link};
 use super::protocol::{Handover, Membership, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
-use crate::base::events::EventKind;
 use crate::base::version::version;
 use crate::cluster::{Cluster, StartupSync, SuspendedState};
+use crate::internal::events::EventKind;
+use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::startup_wait::wait_for_peers;
-use crate::upstream::Carryover;
 
 /// Maximum time for which rate limit decisions wait for this process to rejoin its peers.
 const REJOIN_TIMEOUT: Duration = Duration::from_millis(300);

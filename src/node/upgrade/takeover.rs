@@ -16,10 +16,10 @@ use super::state;
 use crate::base::version::version;
 use crate::cluster::InheritedIdentity;
 use crate::cluster::overrides::Overrides;
+use crate::internal::upstream::{Carryover, SharedCarryover};
 use crate::net::socket_registry::{SocketGroup, SocketRegistry};
 use crate::net::tls::TicketKeys;
 use crate::node::state_owner::OwnerRecord;
-use crate::upstream::{Carryover, SharedCarryover};
 
 pub(super) const PREDECESSOR_GONE: &str = "the running process canceled the upgrade";
 

@@ -151,6 +151,7 @@ impl Imports {
     fn absolute(&self, path: ModulePath, module: &[String]) -> Option<ModulePath> {
         let super_count = path.iter().take_while(|part| *part == "super").count();
         let (start, rest) = match path[0].as_str() {
+            "crate" if path.len() > 2 && path[1] == "internal" => (&[][..], &path[2..]),
             "crate" => (&[][..], &path[1..]),
             "self" => (module, &path[1..]),
             "super" => {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan};
 
 /// Creates a valid, a weak, a malformed and an empty user file.
 fn user_files_dir() -> tempfile::TempDir {

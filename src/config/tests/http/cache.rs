@@ -2,7 +2,7 @@
 
 use super::errors::errors;
 use super::*;
-use crate::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
 
 const MIB: u64 = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use super::errors::errors;
 use super::*;
-use crate::proxy::http::filter::cors::AllowedNames;
+use crate::internal::proxy::http::filter::cors::AllowedNames;
 
 fn with_backends(keys: &str) -> Loaded {
     load_rule(&format!("backends: [\"b:1\"]\n{keys}"))

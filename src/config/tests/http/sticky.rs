@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::http::cookie::SameSite;
-use crate::proxy::http_plan::{CookiePlan, StickyPlan};
+use crate::internal::proxy::http_plan::{CookiePlan, StickyPlan};
 
 fn default_cookie() -> CookiePlan {
     CookiePlan {

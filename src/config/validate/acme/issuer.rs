@@ -6,8 +6,8 @@ use crate::acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret};
 use crate::config::file::{self, ChallengeType};
 use crate::config::schema::acme::{decode_key, directory_url};
 use crate::config::validate::Diagnostics;
+use crate::internal::proxy::RulePlan;
 use crate::net::tls::{TlsMode, TlsPlan};
-use crate::proxy::RulePlan;
 
 /// The listeners that can respond to challenges.
 #[derive(Default)]

@@ -9,9 +9,9 @@ use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::cache::directives::Directives;
 use crate::http::cache::storable::Defaults;
-use crate::proxy::RulePlan;
-use crate::proxy::http::CacheSettings;
-use crate::proxy::http_plan::{HeaderEdits, RoutePlan};
+use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http::CacheSettings;
+use crate::internal::proxy::http_plan::{HeaderEdits, RoutePlan};
 
 const MIN_SIZE: u64 = 1 << 20;
 

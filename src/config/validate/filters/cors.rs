@@ -6,7 +6,7 @@ use crate::config::error::quote;
 use crate::config::file::{self, Items};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::proxy::http::filter::cors::{
+use crate::internal::proxy::http::filter::cors::{
     AllowedNames, AllowedOrigins, CorsPolicy, is_managed_header,
 };
 

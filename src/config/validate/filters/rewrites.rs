@@ -4,8 +4,8 @@ use crate::config::file;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::rewrite::Rewrite;
-use crate::proxy::http::capture_patterns;
-use crate::proxy::http_plan::{RouteAction, RoutePlan};
+use crate::internal::proxy::http::capture_patterns;
+use crate::internal::proxy::http_plan::{RouteAction, RoutePlan};
 
 /// Parses the route's `rewrite`, and checks that its `path_regex` has the groups that it uses.
 pub(super) fn rewrite(

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use super::{Diagnostics, RuleContext};
 use crate::config::error::quote;
 use crate::http::route::{Bypass, MatchPlan, PathPattern, bypasses};
-use crate::proxy::http::filter::RuleFilterSettings;
-use crate::proxy::http::{Protections, match_plans};
-use crate::proxy::http_plan::HttpPlan;
+use crate::internal::proxy::http::filter::RuleFilterSettings;
+use crate::internal::proxy::http::{Protections, match_plans};
+use crate::internal::proxy::http_plan::HttpPlan;
 
 /// Warns, at most once per route, if another route with a specific host or less protection takes its
 /// requests. Warnings are shown only for a valid file, where the routes of the plan have the

@@ -9,9 +9,9 @@ use crate::config::url::Url;
 use crate::config::validate::context::RuleContext;
 use crate::config::validate::{Diagnostics, listeners, originate};
 use crate::http::field_name::{Role, names_equal};
-use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
-use crate::proxy::http_plan::HttpOptions;
-use crate::upstream::{BackendPlan, PoolPlan};
+use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
+use crate::internal::proxy::http_plan::HttpOptions;
+use crate::internal::upstream::{BackendPlan, PoolPlan};
 
 /// Builds the auth plan from `config`, or inherits `base` if the section is absent.
 pub(super) fn plan(

@@ -6,7 +6,7 @@ use crate::config::file;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::compression::{CompressionPlan, ContentEncoding, MediaTypes};
-use crate::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http_plan::HttpOptions;
 
 /// Builds the compression plan of a rule or route, inheriting from `base` if the section is absent.
 /// Returns `None` if compression is off.

@@ -5,8 +5,8 @@ use crate::config::file;
 use crate::config::validate::context::RuleContext;
 use crate::http::field_name::names_equal;
 use crate::http::template::Template;
-use crate::proxy::HttpRule;
-use crate::proxy::http_plan::HeaderEdits;
+use crate::internal::proxy::HttpRule;
+use crate::internal::proxy::http_plan::HeaderEdits;
 
 /// Builds the edits under `key`, without inherited edits.
 pub(super) fn plan(

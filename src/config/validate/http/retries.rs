@@ -8,7 +8,7 @@ use crate::config::scalars::{RetryCause, RetryMethod};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::retry::{RetryPlan, RetryableMethods};
-use crate::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http_plan::HttpOptions;
 
 /// Builds the retry plan of a rule or route, inheriting from `options` if the section is absent.
 /// Returns `None` if retries are off.

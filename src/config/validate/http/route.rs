@@ -7,9 +7,11 @@ use crate::config::validate::backends;
 use crate::config::validate::context::RuleContext;
 use crate::config::validate::{Diagnostics, authorization, limits, listeners, pool};
 use crate::http::path::replace_prefix;
-use crate::proxy::http_plan::{Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan};
+use crate::internal::proxy::http_plan::{
+    Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
+};
+use crate::internal::upstream::PoolPlan;
 use crate::traffic::{AccessPlan, BandwidthPlan, Rates};
-use crate::upstream::PoolPlan;
 
 /// Builds the plan of one route. Settings that the route omits come from its rule, in `base`.
 pub(super) fn plan(

@@ -5,8 +5,8 @@ use crate::config::error::quote;
 use crate::config::file::{Balance, SameSite, Sticky, StickyBy};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::proxy::http_plan::{CookiePlan, StickyPlan};
-use crate::upstream::PoolPlan;
+use crate::internal::proxy::http_plan::{CookiePlan, StickyPlan};
+use crate::internal::upstream::PoolPlan;
 
 /// Keys that configure the cookie.
 const COOKIE_KEYS: [&str; 6] = ["name", "ttl", "path", "domain", "secure", "same_site"];
