@@ -1232,6 +1232,16 @@ components:
         full_limit_tables: {type: string, description: Names the rate limits that exceed `max_keys`. Omitted if none does.}
         floating_ip_problems: {type: array, items: {type: string}, description: Omitted if empty.}
         old_processes: {type: array, items: {$ref: '#/components/schemas/DrainingProcess'}, description: 'Processes that an upgrade has replaced, oldest first.'}
+        problems: {type: array, items: {$ref: '#/components/schemas/StatusProblem'}, description: Omitted if empty.}
+
+    StatusProblem:
+      type: object
+      required: [kind, text, help, since]
+      properties:
+        kind: {type: string, description: The affected part of the node.}
+        text: {type: string}
+        help: {type: string, description: The runbook heading.}
+        since: {type: number, description: Unix time.}
 
     ConfigStatus:
       type: object

@@ -89,6 +89,7 @@ impl FakeNode {
                     idle: None,
                 }],
                 unserved: vec![],
+                problems: vec![],
                 full_limit_tables: None,
                 floating_ip_problems: vec![],
                 tickets: TicketStatus { secrets: 2, sealing_s: Some(3_720.0), shared: true },

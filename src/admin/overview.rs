@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::api_types::{AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus};
+use super::api_types::{
+    AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus, StatusProblem,
+};
 use super::limited_clients::{LimitedClient, LimitedClients};
 use cache::CacheRow;
 use history::backends::BackendReport;
@@ -339,6 +341,12 @@ pub struct NodeProblem {
     /// When the problem began.
     #[serde(default)]
     pub since: Option<f64>,
+}
+
+impl From<StatusProblem> for NodeProblem {
+    fn from(StatusProblem { text, help, since, .. }: StatusProblem) -> Self {
+        NodeProblem { text, help, since }
+    }
 }
 
 /// A backend that a node has found down.

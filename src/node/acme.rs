@@ -11,13 +11,13 @@ mod account;
 mod claim;
 mod context;
 mod job;
+mod lifecycle;
 mod order;
 mod persistence;
 mod renewal;
 mod scheduler;
-mod startup;
 mod state;
 mod sync;
 mod txt_values;
 
-pub(super) use state::{Acme, AcmeDeps, RenewError};
+pub(super) use state::{Acme, RenewError};

@@ -6,6 +6,7 @@ mod cache;
 mod certificates;
 mod limits;
 mod members;
+mod problems;
 mod requests;
 mod rules;
 mod status;
@@ -35,6 +36,7 @@ use crate::net::tls::Certificate;
 
 pub(super) use cache::cache_stats;
 pub(super) use certificates::acme_view;
+pub(super) use problems::current_problems;
 
 /// A weak reference, so that the admin listener does not keep its node alive.
 pub(super) struct AdminView(pub(super) Weak<Node>);
@@ -72,7 +74,7 @@ impl NodeApi for AdminView {
     }
 
     fn floating_ips(&self) -> api_types::FloatingIps {
-        self.with_node(|node| node.floating_ips.view())
+        self.with_node(|node| node.services.floating_ips.view())
     }
 
     fn certificates(&self) -> api_types::Certificates {
@@ -208,7 +210,7 @@ impl NodeApi for AdminView {
     ) -> ApiFuture<'_, Result<api_types::NodeResponses<PurgeResult>, CommandError>> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(node) => Ok(node.purge(purges).await),
+                Some(node) => Ok(super::purges::purge(&node, purges).await),
                 None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
             }
         })
@@ -221,13 +223,18 @@ impl NodeApi for AdminView {
     ) -> ApiFuture<'_, Result<ApplyReport, CommandError>> {
         Box::pin(async move {
             let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
-            self.0.upgrade().ok_or_else(stopped)?.change_shared_config(change, options).await
+            super::shared_config::change_shared_config(
+                self.0.upgrade().ok_or_else(stopped)?,
+                change,
+                options,
+            )
+            .await
         })
     }
 
     fn config_history(&self) -> Result<ConfigHistory, CommandError> {
         let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
-        self.0.upgrade().ok_or_else(stopped)?.config_history()
+        super::shared_config::config_history(&*self.0.upgrade().ok_or_else(stopped)?)
     }
 
     fn collect_metrics(&self, out: &mut dyn Sink) {

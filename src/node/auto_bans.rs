@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
+use tokio::sync::mpsc::Receiver;
 
 use crate::base::metrics::Sink;
 use crate::base::{LimitId, time};
-use crate::internal::proxy::offenses::OffenseQueue;
+use crate::internal::proxy::offenses::{Offense, OffenseQueue};
 use crate::traffic::Limiter;
 use crate::traffic::auto_ban::SlidingLog;
 
@@ -19,7 +20,9 @@ const MAX_EVENTS_PER_MINUTE: u32 = 10;
 
 /// The counters of all `auto_ban` entries.
 pub(super) struct AutoBans {
-    queue: Arc<OffenseQueue>,
+    pub(super) queue: Arc<OffenseQueue>,
+    /// The other end of `queue`, until the counting task takes it.
+    pub(super) offenses: Mutex<Option<Receiver<Offense>>>,
     pub(super) counters: Mutex<HashMap<LimitId, Counter>>,
     /// The start of the current minute, and the number of bans in it.
     recent_bans: Mutex<(Instant, u32)>,
@@ -36,9 +39,11 @@ pub(super) struct Counter {
 }
 
 impl AutoBans {
-    pub(super) fn new(queue: Arc<OffenseQueue>) -> Self {
+    pub(super) fn new() -> Self {
+        let (queue, offenses) = OffenseQueue::open();
         AutoBans {
             queue,
+            offenses: Mutex::new(Some(offenses)),
             counters: Mutex::default(),
             recent_bans: Mutex::new((time::now(), 0)),
             issued: AtomicU64::new(0),

@@ -70,9 +70,11 @@ impl Node {
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             // The new holder reports the event.
-            Command::MoveIp { address, node } => return self.move_floating_ip(address, node).await,
+            Command::MoveIp { address, node } => {
+                return super::floating_ips::move_floating_ip(self, address, node).await;
+            }
             // The node that runs the order reports the event.
-            Command::Renew { name } => return self.renew_certificate(&name),
+            Command::Renew { name } => return renew::renew_certificate(self, &name),
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 self.drain_backend(&selector, keep_last, close_connections)?

@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::instance::Node;
+use super::services::Drain;
 use crate::base::{Draining, time};
 use crate::internal::events::EventKind;
 
@@ -44,7 +45,7 @@ impl Node {
             connections = live,
             "draining: marked as not ready"
         );
-        tokio::join!(self.floating_ips.hand_over(), sleep(plan.drain_delay));
+        tokio::join!(self.services.drain(self, Drain::Announced), sleep(plan.drain_delay));
 
         self.listeners.lock().await.close_all(&self.workers).await;
         self.drain.advance(Draining::Started);
@@ -57,12 +58,10 @@ impl Node {
         let closed_at = time::now();
         let (outcome, ()) = tokio::join!(
             self.wait_for_connections(plan.shutdown_timeout),
-            self.leave_shared_config()
+            self.services.drain(self, Drain::Closed)
         );
-        let remaining = plan.shutdown_timeout.saturating_sub(time::now() - closed_at);
-        self.floating_ips.wait_for_delivery(remaining).await;
-        self.floating_ips.release().await;
-        self.finish_txt_cleanups().await;
+        let remaining_timeout = plan.shutdown_timeout.saturating_sub(time::now() - closed_at);
+        self.services.drain(self, Drain::Idle { remaining_timeout }).await;
 
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;

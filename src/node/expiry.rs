@@ -59,7 +59,7 @@ impl Node {
     /// returns their number.
     fn report_expiring_acme(&self, now_ms: u64, reported: usize) -> usize {
         let mut certificates: Vec<Certificate> =
-            acme_certificates(self.acme.statuses(), &self.plan().acme, now_ms);
+            acme_certificates(self.services.acme.statuses(), &self.plan().acme, now_ms);
         certificates.retain(|certificate| certificate.warning.is_some());
         if certificates.len() > reported {
             for problem in acme_status(&certificates).into_iter().flat_map(|acme| acme.problems) {

@@ -19,6 +19,7 @@ mod driver;
 mod health;
 mod holder_watch;
 mod hooks;
+mod lifecycle;
 mod probe_targets;
 mod probes;
 mod schedule;
@@ -26,5 +27,5 @@ mod service;
 mod slot;
 mod warnings;
 
-pub(super) use self::health::monitor_health;
+pub(super) use self::api::move_floating_ip;
 pub(super) use self::service::{FloatingIpService, InheritedAddress};

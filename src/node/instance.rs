@@ -11,26 +11,22 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::acme::Acme;
-use super::auto_bans::AutoBans;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
-use super::floating_ips::FloatingIpService;
 use super::listeners::Listeners;
 use super::memory::MemoryMonitor;
 use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
-use super::shared_config::SharedConfig;
+use super::services::Services;
 use super::state_owner::StateOwner;
 use super::upgrade::context::UpgradeState;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
 use crate::base::drain::DrainSignal;
-use crate::base::{NodeName, Publisher, time};
+use crate::base::{NodeName, Publisher, spawn_supervised, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
-use crate::cluster::purges::Purges;
 use crate::config::{FileFingerprints, Plan};
 use crate::internal::events::EventKind;
 use crate::internal::proxy::{Snapshot, Workers};
@@ -67,16 +63,11 @@ pub struct Node {
     pub(super) workers: Workers,
     pub(super) memory: MemoryMonitor,
     pub(super) cluster: Option<Cluster>,
-    /// Set with `cluster.shared_config`.
-    pub(super) shared_config: Option<SharedConfig>,
     /// Set in a cluster.
     pub(super) state_owner: Option<StateOwner>,
-    pub(super) acme: Arc<Acme>,
+    pub(super) services: Services,
     pub(super) overrides: Arc<Overrides>,
-    pub(super) purges: Arc<Purges>,
-    pub(super) floating_ips: FloatingIpService,
     pub(super) bans: Publisher<Bans>,
-    pub(super) auto_bans: AutoBans,
     pub(super) closing_bans: Mutex<ClosingBans>,
     /// The currently applied drains that close open connections, with their versions.
     pub(super) closing_drains: Mutex<HashMap<BackendRef, u64>>,
@@ -119,6 +110,15 @@ pub struct Node {
 }
 
 impl Node {
+    /// Runs `task` until the node is dropped. The task must not keep the node alive.
+    pub(super) fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.tasks.lock().push(spawn_supervised(name, task));
+    }
+
     /// Emits an event whose subject is this node.
     pub(super) fn emit_event(&self, kind: EventKind, text: String) {
         self.rule_deps.events.tell(kind, &self.name, text);
@@ -174,7 +174,8 @@ impl Node {
                 );
             }
         }
-        reasons.extend(self.shared_config.as_ref().and_then(|s| s.not_ready_reason(&self.plan())));
+        let shared = self.services.shared_config.as_ref();
+        reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.plan())));
         reasons.extend(self.state_owner.as_ref().and_then(StateOwner::not_ready_reason));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
@@ -189,7 +190,8 @@ impl Node {
     pub(super) fn publish_snapshot(&self, mut next: Snapshot, previous: &Snapshot) {
         next.bans = self.bans.view();
         let plan = self.plan();
-        let limiters = [build::limiters(&next), self.configure_auto_bans(&plan)].concat();
+        let limiters =
+            [build::limiters(&next), self.services.auto_bans.configure(self, &plan)].concat();
         self.rule_deps.limiters.replace(limiters);
         self.sync_pool_overrides(&plan, &next);
         build::install_certificates(&next, &plan.acme);

@@ -1,6 +1,6 @@
 //! Metrics of the node itself: its configuration, overrides, certificates and session tickets.
 
-mod certificates;
+pub(super) mod certificates;
 
 use super::instance::Node;
 use crate::base::metrics::Sink;
@@ -18,12 +18,8 @@ impl Node {
         out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.check_ready().is_ok());
         collect_config_metrics(self, out);
         collect_override_metrics(self, out);
-        self.auto_bans.collect(out);
         collect_tls_metrics(self, out);
-
-        self.shared_config.iter().for_each(|shared| shared.collect(out));
-        self.purges.collect(out);
-        self.floating_ips.collect(out);
+        self.services.all().iter().for_each(|service| service.metrics(out));
         self.memory.collect(out);
         let help = "Processes that were replaced by an upgrade and are still draining.";
         out.gauge("tidegate_old_processes", help, &[], self.upgrade.old_processes.count() as f64);
@@ -77,7 +73,6 @@ fn collect_tls_metrics(node: &Node, out: &mut dyn Sink) {
     let is_current = node.certificates_error.lock().is_none();
     out.flag("tidegate_certificates_ok", help, &[], is_current);
     node.plan().expiring().iter().for_each(|item| certificates::collect_file(item, out));
-    certificates::collect_acme(&node.acme.statuses(), node.acme.counts(), out);
 
     let tickets = node.rule_deps.tickets.current();
     let help = "Session ticket secrets that this node holds.";

@@ -15,6 +15,7 @@ mod admin_view;
 mod auto_bans;
 mod backend_overrides;
 mod boot;
+mod boot_error;
 mod build;
 mod cache;
 mod cache_explain;
@@ -52,13 +53,14 @@ mod round_robin;
 mod run;
 mod running_config;
 mod service_manager;
+mod services;
 mod shared_config;
 mod startup_wait;
 mod state_owner;
 mod tickets;
 mod upgrade;
 
-pub use boot::BootError;
+pub use boot_error::BootError;
 pub use instance::Node;
 #[doc(hidden)]
 pub use memory::{MemorySample, MemorySource};

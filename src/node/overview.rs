@@ -9,10 +9,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
-use super::admin_view::{AdminView, acme_view, cache_stats};
+use super::admin_view::{AdminView, acme_view, cache_stats, current_problems};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
-use super::problems::ProblemCause;
 use crate::admin::NodeApi;
 use crate::admin::api_types::NodeResponses;
 use crate::admin::overview::aggregate::{
@@ -25,7 +24,6 @@ use crate::admin::overview::{
     DownBackend, NodeProblem, NodeReport, Occupancy, Overview, SeriesByName,
 };
 use crate::base::time;
-use crate::cluster::Cluster;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
 use crate::health::Verdict;
 use crate::internal::proxy::{Level, Reason, RequestCounts, Rule};
@@ -53,7 +51,8 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let snapshot = node.snapshot.current();
         let pools = snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule));
         node.traffic.lock().backends.record(pools);
-        node.current_problems();
+        current_problems(&node);
+        node.config_since();
     }
 }
 
@@ -76,13 +75,10 @@ impl Node {
         counters
     }
 
-    /// Returns this node's current problems, and the time in Unix seconds at which its
-    /// configuration became active. Records the start time of each new problem.
-    fn current_problems(&self) -> (Vec<NodeProblem>, f64) {
+    /// The time in Unix seconds at which the running configuration was first seen.
+    fn config_since(&self) -> f64 {
         let now = (time::unix_ms() / 1000) as f64;
-        let (causes, plan) = (problem_causes(self), self.plan());
-        let mut times = self.problem_times.lock();
-        (times.update(causes, now), times.config_since(&plan.digest, now))
+        self.problem_times.lock().config_since(&self.plan().digest, now)
     }
 
     /// This node's report, optionally with the time series and the per-backend traffic.
@@ -98,7 +94,7 @@ impl Node {
         let active = active.map(|rule| (rule.plan.name.to_string(), rule.stats.counts().active));
         let mut limited = self.limited_clients(None);
         limited.retain_top(|_| true, Some(MAX_OVERVIEW_CLIENTS));
-        let (problems, config_since) = self.current_problems();
+        let config_since = self.config_since();
         let caches = snapshot.rules.iter();
         let caches =
             caches.filter_map(|rule| Some((rule.plan.name.to_string(), cache_stats(rule)?)));
@@ -109,7 +105,7 @@ impl Node {
             .into_iter()
             .flatten();
         NodeReport {
-            faults: problems,
+            faults: status.problems.into_iter().map(NodeProblem::from).collect(),
             config_since: Some(config_since),
             down: snapshot.rules.iter().flat_map(|rule| down_backends(rule)).collect(),
             // An empty report still distinguishes this node from an older one.
@@ -117,7 +113,7 @@ impl Node {
                 true => history.backends.report(MAX_BACKEND_BYTES),
                 false => BackendReport::default(),
             }),
-            floating_ips: self.floating_ips.held(),
+            floating_ips: self.services.floating_ips.held(),
             not_ready: status.not_ready,
             shared_config: status.shared_config,
             limited,
@@ -320,53 +316,6 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
         .for_each(|(_, occupancy)| total.add_waiting(occupancy.waiting, occupancy.longest_wait_s));
     let entries = std::iter::once((key(None), total)).chain(routes);
     entries.filter(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0).collect()
-}
-
-/// Every kind of problem that this node can have, as (description, current error if any, runbook
-/// heading). The order is the same on every call.
-fn problem_causes(node: &Node) -> Vec<ProblemCause> {
-    let config = node.reload_status.status().error;
-    let certificates = node.certificates_error.lock().clone();
-    let keys = node.keys_error.lock().clone();
-    let cluster_error =
-        |cause: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(cause);
-    vec![
-        ("the configuration file was rejected", config, "TidegateConfigRefused"),
-        (
-            "cannot run the newest shared configuration",
-            node.shared_config.as_ref().and_then(|shared| shared.error()),
-            "TidegateConfigRefused",
-        ),
-        ("the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
-        ("cannot join the cluster", cluster_error(Cluster::join_error), "TidegateNodeAlone"),
-        (
-            "receives no messages from its peers",
-            cluster_error(Cluster::isolation_reason),
-            "TidegateNodeAlone",
-        ),
-        (
-            "another process uses the same node ID",
-            cluster_error(Cluster::duplicate_id_error),
-            "TidegateClonedNode",
-        ),
-        ("has a problem with a floating IP", node.floating_ips.error(), "first-whatever-it-is"),
-        (
-            "a rate limit has more keys than `max_keys`",
-            node.full_limit_tables(),
-            "TidegateLimitTableFull",
-        ),
-        ("the key file was rejected", keys, "TidegateGossipDropped"),
-        (
-            "cannot write the cluster state",
-            cluster_error(Cluster::state_write_error),
-            "TidegateStateNotWritten",
-        ),
-        (
-            "cannot save the last good configuration",
-            node.last_good_writes.last_error(),
-            "TidegateStateNotWritten",
-        ),
-    ]
 }
 
 /// The backends that this node's own checks report as down, with the last check result.

@@ -14,6 +14,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::admin_view::AdminView;
 use super::instance::Node;
+use super::purges::confirm_purge;
 use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::explain_query::ExplainQuery;
@@ -122,15 +123,15 @@ impl Node {
             }
             PeerQuery::Events { after } => self.local_events(&after),
             PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
-            PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
+            PeerQuery::SharedConfig => to_json(&self.services.shared_config.is_some()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
             PeerQuery::KeyUsage { buckets, reset, reset_id } => {
                 to_json(&self.local_key_usage(&buckets, reset, reset_id).await?)
             }
-            PeerQuery::Purged(range) => to_json(&self.confirm_purge(range).await?),
+            PeerQuery::Purged(range) => to_json(&confirm_purge(self, range).await?),
             PeerQuery::MoveFloatingIp { address, node } => {
-                to_json(&self.floating_ips.hand_to(address, &node).await?)
+                to_json(&self.services.floating_ips.hand_to(address, &node).await?)
             }
             PeerQuery::ExplainCache(query) => match self.explain_local_cache(&query) {
                 Ok(explanation) => to_json(&explanation),

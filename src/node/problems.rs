@@ -1,7 +1,7 @@
 //! Tracks when each of this node's problems started. The sources report only their current state,
 //! so they are polled.
 
-use crate::admin::overview::NodeProblem;
+use crate::admin::api_types::{ProblemKind, StatusProblem};
 use crate::base::text::first_fault;
 
 /// Points to the full list of errors, in messages that may be read on another node.
@@ -16,18 +16,19 @@ pub(super) struct ProblemTimes {
     config: Option<(String, f64)>,
 }
 
-/// A possible problem: its description, the current error if any, and its runbook section.
-pub(super) type ProblemCause = (&'static str, Option<String>, &'static str);
+/// A possible problem: its kind and description, the current error if any, and its runbook section.
+pub(super) type ProblemCause = (ProblemKind, &'static str, Option<String>, &'static str);
 
 impl ProblemTimes {
     /// Records start times and returns the active problems. `causes` must have the same entries and
     /// order on every call.
-    pub(super) fn update(&mut self, causes: Vec<ProblemCause>, now: f64) -> Vec<NodeProblem> {
+    pub(super) fn update(&mut self, causes: Vec<ProblemCause>, now: f64) -> Vec<StatusProblem> {
         self.start_times.resize(causes.len(), None);
-        let to_problem = |((description, error, help), since): (ProblemCause, &mut Option<f64>)| {
+        let to_problem = |(cause, since): (ProblemCause, &mut Option<f64>)| {
+            let (kind, description, error, help) = cause;
             *since = since.or(Some(now)).filter(|_| error.is_some());
             let text = format!("{description}: {}", first_fault(&error?, LIST_ERRORS_HINT));
-            Some(NodeProblem { text, help: help.to_owned(), since: *since })
+            Some(StatusProblem { kind, text, help: help.to_owned(), since: *since })
         };
         causes.into_iter().zip(&mut self.start_times).filter_map(to_problem).collect()
     }
@@ -48,8 +49,8 @@ mod tests {
         let mut times = ProblemTimes::default();
         let mut poll = |file: Option<&str>, keys: Option<&str>, now| {
             let causes = vec![
-                ("file", file.map(str::to_owned), "a"),
-                ("keys", keys.map(str::to_owned), "b"),
+                (ProblemKind::Config, "file", file.map(str::to_owned), "a"),
+                (ProblemKind::Keys, "keys", keys.map(str::to_owned), "b"),
             ];
             let problems = times.update(causes, now).into_iter();
             problems.map(|problem| (problem.text, problem.since.unwrap())).collect::<Vec<_>>()

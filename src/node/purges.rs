@@ -3,54 +3,51 @@
 //! Gossip carries the purges. The peer call only waits for their numbers, so its size does not
 //! depend on the number or length of the URLs.
 
-use std::sync::Arc;
-use std::time::Duration;
+mod confirm;
 
+use std::sync::Arc;
+
+pub(super) use self::confirm::confirm_purge;
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
+use super::services::{Hook, Service, Startup, done};
 use crate::admin::api_types::{MissingNode, NodeResponses};
 use crate::admin::purge::PurgeResult;
+use crate::base::metrics::Sink;
 use crate::base::time;
 use crate::cache::Purge;
-use crate::cluster::purges::PurgeRange;
+use crate::cluster::purges::Purges;
 use crate::cluster::{CallError, MemberState, MemberView};
 
-/// How long a node waits for a purge before it reports that it cannot confirm it. This is shorter
-/// than the timeout of a peer call.
-const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1800);
-
-impl Node {
-    /// Issues `purges`, and waits until every reachable node has applied them.
-    pub(super) async fn purge(self: &Arc<Self>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
-        let range = self.purges.issue(time::now(), purges);
-        let mut responses = self.query_all(&PeerQuery::Purged(range)).await;
-        if let Some(cluster) = &self.cluster {
-            let members = cluster.members();
-            explain_missing_nodes(&mut responses, &members);
-            if members.iter().all(|member| member.is_local) {
-                // This node has never reached its seeds, which may be serving the old responses.
-                responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
-                    node: seed.name.to_string(),
-                    why: "is a configured peer that this node has not reached yet".to_owned(),
-                }));
-            }
+impl Service for Arc<Purges> {
+    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+        if step == Startup::Created {
+            node.spawn("purges", self.clone().apply_continuously(node.rule_deps.caches.clone()));
         }
-        responses
+        done()
     }
 
-    /// Waits until this node has applied the purges in `range`.
-    ///
-    /// # Errors
-    /// A phrase to display after this node's name.
-    pub(super) async fn confirm_purge(&self, range: PurgeRange) -> Result<PurgeResult, String> {
-        let applied = tokio::time::timeout(CONFIRM_TIMEOUT, self.purges.wait_until_applied(range));
-        match applied.await {
-            Ok(removed) => {
-                Ok(PurgeResult { removed, has_cache: self.rule_deps.caches.has_stores() })
-            }
-            Err(_) => Err("has not finished receiving and applying the purge".to_owned()),
+    fn metrics(&self, out: &mut dyn Sink) {
+        self.collect(out);
+    }
+}
+
+/// Issues `purges`, and waits until every reachable node has applied them.
+pub(super) async fn purge(node: &Arc<Node>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
+    let range = node.services.purges.issue(time::now(), purges);
+    let mut responses = node.query_all(&PeerQuery::Purged(range)).await;
+    if let Some(cluster) = &node.cluster {
+        let members = cluster.members();
+        explain_missing_nodes(&mut responses, &members);
+        if members.iter().all(|member| member.is_local) {
+            // This node has never reached its seeds, which may be serving the old responses.
+            responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
+                node: seed.name.to_string(),
+                why: "is a configured peer that this node has not reached yet".to_owned(),
+            }));
         }
     }
+    responses
 }
 
 /// Adds the failed members, which are not queried but may be partitioned and still serving. Also

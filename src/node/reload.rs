@@ -71,7 +71,7 @@ impl Node {
         if let Err(error) = keys_result {
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
-        let Some(shared) = &self.shared_config else {
+        let Some(shared) = &self.services.shared_config else {
             // Only a file that enables shared configuration may omit the rules.
             if plan.rules.is_empty() {
                 let reason = "the file has no rules, and `cluster.shared_config` takes effect only \

@@ -13,6 +13,7 @@ use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
 use super::service_manager;
+use super::services::Upgrade;
 use super::upgrade::{Role, Takeover, UpgradeRequest, run_launcher};
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
@@ -287,7 +288,7 @@ fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut Re
     if !node.config_is_valid() && retry.next_attempt().is_none() {
         return;
     }
-    let result = match &node.shared_config {
+    let result = match &node.services.shared_config {
         // The revision is stored separately.
         Some(shared) => last_good.save(&shared.file_plan()),
         None => last_good.save(&node.plan()),
@@ -419,8 +420,7 @@ async fn serve(
             RunEvent::KeysChanged => drop(node.reload_keys()),
             RunEvent::RetrySave => {}
             RunEvent::Upgrade(request) => {
-                // The new process reads the revision from disk.
-                node.repair_shared_config().await;
+                node.services.upgrade(&node, Upgrade::Requested).await;
                 let mut stop_reason = None;
                 let stop = async {
                     stop_reason = Some(tokio::select! {

@@ -14,6 +14,7 @@
 mod activation;
 mod apply;
 mod availability;
+mod lifecycle;
 mod participant;
 mod peers;
 mod proposer;
@@ -28,6 +29,9 @@ mod view;
 mod voters;
 mod voting;
 
+pub(super) use apply::change_shared_config;
+pub(super) use startup::{plan_without_revision, select_first_plan};
 pub(super) use state::SharedConfig;
 pub use state::SharedConfigError;
 pub(super) use state::{REVISION_MARKER, stored_revisions};
+pub(super) use view::config_history;

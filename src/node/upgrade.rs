@@ -46,8 +46,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+pub(super) use self::command_gate::CHANGE_IN_PROGRESS;
 pub(super) use self::context::{UpgradeRequest, UpgradeState};
 pub(super) use self::launch::{Role, run_launcher};
+pub(super) use self::protocol::Prepared;
 pub(super) use self::takeover::Takeover;
 use super::instance::Node;
 use crate::admin::api_types::Upgraded;

@@ -64,6 +64,41 @@ pub struct Status {
     /// Processes that were replaced by an upgrade and are still draining, oldest first.
     #[serde(default)]
     pub old_processes: Vec<DrainingProcess>,
+    /// The problems of the node and its services; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<StatusProblem>,
+}
+
+/// An entry in a node's list of problems.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatusProblem {
+    /// The affected part of the node.
+    pub kind: ProblemKind,
+    /// Description.
+    pub text: String,
+    /// The runbook heading.
+    pub help: String,
+    /// When the problem began, in Unix seconds.
+    pub since: Option<f64>,
+}
+
+/// The kinds of problems, in display order. Except for `Other`, each has its details in another
+/// field of [`Status`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum ProblemKind {
+    Config,
+    SharedConfig,
+    Certificates,
+    Gossip,
+    FloatingIp,
+    LimitTable,
+    Keys,
+    Disk,
+    /// Also stands for the kinds of newer versions.
+    #[serde(other)]
+    Other,
 }
 
 /// A rule or route without an available backend.

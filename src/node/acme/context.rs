@@ -65,7 +65,7 @@ impl Role {
 
 impl Context {
     pub(super) fn of(node: &Arc<Node>) -> Context {
-        Context { acme: Arc::clone(&node.acme), node: Arc::downgrade(node) }
+        Context { acme: Arc::clone(&node.services.acme), node: Arc::downgrade(node) }
     }
 
     pub(super) fn role(&self) -> Role {
@@ -87,7 +87,7 @@ impl Context {
         // The CA may validate through any node, and until the commit, some nodes lack the new
         // listeners. The revision may also be rolled back.
         let is_on_probation =
-            node.shared_config.as_ref().is_some_and(SharedConfig::is_on_probation);
+            node.services.shared_config.as_ref().is_some_and(SharedConfig::is_on_probation);
         if *node.draining.borrow() {
             Role::Stopping
         } else if has_waited && !is_on_probation && node.serving.load(Relaxed) {

@@ -10,7 +10,7 @@ use crate::base::time;
 
 impl Acme {
     /// Manages the names of `plan`. On return, each has a stored or a self-signed certificate.
-    pub(in crate::node) async fn configure(self: &Arc<Self>, plan: &AcmePlan) {
+    pub(super) async fn configure(self: &Arc<Self>, plan: &AcmePlan) {
         let is_used = !plan.names.is_empty() || !plan.dns_hooks.is_empty();
         if let Some(state_dir) = plan.state_dir.as_ref().filter(|_| is_used) {
             self.store.get_or_init(|| Store::new(state_dir));
@@ -36,7 +36,7 @@ impl Acme {
     }
 
     /// The managed names for which a certificate has been issued, or those for which none has.
-    pub(in crate::node) fn names(&self, is_issued: bool) -> Vec<String> {
+    pub(super) fn names(&self, is_issued: bool) -> Vec<String> {
         let state = self.state.lock();
         let records = state.replica.managed().map(|(_, entry)| &entry.record);
         let matching = records.filter(|record| record.certificate.is_some() == is_issued);
@@ -44,12 +44,12 @@ impl Acme {
     }
 
     /// Stops serving the names that `plan` lacks. Call it once no rule lists them any more.
-    pub(in crate::node) fn release_removed_names(&self, plan: &AcmePlan) {
+    pub(super) fn release_removed_names(&self, plan: &AcmePlan) {
         self.deps.served.retain(|name| plan.names.contains_key(name));
     }
 
     /// Reads all managed records again, to see the last changes of a previous process.
-    pub(super) async fn reload(self: &Arc<Self>) {
+    pub(super) async fn reread(self: &Arc<Self>) {
         self.load(self.managed_keys()).await;
     }
 
@@ -86,7 +86,7 @@ impl Acme {
     }
 
     /// Stores the changed and the deleted records, and returns the error if one cannot be written.
-    pub(in crate::node) async fn save(self: &Arc<Self>) -> Result<(), String> {
+    pub(super) async fn save(self: &Arc<Self>) -> Result<(), String> {
         self.find_lost_files().await;
         self.flush().await;
         self.state.lock().store_error.clone().map_or(Ok(()), Err)

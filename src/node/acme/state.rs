@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
 
+use crate::acme::message::PROTOCOL;
 use crate::acme::{
     Ca, CertificateError, CertificateStatus, ChallengeKind, DnsProvider, FailureKind,
     FailureStatus, IssuerPlan, OrderCounts, PeerTable, Queue, Record, RecordId, RecordKey, Replica,
@@ -16,9 +17,11 @@ use crate::acme::{
 };
 use crate::base::{NodeName, time};
 use crate::cluster::replication::channel::Channel;
+use crate::config::Plan;
 use crate::internal::events::EventSink;
 use crate::net::Resolver;
 use crate::net::tls::{ChallengeResponses, ManagedCertificates};
+use crate::node::build::RuleDeps;
 
 /// Why a renewal cannot be requested.
 #[derive(Debug, thiserror::Error)]
@@ -125,8 +128,24 @@ impl State {
 }
 
 impl Acme {
-    pub(in crate::node) fn new(deps: AcmeDeps) -> Arc<Acme> {
-        Arc::new(Acme {
+    pub(in crate::node) fn new(
+        plan: &Plan,
+        name: &NodeName,
+        deps: &RuleDeps,
+    ) -> Result<Arc<Acme>, rustls::Error> {
+        // A node without names needs the channel too, because it serves its peers' challenges.
+        let channel = plan.cluster.as_ref().and_then(|cluster| {
+            let keyring = &cluster.keys.as_ref()?.keyring;
+            Some(Channel::new(PROTOCOL, &cluster.label, keyring, cluster.sync_bind.ip()))
+        });
+        let deps = AcmeDeps {
+            node_name: name.clone(),
+            channel: channel.transpose()?.map(Arc::new),
+            served: Arc::clone(&deps.managed),
+            resolver: deps.resolver.clone(),
+            events: deps.events.clone(),
+        };
+        Ok(Arc::new(Acme {
             deps,
             writer: rand::random(),
             store: OnceLock::new(),
@@ -136,7 +155,7 @@ impl Acme {
             issued: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             signer: OnceLock::new(),
-        })
+        }))
     }
 
     /// The status of each name, sorted by name.

@@ -16,7 +16,6 @@ use super::state::{Acme, State};
 use crate::acme::message::{Request, Response};
 use crate::acme::{ChallengeKind, DnsProvider, Failure, PendingOrder, Record, RecordId, TxtValue};
 use crate::base::time;
-use crate::node::instance::Node;
 
 /// While a name has this many values that cannot be removed, the oldest is given up for a new one.
 const MAX_VALUES: usize = 32;
@@ -160,14 +159,12 @@ impl Context {
             }
         }
     }
-}
 
-impl Node {
     /// Gives a stopping node some time to remove the values that no other node will remove.
-    pub(in crate::node) async fn finish_txt_cleanups(self: &Arc<Self>) {
+    pub(super) async fn finish_txt_cleanups(self) {
         let cleaning = async {
             self.acme.wait_for_cancelled_orders().await;
-            Box::pin(Context::of(self).remove_orphaned_values()).await;
+            Box::pin(self.remove_orphaned_values()).await;
         };
         let _ = timeout(STOP_TIMEOUT, cleaning).await;
     }

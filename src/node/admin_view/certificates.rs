@@ -20,5 +20,5 @@ pub(super) fn view(node: &Node) -> Certificates {
 
 /// The ACME certificates, sorted by name.
 pub(in crate::node) fn acme_view(node: &Node) -> Vec<Certificate> {
-    acme_certificates(node.acme.statuses(), &node.plan().acme, time::unix_ms())
+    acme_certificates(node.services.acme.statuses(), &node.plan().acme, time::unix_ms())
 }

@@ -25,6 +25,7 @@ const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file clus
 pub(super) fn view(node: &Node) -> api_types::Status {
     let ready = node.check_ready();
     let members = super::members::view(node);
+    let problems = super::problems::current_problems(node);
     api_types::Status {
         node: node.name.to_string(),
         version: crate::base::version::version().to_owned(),
@@ -37,8 +38,9 @@ pub(super) fn view(node: &Node) -> api_types::Status {
             differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
             ..node.reload_status.status()
         },
-        shared_config: node.shared_config.as_ref().map(|shared| shared.status()),
+        shared_config: node.services.shared_config.as_ref().map(|shared| shared.status()),
         certificates_fault: node.certificates_error.lock().clone(),
+        problems,
         certificates: certificate_statuses(node),
         acme: acme_status(&super::certificates::acme_view(node)),
         connections: node.open_connections(),
@@ -49,7 +51,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
         tickets: ticket_status(node),
         unserved: unserved_rules(node),
         full_limit_tables: node.full_limit_tables(),
-        floating_ip_problems: node.floating_ips.problems(),
+        floating_ip_problems: node.services.floating_ips.errors(),
         old_processes: node.upgrade.old_processes.status(),
         gossip: node.cluster.as_ref().map(|cluster| gossip_status(node, cluster)),
     }

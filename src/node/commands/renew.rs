@@ -9,23 +9,21 @@ use crate::node::instance::Node;
 /// Maximum length of a DNS name.
 const MAX_NAME_CHARS: usize = 253;
 
-impl Node {
-    /// Requests an order for `name`, and does not wait for its result.
-    pub(super) fn renew_certificate(&self, name: &str) -> Result<String, CommandError> {
-        let file_hint = match self.shared_config {
-            Some(_) => "replace your copy and run `tidegate apply` again",
-            None => "overwrite it",
-        };
-        self.acme.renew(name).map_err(|error| match error {
-            RenewError::UnknownName => CommandError::NotFound(format!(
-                "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
-                 To renew a certificate file, {file_hint}",
-                printable(name, MAX_NAME_CHARS)
-            )),
-            RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
-        })?;
-        let message = format!("a new certificate for {name} is being ordered");
-        tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-        Ok(format!("{message}; `tidegate certificates` shows the result"))
-    }
+/// Requests an order for `name`, and does not wait for its result.
+pub(super) fn renew_certificate(node: &Node, name: &str) -> Result<String, CommandError> {
+    let file_hint = match node.services.shared_config {
+        Some(_) => "replace your copy and run `tidegate apply` again",
+        None => "overwrite it",
+    };
+    node.services.acme.renew(name).map_err(|error| match error {
+        RenewError::UnknownName => CommandError::NotFound(format!(
+            "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
+             To renew a certificate file, {file_hint}",
+            printable(name, MAX_NAME_CHARS)
+        )),
+        RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
+    })?;
+    let message = format!("a new certificate for {name} is being ordered");
+    tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+    Ok(format!("{message}; `tidegate certificates` shows the result"))
 }

@@ -29,18 +29,13 @@ impl FloatingIpService {
         held.map(|ip| ip.address.to_string()).collect()
     }
 
-    /// Describes the first problem with an address on this node.
-    pub(in crate::node) fn error(&self) -> Option<String> {
-        self.problems().into_iter().next()
-    }
-
     /// Describes the problem of each address that has one.
-    pub(in crate::node) fn problems(&self) -> Vec<String> {
+    pub(in crate::node) fn errors(&self) -> Vec<String> {
         let describe = |ip: FloatingIp| Some(format!("{}: {}", ip.address, ip.problem?));
         self.view().ips.into_iter().filter_map(describe).collect()
     }
 
-    pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
         for ip in self.view().ips {
             let address = ip.address.to_string();
             let labels = &[("address", address.as_str())];
@@ -117,39 +112,37 @@ impl FloatingIpService {
     }
 }
 
-impl Node {
-    /// Asks the holder of `address` to hand it over to the node named `target`.
-    pub(in crate::node) async fn move_floating_ip(
-        &self,
-        address: IpAddr,
-        target: String,
-    ) -> Result<String, CommandError> {
-        let ips = self.floating_ips.view().ips;
-        let ip = ips.into_iter().find(|ip| ip.address == address).ok_or_else(|| {
-            CommandError::NotFound(format!("{address} is not a floating IP; see `tidegate ips`"))
-        })?;
-        let (Some(holder), Some(cluster)) = (ip.holder, &self.cluster) else {
-            let error = format!("no node holds {address}; `tidegate ips` shows why");
-            return Err(CommandError::Conflict(error));
-        };
-        let full_name = self.floating_ips.context.elections.resolve_name(&target);
-        let target = full_name.map_or(target, |name| name.to_string());
-        if holder == target {
-            return Ok(format!("{target} already holds {address}"));
-        }
-        let result = if holder == *self.name.0 {
-            self.floating_ips.hand_to(address, &target).await
-        } else {
-            let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
-            let query = serde_json::to_vec(&query).unwrap_or_default();
-            match cluster.call_peers(Some(&holder.as_str().into()), query).await.pop() {
-                Some(response) => (response.result)
-                    .map_err(|error| format!("{holder} {error}"))
-                    .and_then(|response| parse_envelope(&response)),
-                None => Err(format!("cannot reach {holder}, which holds {address}; try again")),
-            }
-        };
-        result.map_err(CommandError::Conflict)?;
-        Ok(format!("{address} moved from {holder} to {target}"))
+/// Asks the holder of `address` to hand it over to the node named `target`.
+pub(in crate::node) async fn move_floating_ip(
+    node: &Node,
+    address: IpAddr,
+    target: String,
+) -> Result<String, CommandError> {
+    let ips = node.services.floating_ips.view().ips;
+    let ip = ips.into_iter().find(|ip| ip.address == address).ok_or_else(|| {
+        CommandError::NotFound(format!("{address} is not a floating IP; see `tidegate ips`"))
+    })?;
+    let (Some(holder), Some(cluster)) = (ip.holder, &node.cluster) else {
+        let error = format!("no node holds {address}; `tidegate ips` shows why");
+        return Err(CommandError::Conflict(error));
+    };
+    let full_name = node.services.floating_ips.context.elections.resolve_name(&target);
+    let target = full_name.map_or(target, |name| name.to_string());
+    if holder == target {
+        return Ok(format!("{target} already holds {address}"));
     }
+    let result = if holder == *node.name.0 {
+        node.services.floating_ips.hand_to(address, &target).await
+    } else {
+        let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
+        let query = serde_json::to_vec(&query).unwrap_or_default();
+        match cluster.call_peers(Some(&holder.as_str().into()), query).await.pop() {
+            Some(response) => (response.result)
+                .map_err(|error| format!("{holder} {error}"))
+                .and_then(|response| parse_envelope(&response)),
+            None => Err(format!("cannot reach {holder}, which holds {address}; try again")),
+        }
+    };
+    result.map_err(CommandError::Conflict)?;
+    Ok(format!("{address} moved from {holder} to {target}"))
 }

@@ -16,17 +16,17 @@ const BACKEND_INTERVAL: Duration = Duration::from_millis(500);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until the node is dropped, and sleeps while no address is configured.
-pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
+pub(super) async fn monitor_health(node: Weak<Node>) {
     let (mut backends, mut next_count) = (BackendMonitor::default(), time::now());
     loop {
         let Some(node) = node.upgrade() else { return };
         if node.plan().floating_ips.is_empty() {
-            let configured = Arc::clone(&node.floating_ips.configured);
+            let configured = Arc::clone(&node.services.floating_ips.configured);
             drop(node);
             configured.notified().await;
             continue;
         }
-        let previous = node.floating_ips.context.inputs.lock().health;
+        let previous = node.services.floating_ips.context.inputs.lock().health;
         let health = if node.is_waiting_for_peers() {
             // A new node stays ineligible, because it may not have reached the holder yet. A node
             // that rejoins after a failed upgrade keeps its addresses.
@@ -43,7 +43,8 @@ pub(in crate::node) async fn monitor_health(node: Weak<Node>) {
             let addresses: Vec<_> = node.plan().floating_ips.iter().map(|ip| ip.address).collect();
             let pools = backends.update(time::now(), &node.snapshot.current(), &addresses);
             next_count = time::now() + BACKEND_INTERVAL;
-            node.floating_ips
+            node.services
+                .floating_ips
                 .update_inputs(|inputs| (inputs.health, inputs.pools) = (health, pools));
         }
         drop(node);

@@ -18,6 +18,7 @@ use crate::base::{NodeName, time};
 use crate::cluster::floating_ips::{
     Fitness, FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL, SavedElection,
 };
+use crate::config::Plan;
 use crate::internal::events::EventSink;
 use crate::net::netlink::reset::has_undelivered_data;
 
@@ -47,12 +48,9 @@ pub(in crate::node) struct InheritedAddress {
 
 impl FloatingIpService {
     /// Creates a suspended service without addresses.
-    pub(in crate::node) fn new(
-        name: NodeName,
-        events: EventSink,
-        elections: Arc<FloatingIps>,
-        has_keys: bool,
-    ) -> Self {
+    pub(in crate::node) fn new(plan: &Plan, name: NodeName, events: EventSink) -> Self {
+        let elections = Arc::new(FloatingIps::default());
+        let has_keys = plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some());
         let inputs = Inputs {
             plans: Arc::default(),
             health: Fitness::Ineligible,
@@ -75,8 +73,12 @@ impl FloatingIpService {
         FloatingIpService { context, configured, has_driver: Mutex::new(false) }
     }
 
+    pub(in crate::node) fn elections(&self) -> Arc<FloatingIps> {
+        Arc::clone(&self.context.elections)
+    }
+
     /// Starts the threads that `plans` need, so that [`Self::configure`] cannot fail.
-    pub(in crate::node) fn prepare(&self, plans: &[FloatingIpPlan]) -> io::Result<()> {
+    pub(super) fn start_threads(&self, plans: &[FloatingIpPlan]) -> io::Result<()> {
         if plans.iter().any(|plan| plan.on_change.is_some()) {
             self.context.hooks.start()?;
         }
@@ -88,7 +90,7 @@ impl FloatingIpService {
         Ok(())
     }
 
-    pub(in crate::node) fn configure(&self, plans: &[FloatingIpPlan]) {
+    pub(super) fn configure(&self, plans: &[FloatingIpPlan]) {
         if *self.context.inputs.lock().plans != *plans {
             self.context.elections.configure(time::now(), plans);
             self.update_inputs(|inputs| inputs.plans = plans.into());
@@ -97,14 +99,14 @@ impl FloatingIpService {
     }
 
     /// Lets this process change addresses and run hooks.
-    pub(in crate::node) fn resume(&self) {
+    pub(super) fn resume(&self) {
         self.context.elections.set_upgrading(false);
         self.set_mode(Mode::Running);
     }
 
     /// Asks the peers to tolerate the silence of an upgrade, until [`Self::resume`]. Starting the
     /// new process can already stall this one on a busy host.
-    pub(in crate::node) async fn announce_upgrade(&self) {
+    pub(super) async fn announce_upgrade(&self) {
         self.context.elections.set_upgrading(true);
         if self.context.statuses.lock().values().any(|status| status.is_leased) {
             // Three heartbeats carry the request, in case some are lost.
@@ -113,16 +115,16 @@ impl FloatingIpService {
     }
 
     /// Stops changing addresses and starting hooks.
-    pub(in crate::node) fn suspend(&self) {
+    pub(super) fn suspend(&self) {
         self.set_mode(Mode::Suspended);
     }
 
     /// Stops the threads, and leaves the addresses to the next process or to the kernel.
-    pub(in crate::node) fn stop(&self) {
+    pub(super) fn stop(&self) {
         self.set_mode(Mode::Stopped);
     }
 
-    pub(in crate::node) fn export(&self) -> Vec<InheritedAddress> {
+    pub(super) fn save(&self) -> Vec<InheritedAddress> {
         let expects_reroute = |address| {
             let view = self.context.elections.view(time::now(), address);
             view.is_some_and(|view| view.expects_reroute)
@@ -136,7 +138,7 @@ impl FloatingIpService {
     }
 
     /// Continues the tenures of the previous process.
-    pub(in crate::node) fn import(&self, addresses: &[InheritedAddress]) {
+    pub(super) fn restore(&self, addresses: &[InheritedAddress]) {
         for InheritedAddress { election, hook_pending, expects_reroute } in addresses {
             self.context.elections.restore(time::now(), election, *expects_reroute);
             self.update_inputs(|inputs| {
@@ -149,7 +151,7 @@ impl FloatingIpService {
     }
 
     /// Starts a shutdown, and waits until each address that another node can take has moved.
-    pub(in crate::node) async fn hand_over(&self) {
+    pub(super) async fn hand_over(&self) {
         self.update_inputs(|inputs| inputs.max_fitness = Fitness::Leaving);
         let has_taker = |address| {
             let view = self.context.elections.view(time::now(), address);
@@ -169,7 +171,7 @@ impl FloatingIpService {
 
     /// Waits up to `limit` until the kernel has delivered the data of the closed connections, which
     /// it cannot do without their address.
-    pub(in crate::node) async fn wait_for_delivery(&self, limit: Duration) {
+    pub(super) async fn wait_for_delivery(&self, limit: Duration) {
         let addresses: Vec<_> = self.context.statuses.lock().keys().copied().collect();
         let is_leased = |address: IpAddr| {
             self.context.statuses.lock().get(&address).is_some_and(|status| status.is_leased)
@@ -187,7 +189,7 @@ impl FloatingIpService {
     }
 
     /// Ends a shutdown: removes the remaining addresses, and waits for the hooks.
-    pub(in crate::node) async fn release(&self) {
+    pub(super) async fn release(&self) {
         self.update_inputs(|inputs| inputs.max_fitness = Fitness::Ineligible);
         let is_released = || self.context.statuses.lock().values().all(|status| !status.is_leased);
         wait_until(HANDOVER_TIMEOUT, is_released).await;

@@ -47,7 +47,7 @@ pub(super) fn collect_file(item: &Expiring, out: &mut dyn Sink) {
 }
 
 /// Reports the ACME names. A node without any reports nothing.
-pub(super) fn collect_acme(
+pub(in crate::node) fn collect_acme(
     statuses: &[CertificateStatus],
     counts: OrderCounts,
     out: &mut dyn Sink,

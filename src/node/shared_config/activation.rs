@@ -36,7 +36,7 @@ pub(super) type ChangeGuard<'a> = MutexGuard<'a, ()>;
 impl<'a> Context<'a> {
     /// Returns `None` if `node` does not use shared configuration.
     pub(super) fn of(node: &'a Node) -> Option<Context<'a>> {
-        node.shared_config.as_ref().map(|shared| Context { node, shared })
+        node.services.shared_config.as_ref().map(|shared| Context { node, shared })
     }
 
     /// Waits for reloads and upgrades to finish. Fails if this process must no longer change

@@ -32,31 +32,29 @@ pub(super) fn not_enabled() -> CommandError {
     CommandError::Conflict(message.to_owned())
 }
 
-impl Node {
-    /// Runs a change on the whole cluster.
-    ///
-    /// # Errors
-    /// The change was rejected before any peer saw it.
-    pub(in crate::node) async fn change_shared_config(
-        self: Arc<Self>,
-        change: ConfigChange,
-        options: ChangeOptions,
-    ) -> Result<ApplyReport, CommandError> {
-        // A separate task finishes the change even if the client disconnects.
-        let task = tokio::spawn(async move {
-            let context = Context::of(&self).ok_or_else(not_enabled)?;
-            let result = Box::pin(context.change(change, options)).await;
-            let counters = &context.shared.counters;
-            match result.as_ref().map(|report| report.outcome) {
-                _ if options.dry_run => {}
-                Ok(ApplyOutcome::Applied) => _ = counters.committed.fetch_add(1, Relaxed),
-                Ok(ApplyOutcome::Unchanged | ApplyOutcome::Valid) => {}
-                Ok(ApplyOutcome::Failed) | Err(_) => _ = counters.failed.fetch_add(1, Relaxed),
-            }
-            result
-        });
-        task.await.map_err(|error| CommandError::Conflict(error.to_string()))?
-    }
+/// Runs a change on the whole cluster.
+///
+/// # Errors
+/// The change was rejected before any peer saw it.
+pub(in crate::node) async fn change_shared_config(
+    node: Arc<Node>,
+    change: ConfigChange,
+    options: ChangeOptions,
+) -> Result<ApplyReport, CommandError> {
+    // A separate task finishes the change even if the client disconnects.
+    let task = tokio::spawn(async move {
+        let context = Context::of(&node).ok_or_else(not_enabled)?;
+        let result = Box::pin(context.change(change, options)).await;
+        let counters = &context.shared.counters;
+        match result.as_ref().map(|report| report.outcome) {
+            _ if options.dry_run => {}
+            Ok(ApplyOutcome::Applied) => _ = counters.committed.fetch_add(1, Relaxed),
+            Ok(ApplyOutcome::Unchanged | ApplyOutcome::Valid) => {}
+            Ok(ApplyOutcome::Failed) | Err(_) => _ = counters.failed.fetch_add(1, Relaxed),
+        }
+        result
+    });
+    task.await.map_err(|error| CommandError::Conflict(error.to_string()))?
 }
 
 impl Context<'_> {

@@ -15,7 +15,6 @@ use crate::base::whole_file::{self, Access};
 use crate::cluster::replication::{History, Store};
 use crate::config::SharedRules;
 use crate::config::bundle::{Bundle, FileDir};
-use crate::node::instance::Node;
 
 /// The committed revision as the node has it in memory, and where its files belong.
 struct Expected {
@@ -28,15 +27,6 @@ struct Expected {
     rules: Option<Arc<SharedRules>>,
 }
 
-impl Node {
-    /// Restores any lost files of the shared configuration. `status` shows a failure.
-    pub(in crate::node) async fn repair_shared_config(&self) {
-        if let Some(context) = Context::of(self) {
-            Box::pin(context.repair()).await;
-        }
-    }
-}
-
 impl Context<'_> {
     /// Like [`Context::repair`], but skips a change in progress, whose lease must be renewed on time.
     pub(super) async fn repair_unless_busy(self) {
@@ -47,7 +37,7 @@ impl Context<'_> {
     }
 
     /// Compares the files with the committed revision if their metadata has changed.
-    async fn repair(self) {
+    pub(super) async fn repair(self) {
         // Unlike a change, a repair is also useful while the node is draining.
         let _guard = self.node.reload_lock.lock().await;
         if self.node.is_superseded() || self.node.is_taking_over() {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::activation::Context;
+use super::participant;
 use super::state::{ActiveRules, SharedConfigError};
-use super::{participant, sync, voters};
-use crate::base::{spawn_supervised, time};
+use crate::base::time;
 use crate::config::Plan;
 use crate::config::bundle::Extraction;
 use crate::node::instance::Node;
@@ -16,69 +16,56 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between attempts during that time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-impl Node {
-    /// Returns the plan to start with, which has the rules of the cluster's newest revision if there
-    /// is one. Also starts responding to peers.
-    ///
-    /// # Errors
-    /// This process is taking over from another one, and cannot use the stored revision.
-    pub(in crate::node) async fn select_first_plan(
-        self: &Arc<Self>,
-    ) -> Result<Plan, SharedConfigError> {
-        let Some(context) = Context::of(self) else { return Ok(Plan::clone(&self.plan())) };
-        self.serve_replication(context);
-        // During an upgrade, the previous process still owns `state_dir` and the cluster sockets.
-        let mode = if self.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
-        if mode == Extraction::Write {
-            Box::pin(context.wait_for_confirmation()).await;
-            Box::pin(context.commit_decided()).await;
-        }
-        let has_revision = context.shared.replica.lock().head().is_some();
-        let loaded = match context.shared.revision_error().filter(|_| !has_revision) {
-            Some(error) => Err(error),
-            None => Box::pin(context.load_desired(mode)).await,
-        };
-        match loaded {
-            Ok((plan, active)) => {
-                if plan.rules.is_empty() {
-                    tracing::warn!(
-                        "starting without rules, until a revision is applied or fetched"
-                    );
-                }
-                self.reload_status.record_activation(&plan.digest);
-                *context.shared.active.lock() = active;
-                Ok(plan)
+/// Returns the plan to start with, which has the rules of the cluster's newest revision if there
+/// is one. Also starts responding to peers.
+///
+/// # Errors
+/// This process is taking over from another one, and cannot use the stored revision.
+pub(in crate::node) async fn select_first_plan(
+    node: &Arc<Node>,
+) -> Result<Plan, SharedConfigError> {
+    let Some(context) = Context::of(node) else { return Ok(Plan::clone(&node.plan())) };
+    serve_replication(node, context);
+    // During an upgrade, the previous process still owns `state_dir` and the cluster sockets.
+    let mode = if node.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
+    if mode == Extraction::Write {
+        Box::pin(context.wait_for_confirmation()).await;
+        Box::pin(context.commit_decided()).await;
+    }
+    let has_revision = context.shared.replica.lock().head().is_some();
+    let loaded = match context.shared.revision_error().filter(|_| !has_revision) {
+        Some(error) => Err(error),
+        None => Box::pin(context.load_desired(mode)).await,
+    };
+    match loaded {
+        Ok((plan, active)) => {
+            if plan.rules.is_empty() {
+                tracing::warn!("starting without rules, until a revision is applied or fetched");
             }
-            Err(error) if mode == Extraction::ReadOnly => Err(SharedConfigError::Stored(error)),
-            Err(error) => Ok(context.suspend_rules(error)),
+            node.reload_status.record_activation(&plan.digest);
+            *context.shared.active.lock() = active;
+            Ok(plan)
         }
+        Err(error) if mode == Extraction::ReadOnly => Err(SharedConfigError::Stored(error)),
+        Err(error) => Ok(context.suspend_rules(error)),
     }
+}
 
-    /// Handles a first plan that failed with `error`. If its rules came from a revision, returns a
-    /// plan without rules, so that the node can still start and receive a correction.
-    pub(in crate::node) fn plan_without_revision(&self, error: &str) -> Option<Plan> {
-        let context = Context::of(self).filter(|_| !self.is_successor)?;
-        let has_revision = context.shared.active.lock().revision().is_some();
-        has_revision.then(|| context.suspend_rules(error.to_owned()))
-    }
+/// Handles a first plan that failed with `error`. If its rules came from a revision, returns a
+/// plan without rules, so that the node can still start and receive a correction.
+pub(in crate::node) fn plan_without_revision(node: &Node, error: &str) -> Option<Plan> {
+    let context = Context::of(node).filter(|_| !node.is_successor)?;
+    let has_revision = context.shared.active.lock().revision().is_some();
+    has_revision.then(|| context.suspend_rules(error.to_owned()))
+}
 
-    /// Starts following the cluster's revisions. The node's first plan must be running.
-    pub(in crate::node) fn follow_shared_config(self: &Arc<Self>) {
-        if self.shared_config.is_some() {
-            let task = spawn_supervised("shared configuration", sync::run(Arc::downgrade(self)));
-            let voters = spawn_supervised("voters", voters::run(Arc::downgrade(self)));
-            self.tasks.lock().extend([task, voters]);
-        }
-    }
-
-    /// Responds to peers. This starts early, so that nodes that start together can compare their
-    /// revisions.
-    fn serve_replication(self: &Arc<Self>, context: Context<'_>) {
-        let (channel, node) = (Arc::clone(&context.shared.channel), Arc::downgrade(self));
-        let handler = move |request, payload| participant::respond(node.clone(), request, payload);
-        let serving = async move { channel.serve(handler).await };
-        self.tasks.lock().push(spawn_supervised("replication", serving));
-    }
+/// Responds to peers. This starts early, so that nodes that start together can compare their
+/// revisions.
+fn serve_replication(node: &Arc<Node>, context: Context<'_>) {
+    let (channel, weak) = (Arc::clone(&context.shared.channel), Arc::downgrade(node));
+    let handler = move |request, payload| participant::respond(weak.clone(), request, payload);
+    let serving = async move { channel.serve(handler).await };
+    node.spawn("replication", serving);
 }
 
 impl Context<'_> {

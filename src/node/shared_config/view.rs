@@ -75,27 +75,25 @@ impl SharedConfig {
     }
 }
 
-impl Node {
-    /// Builds the response to `GET /api/v1/config/history`.
-    ///
-    /// # Errors
-    /// The node does not use shared configuration.
-    pub(in crate::node) fn config_history(&self) -> Result<ConfigHistory, CommandError> {
-        let shared = self.shared_config.as_ref().ok_or_else(not_enabled)?;
-        let history = shared.replica.lock().history().cloned();
-        let describe = |revision: &Revision| RevisionInfo {
-            revision: revision.number,
-            id: revision.id.to_string(),
-            parent_id: revision.parent.map(|parent| parent.to_string()),
-            // The plain digest would let a reader test guesses of a password in the bundle.
-            digest: shared.files.fingerprint(revision.digest.as_str().as_bytes()),
-            created_at: time::rfc3339(revision.created_ms),
-            node: revision.coordinator_name.clone(),
-            majority: revision.has_majority,
-            restores: revision.restores,
-            summary: revision.summary.clone(),
-        };
-        let revisions = history.iter().flat_map(History::revisions).map(describe).collect();
-        Ok(ConfigHistory { status: shared.status(), revisions })
-    }
+/// Builds the response to `GET /api/v1/config/history`.
+///
+/// # Errors
+/// The node does not use shared configuration.
+pub(in crate::node) fn config_history(node: &Node) -> Result<ConfigHistory, CommandError> {
+    let shared = node.services.shared_config.as_ref().ok_or_else(not_enabled)?;
+    let history = shared.replica.lock().history().cloned();
+    let describe = |revision: &Revision| RevisionInfo {
+        revision: revision.number,
+        id: revision.id.to_string(),
+        parent_id: revision.parent.map(|parent| parent.to_string()),
+        // The plain digest would let a reader test guesses of a password in the bundle.
+        digest: shared.files.fingerprint(revision.digest.as_str().as_bytes()),
+        created_at: time::rfc3339(revision.created_ms),
+        node: revision.coordinator_name.clone(),
+        majority: revision.has_majority,
+        restores: revision.restores,
+        summary: revision.summary.clone(),
+    };
+    let revisions = history.iter().flat_map(History::revisions).map(describe).collect();
+    Ok(ConfigHistory { status: shared.status(), revisions })
 }

@@ -47,24 +47,20 @@ pub(super) async fn run(node: Weak<Node>) {
     }
 }
 
-impl Node {
+impl Context<'_> {
     /// Has the voters remove this node, which must be draining, so that they keep their majority
     /// without it. If that fails, it counts as a voter until the others can remove it. Also leaves
     /// complete files for the next start.
-    pub(in crate::node) async fn leave_shared_config(&self) {
-        if let Some(context) = Context::of(self) {
-            let resigning = Box::pin(async {
-                context.reconcile(RESIGN_REQUEST_TIMEOUT).await;
-                self.repair_shared_config().await;
-            });
-            if timeout(RESIGN_TIMEOUT, resigning).await.is_err() {
-                tracing::warn!("timed out while leaving the voting members");
-            }
+    pub(super) async fn resign(self) {
+        let resigning = Box::pin(async {
+            self.reconcile(RESIGN_REQUEST_TIMEOUT).await;
+            self.repair().await;
+        });
+        if timeout(RESIGN_TIMEOUT, resigning).await.is_err() {
+            tracing::warn!("timed out while leaving the voting members");
         }
     }
-}
 
-impl Context<'_> {
     /// A hash of everything that affects the next attempt, or `None` if no attempt is needed.
     fn unsettled_situation(self) -> Option<u64> {
         if !self.owns_votes() || *self.node.draining.borrow() {

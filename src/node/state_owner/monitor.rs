@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::evidence::{Doubt, Evidence, Outcome};
 use super::{RESOLVE_TIMEOUT, StateOwner, query};
-use crate::base::{NodeId, spawn_supervised, time};
+use crate::base::{NodeId, time};
 use crate::cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
 use crate::node::instance::Node;
 
@@ -43,10 +43,10 @@ impl Node {
                 std::future::ready((evidence, Bytes::new()))
             };
             let serving = async move { channel.serve(handler).await };
-            self.tasks.lock().push(spawn_supervised("state owner queries", serving));
+            self.spawn("state owner queries", serving);
         }
         let checking = check_peers(Arc::downgrade(self), Arc::clone(&owner.quarantine));
-        self.tasks.lock().push(spawn_supervised("quarantine", checking));
+        self.spawn("quarantine", checking);
     }
 }
 
@@ -105,7 +105,8 @@ impl<'a> Monitor<'a> {
     fn evidence(self) -> Evidence {
         let mut record = self.owner.record();
         record.add_members(&self.cluster.members());
-        let revisions = self.node.shared_config.as_ref().map(|shared| shared.revision_ids());
+        let revisions =
+            self.node.services.shared_config.as_ref().map(|shared| shared.revision_ids());
         let address = self.plan.bind.to_string();
         let has_seeds = record.seeds.iter().any(|seed| *seed != address);
         let mut evidence = Evidence {

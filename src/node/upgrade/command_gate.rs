@@ -11,7 +11,7 @@ use crate::admin::node_api::ChangeKind;
 
 /// Maximum wait for the commands in flight, which may be waiting for peers.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const CHANGE_IN_PROGRESS: &str =
+pub(in crate::node) const CHANGE_IN_PROGRESS: &str =
     "an apply or rollback is in progress; wait for it to finish";
 
 /// Each command in flight holds a read lock.

@@ -30,6 +30,7 @@ use crate::base::{Draining, time};
 use crate::cluster::{Cluster, SuspendedState};
 use crate::internal::events::EventKind;
 use crate::node::instance::Node;
+use crate::node::services::{InheritedState, Upgrade, UpgradeCheck};
 use crate::node::{cache, service_manager};
 
 /// Time allowed for the new process to import the state and resume gossip, which is suspended
@@ -61,7 +62,7 @@ impl Node {
         stop: impl Future<Output = ()>,
     ) -> Option<Retired> {
         let _no_reloads = self.reload_lock.lock().await;
-        self.floating_ips.announce_upgrade().await;
+        self.services.upgrade(self, Upgrade::Announce).await;
         let result = match binary {
             Ok(binary) => self.attempt_upgrade(binary, request.timeout, stop).await,
             Err(error) => Err(format!("cannot determine the path of the binary: {error}")),
@@ -86,7 +87,7 @@ impl Node {
                     EventKind::UpgradeFailed,
                     format!("{} was not upgraded: {summary}", self.name),
                 );
-                self.floating_ips.resume();
+                self.services.upgrade(self, Upgrade::Resume).await;
                 self.upgrade.in_progress.store(false, SeqCst);
                 let _ = request.result.send(Err(reason));
                 None
@@ -101,8 +102,7 @@ impl Node {
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
         let _no_config_changes = self.upgrade.gate.block_config_changes()?;
-        self.check_no_pending_change()?;
-        self.save_certificates().await?;
+        self.services.check_upgrade(self, UpgradeCheck::Launch).await?;
         tracing::info!(binary = %binary.display(), "upgrade: starting the new process");
         let (process, link, requests) = NewProcess::start(binary)
             .await
@@ -196,9 +196,10 @@ impl Attempt<'_> {
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let node = self.node;
         self.closed_gate = Some(node.upgrade.gate.block_commands().await?);
-        node.check_successor(prepared)?;
-        node.save_certificates().await?;
-        node.floating_ips.suspend();
+        node.services.check_upgrade(node, UpgradeCheck::Successor(prepared)).await?;
+        node.check_stale_names(prepared)?;
+        node.services.check_upgrade(node, UpgradeCheck::Handover).await?;
+        node.services.upgrade(node, Upgrade::Suspend).await;
         let keeps_membership = prepared.membership == node.membership();
         if let Some(cluster) = node.cluster.as_ref().filter(|_| !keeps_membership) {
             cluster.leave().await;
@@ -248,8 +249,9 @@ impl Attempt<'_> {
         };
         let cluster_state = self.suspended.as_ref().map(|suspended| suspended.state.clone());
         let state = state::export_state(cluster_state.unwrap_or_default(), &node.overrides);
-        let floating_ips = node.floating_ips.export();
-        let handover = Handover { state, buckets_length, sender, earlier, floating_ips };
+        let mut services = InheritedState::default();
+        node.services.all().iter().for_each(|service| service.export(&mut services));
+        let handover = Handover { state, buckets_length, sender, earlier, services };
         Ok((handover, Attachments { data, descriptors }))
     }
 
@@ -266,7 +268,7 @@ impl Attempt<'_> {
             );
         }
         link.notify(&Request::Commit, Attachments::default());
-        node.floating_ips.stop();
+        node.services.upgrade(node, Upgrade::Stop).await;
         node.admin_drain.advance(Draining::Over);
         node.listeners.lock().await.hand_over(&prepared.listeners, &node.workers).await;
         node.forget_old_processes();

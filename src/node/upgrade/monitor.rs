@@ -15,7 +15,7 @@ use super::link::{Incoming, Link, Requests, Responder};
 use super::old_process::OldProcess;
 use super::protocol::{Report, Request};
 use super::state;
-use crate::base::{spawn_supervised, time};
+use crate::base::time;
 use crate::node::instance::Node;
 
 /// The usual time between two reports.
@@ -184,7 +184,7 @@ impl Node {
             node.wait_until_current().await;
             node.remove_old_process(&process);
         };
-        self.tasks.lock().push(spawn_supervised("old process", task));
+        self.spawn("old process", task);
     }
 
     /// Waits until a handover in progress has failed. Never returns if it succeeds.

@@ -16,7 +16,7 @@ use crate::base::{KeyHash, LimitId, NodeId};
 use crate::config::ExportedSource;
 use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
-use crate::node::floating_ips::InheritedAddress;
+use crate::node::services::{InheritedState, LoadedState};
 use crate::node::state_owner::OwnerRecord;
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
@@ -105,24 +105,16 @@ pub(super) struct Tickets {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Prepared {
+pub(in crate::node) struct Prepared {
     /// `None` for a standalone node.
     pub(super) membership: Option<Membership>,
     /// The listen addresses of its rules.
-    pub(super) listeners: Vec<SocketAddr>,
+    pub(in crate::node) listeners: Vec<SocketAddr>,
     /// Whether it has used [`Offer::lookups`].
     #[serde(default)]
-    pub(super) has_lookups: bool,
-    /// The number of the shared revision that it runs, or 0 if it runs none. `None` without shared
-    /// configuration, and from a version that does not report it.
-    #[serde(default)]
-    pub(super) revision: Option<u64>,
-    /// Its state directory.
-    #[serde(default)]
-    pub(super) state_dir: Option<PathBuf>,
-    /// The names for which it has found no automatic certificate.
-    #[serde(default)]
-    pub(super) missing_certificates: Vec<String>,
+    pub(in crate::node) has_lookups: bool,
+    #[serde(flatten)]
+    pub(in crate::node) services: LoadedState,
 }
 
 /// The settings that must stay the same for peers to regard two processes as one member.
@@ -143,9 +135,8 @@ pub(super) struct Handover {
     pub(super) sender: ProcessState,
     /// The earlier processes, oldest first.
     pub(super) earlier: Vec<ProcessState>,
-    /// The elections of the floating IPs.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) floating_ips: Vec<InheritedAddress>,
+    #[serde(flatten)]
+    pub(super) services: InheritedState,
 }
 
 /// An old process and its latest counts.
@@ -181,6 +172,15 @@ pub(super) struct TokenReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prepared_reply_keeps_its_format() {
+        let oldest = r#"{"membership":null,"listeners":[]}"#;
+        assert_eq!(serde_json::from_str::<Prepared>(oldest).unwrap().services.revision, None);
+        let text = r#"{"membership":null,"listeners":[],"has_lookups":true,"revision":3,"state_dir":"/s","missing_certificates":["a"]}"#;
+        let prepared: Prepared = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&prepared).unwrap(), text);
+    }
 
     /// Every later version must still read these requests.
     #[test]

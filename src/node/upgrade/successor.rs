@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, StartupSync, SuspendedState};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
+use crate::node::services::{LoadedState, Upgrade};
 use crate::node::startup_wait::wait_for_peers;
 
 /// Maximum time for which rate limit decisions wait for this process to rejoin its peers.
@@ -44,14 +45,10 @@ impl Node {
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
         let listeners = self.plan().rules.iter().flat_map(|rule| rule.listen.clone()).collect();
-        let prepared = Prepared {
-            membership: self.membership(),
-            listeners,
-            has_lookups: true,
-            revision: self.running_revision(),
-            state_dir: self.boot_plan.acme.state_dir.clone(),
-            missing_certificates: self.acme.names(false),
-        };
+        let mut services = LoadedState::default();
+        self.services.all().iter().for_each(|service| service.report_loaded(self, &mut services));
+        let prepared =
+            Prepared { membership: self.membership(), listeners, has_lookups: true, services };
         responder.reply(prepared).await;
 
         // Token requests can arrive first, because the running process delegates before it exports.
@@ -65,10 +62,11 @@ impl Node {
                 other => early_requests.push(other),
             }
         };
-        let Handover { state, buckets_length, sender, earlier, floating_ips } = *handover;
+        let Handover { state, buckets_length, sender, earlier, services } = *handover;
         if takeover.offer.lookups.is_none() {
             // That version does not restore the files that this process has just read.
-            let needs_files = self.shared_config.is_some() || !self.plan().acme.names.is_empty();
+            let needs_files =
+                self.services.shared_config.is_some() || !self.plan().acme.names.is_empty();
             if needs_files && takeover.is_state_deleted {
                 return Err(
                     "`state_dir` was deleted while the node was running, so shared rules or \
@@ -94,7 +92,7 @@ impl Node {
         takeover.previous_version.lock().clone_from(&sender.version);
         let previous = self.add_old_process(sender, Arc::clone(&takeover.link));
         self.apply_inherited_counts();
-        self.floating_ips.import(&floating_ips);
+        self.services.upgrade(self, Upgrade::Import(&services)).await;
         let activated = self.sockets.activate_replacements();
         activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;
         if let Some(cluster) = &self.cluster {
@@ -105,7 +103,7 @@ impl Node {
         }
         *self.upgrade.takeover.lock() = None;
         // The inherited leases must be renewed even if the commit is delayed.
-        self.floating_ips.resume();
+        self.services.upgrade(self, Upgrade::Resume).await;
 
         for (process, requests) in processes {
             self.supervise(process, (Vec::new(), requests), Arc::default());

@@ -124,7 +124,7 @@ pub(super) fn run(
         }
     };
     let (name, waker) = (agent.plan.node_name.clone(), Arc::clone(&agent.urgent));
-    agent.deps.floating_ips.attach(agent.node, name, waker);
+    agent.deps.machine.floating_ips.attach(agent.node, name, waker);
     enlarge_receive_buffer(&agent.socket);
     let (address, address_guessed) = runtime.block_on(find_advertise_address(
         &agent.plan,
@@ -194,7 +194,7 @@ fn run_once(
     let machine = agent.new_machine(address_guessed, usage)?;
     let status = Arc::clone(&agent.status);
     let busy_for = move || Duration::from_millis(status.ms_since_last_run());
-    let _loan = agent.deps.floating_ips.lend_socket(&agent.socket, busy_for)?;
+    let _loan = agent.deps.machine.floating_ips.lend_socket(&agent.socket, busy_for)?;
     runtime.block_on(async {
         let mut agent_loop = AgentLoop::open(agent, machine, address_guessed)?;
         if is_resumed {
@@ -238,22 +238,9 @@ impl Agent {
             ..Setup::new(actor, self.plan.node_name.clone(), *self.status.address.lock())
         };
         let deps = MachineDeps {
-            usage: Arc::clone(&self.deps.usage),
-            levels: Arc::clone(&self.deps.levels),
-            permits: Arc::clone(&self.deps.permits),
-            pacers: Arc::clone(&self.deps.pacers),
-            verdicts: Arc::clone(&self.deps.verdicts),
-            overrides: Arc::clone(&self.deps.overrides),
-            loads: Arc::clone(&self.deps.loads),
-            circuits: Arc::clone(&self.deps.circuits),
-            tickets: Arc::clone(&self.deps.tickets),
-            caches: Arc::clone(&self.deps.caches),
-            purges: Arc::clone(&self.deps.purges),
-            floating_ips: Arc::clone(&self.deps.floating_ips),
-            quarantine: Arc::clone(&self.deps.quarantine),
-            events: self.deps.events.clone(),
             random: tickets::system_random(),
             route_lookup: Arc::new(local_address_for_remote),
+            ..self.deps.machine.clone()
         };
         let mut machine = GossipMachine::new(setup, deps, time::now());
         if usage.is_some() {

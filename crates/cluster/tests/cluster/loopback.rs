@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tidegate_cluster::cluster::machine::MachineDeps;
 use tidegate_cluster::cluster::{Cluster, ClusterDeps, ClusterError, ClusterPlan, MemberState};
 use tidegate_core::balance::LoadTable;
 use tidegate_core::base::{BackendKey, Endpoint, Publisher, RuleName, publish_and_view};
@@ -49,11 +50,14 @@ pub(crate) fn start(plan: ClusterPlan, resolver: Resolver) -> Node {
     let tickets = TicketKeys::new();
     let (digest, config_digest) = publish_and_view("d1".to_owned());
     let deps = ClusterDeps {
-        usage: fake_limiter.clone(),
-        levels: fake_limiter.clone(),
-        verdicts: verdicts.clone(),
-        loads: loads.clone(),
-        tickets: tickets.clone(),
+        machine: MachineDeps {
+            usage: fake_limiter.clone(),
+            levels: fake_limiter.clone(),
+            verdicts: verdicts.clone(),
+            loads: loads.clone(),
+            tickets: tickets.clone(),
+            ..MachineDeps::empty()
+        },
         ..ClusterDeps::empty(config_digest, resolver)
     };
     let cluster = Cluster::start(plan, deps).unwrap();

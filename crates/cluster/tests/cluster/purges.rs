@@ -3,6 +3,7 @@
 mod owners;
 mod support;
 
+use tidegate_cluster::cluster::machine::MachineDeps;
 use tidegate_cluster::cluster::purges::{LogLimits, Purges};
 use tidegate_cluster::cluster::wire::Kind;
 use tidegate_cluster::cluster::{Cluster, ClusterDeps, ClusterPlan, MemberState, Profile};
@@ -250,12 +251,15 @@ async fn real_agents_advertise_their_addresses_and_confirm_purges() {
         let mut plan = ClusterPlan::new(([127, 0, 0, 1], 0).into(), name.into());
         plan.peers = nodes.iter().map(|(cluster, ..)| cluster.address().0.into()).collect();
         let deps = ClusterDeps {
-            purges: Purges::new(port.into(), LogLimits::default()),
+            machine: MachineDeps {
+                purges: Purges::new(port.into(), LogLimits::default()),
+                ..MachineDeps::empty()
+            },
             // The address is only advertised, not bound.
             cache_addr: Some(([0, 0, 0, 0], port).into()),
             ..ClusterDeps::empty(publish_and_view(String::new()).1, no_dns())
         };
-        let (caches, purges) = (deps.caches.clone(), deps.purges.clone());
+        let (caches, purges) = (deps.machine.caches.clone(), deps.machine.purges.clone());
         tokio::spawn(purges.clone().apply_continuously(caches.clone()));
         nodes.push((Cluster::start(plan, deps).unwrap(), caches, purges));
     }

@@ -116,7 +116,7 @@ impl<'a> AgentLoop<'a> {
             usage_saver: agent
                 .usage_store
                 .as_ref()
-                .map(|store| UsageSaver::new(store, &*agent.deps.usage, time::now())),
+                .map(|store| UsageSaver::new(store, &*agent.deps.machine.usage, time::now())),
             last_request_id: 0,
             leaving: None,
             suspending: None,
@@ -392,7 +392,7 @@ impl<'a> AgentLoop<'a> {
         };
         if let Err(error) = self.socket.try_send_to(bytes, to) {
             tracing::debug!(target: LOG, %to, %error, "cannot send a gossip datagram");
-            self.agent.deps.floating_ips.report_send_failure(time::now());
+            self.agent.deps.machine.floating_ips.report_send_failure(time::now());
         }
     }
 

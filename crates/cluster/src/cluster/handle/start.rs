@@ -62,9 +62,9 @@ impl Cluster {
         let starts_suspended = inherited.is_some();
         let inherited_address = inherited.as_ref().and_then(|identity| identity.address);
         let LoadedState { node, state, state_writer, state_lock } =
-            load_state(&plan, &deps.overrides, inherited)?;
+            load_state(&plan, &deps.machine.overrides, inherited)?;
         let remembered_peers = state.peers.len();
-        let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
+        let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.machine.usage));
         let usage_store =
             plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
 
@@ -99,13 +99,13 @@ impl Cluster {
         let plaintext_until = plan.plaintext_until.filter(|_| encrypted);
         let urgent = Arc::new(Notify::new());
         let wake = Arc::clone(&urgent);
-        deps.usage.on_urgent(Box::new(move || wake.notify_one()));
+        deps.machine.usage.on_urgent(Box::new(move || wake.notify_one()));
         let wake = Arc::clone(&urgent);
-        deps.permits.on_urgent(Box::new(move || wake.notify_one()));
+        deps.machine.permits.on_urgent(Box::new(move || wake.notify_one()));
         let wake = Arc::clone(&urgent);
-        deps.overrides.on_change(move || wake.notify_one());
+        deps.machine.overrides.on_change(move || wake.notify_one());
         let wake = Arc::clone(&urgent);
-        deps.purges.on_issue(move || wake.notify_one());
+        deps.machine.purges.on_issue(move || wake.notify_one());
         let agent = Agent {
             plan,
             deps,

@@ -1,0 +1,37 @@
+//! The list of this node's problems that `status`, `doctor`, `top` and the dashboard show.
+
+use crate::admin::api_types::ProblemKind::{Certificates, Config, Disk, Gossip, Keys, LimitTable};
+use crate::admin::api_types::StatusProblem;
+use crate::base::time;
+use crate::cluster::Cluster;
+use crate::node::instance::Node;
+
+/// Returns the current problems, and records the start time of each new one.
+pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
+    let config = node.reload_status.status().error;
+    let certificates = node.certificates_error.lock().clone();
+    let keys = node.keys_error.lock().clone();
+    let (tables, last_good) = (node.full_limit_tables(), node.last_good_writes.last_error());
+    let cluster = |error: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(error);
+    let (join, isolation) = (cluster(Cluster::join_error), cluster(Cluster::isolation_reason));
+    let (id, state) = (cluster(Cluster::duplicate_id_error), cluster(Cluster::state_write_error));
+    let mut causes = vec![
+        (Config, "the configuration file was rejected", config, "TidegateConfigRefused"),
+        (Certificates, "the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
+        (Gossip, "cannot join the cluster", join, "TidegateNodeAlone"),
+        (Gossip, "receives no messages from its peers", isolation, "TidegateNodeAlone"),
+        (Gossip, "another process uses the same node ID", id, "TidegateClonedNode"),
+        (
+            LimitTable,
+            "a rate limit has more keys than `max_keys`",
+            tables,
+            "TidegateLimitTableFull",
+        ),
+        (Keys, "the key file was rejected", keys, "TidegateGossipDropped"),
+        (Disk, "cannot write the cluster state", state, "TidegateStateNotWritten"),
+        (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
+    ];
+    causes.extend(node.services.all().iter().flat_map(|service| service.problems()));
+    causes.sort_by_key(|(kind, ..)| *kind);
+    node.problem_times.lock().update(causes, (time::unix_ms() / 1000) as f64)
+}

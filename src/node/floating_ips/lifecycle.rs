@@ -1,0 +1,76 @@
+//! Floating IPs in the startup, reload, shutdown and upgrade of a node.
+
+use std::sync::Arc;
+
+use super::health::monitor_health;
+use super::service::FloatingIpService;
+use crate::admin::api_types::ProblemKind;
+use crate::base::metrics::Sink;
+use crate::config::Plan;
+use crate::node::boot_error::BootError;
+use crate::node::instance::Node;
+use crate::node::problems::ProblemCause;
+use crate::node::services::{
+    Drain, Hook, InheritedState, Prepare, Reload, Service, Startup, Upgrade, done,
+};
+
+impl Service for FloatingIpService {
+    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+        match step {
+            Startup::Accepting => self.resume(),
+            Startup::Complete => node.spawn("floating IPs", monitor_health(Arc::downgrade(node))),
+            _ => {}
+        }
+        done()
+    }
+
+    fn prepare(&self, _: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+        if step == Prepare::Reserve {
+            self.start_threads(&plan.floating_ips).map_err(BootError::FloatingIps)?;
+        }
+        Ok(())
+    }
+
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Switch {
+            self.configure(&plan.floating_ips);
+        }
+        done()
+    }
+
+    fn drain<'a>(&'a self, _: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Announced => Box::pin(self.hand_over()),
+            Drain::Closed => done(),
+            Drain::Idle { remaining_timeout } => Box::pin(async move {
+                self.wait_for_delivery(remaining_timeout).await;
+                self.release().await;
+            }),
+        }
+    }
+
+    fn upgrade<'a>(&'a self, _: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
+        match step {
+            Upgrade::Requested => {}
+            Upgrade::Announce => return Box::pin(self.announce_upgrade()),
+            Upgrade::Suspend => self.suspend(),
+            Upgrade::Import(state) => self.restore(&state.floating_ips),
+            Upgrade::Resume => self.resume(),
+            Upgrade::Stop => self.stop(),
+        }
+        done()
+    }
+
+    fn export(&self, state: &mut InheritedState) {
+        state.floating_ips = self.save();
+    }
+
+    fn metrics(&self, out: &mut dyn Sink) {
+        self.collect(out);
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let (text, error) = ("has a problem with a floating IP", self.errors().into_iter().next());
+        vec![(ProblemKind::FloatingIp, text, error, "first-whatever-it-is")]
+    }
+}

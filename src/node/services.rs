@@ -1,0 +1,76 @@
+//! The list of a node's services, and the state that they exchange in an upgrade.
+
+mod lifecycle;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::lifecycle::{
+    Drain, Hook, Prepare, Reload, Service, Startup, Upgrade, UpgradeCheck, done,
+};
+use super::acme::Acme;
+use super::auto_bans::AutoBans;
+use super::boot_error::BootError;
+use super::build::RuleDeps;
+use super::floating_ips::{FloatingIpService, InheritedAddress};
+use super::shared_config::SharedConfig;
+use crate::base::NodeName;
+use crate::cluster::machine::MachineDeps;
+use crate::cluster::purges::{LogLimits, Purges};
+use crate::config::Plan;
+
+pub(super) struct Services {
+    pub(super) purges: Arc<Purges>,
+    pub(super) auto_bans: AutoBans,
+    /// Set with `cluster.shared_config`.
+    pub(super) shared_config: Option<SharedConfig>,
+    pub(super) floating_ips: FloatingIpService,
+    pub(super) acme: Arc<Acme>,
+}
+
+impl Services {
+    /// Creates the services, without starting a task or writing a file.
+    pub(super) fn open(plan: &Plan, name: &NodeName, deps: &RuleDeps) -> Result<Self, BootError> {
+        Ok(Services {
+            purges: Purges::new(rand::random(), LogLimits::default()),
+            auto_bans: AutoBans::new(),
+            shared_config: SharedConfig::open(plan)?,
+            floating_ips: FloatingIpService::new(plan, name.clone(), deps.events.clone()),
+            acme: Acme::new(plan, name, deps).map_err(BootError::ReplicationKeys)?,
+        })
+    }
+
+    /// Every step runs the services in this order.
+    pub(super) fn all(&self) -> [&dyn Service; 5] {
+        let Services { purges, auto_bans, shared_config, floating_ips, acme } = self;
+        [purges, auto_bans, shared_config, floating_ips, acme]
+    }
+
+    /// The state that services share with their gossip protocols.
+    pub(super) fn machine_deps(&self) -> MachineDeps {
+        let (purges, floating_ips) = (Arc::clone(&self.purges), self.floating_ips.elections());
+        MachineDeps { purges, floating_ips, ..MachineDeps::empty() }
+    }
+}
+
+/// The state that the services of a new process have loaded. The names are a wire format.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct LoadedState {
+    /// The number of the shared revision that it runs, or 0 if it runs none. `None` without shared
+    /// configuration, and from a version that does not report it.
+    pub(super) revision: Option<u64>,
+    pub(super) state_dir: Option<PathBuf>,
+    /// The names for which it has found no automatic certificate.
+    pub(super) missing_certificates: Vec<String>,
+}
+
+/// The state that the services hand over to a new process. The names are a wire format.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct InheritedState {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) floating_ips: Vec<InheritedAddress>,
+}
