@@ -81,7 +81,9 @@ pub use proxy_header::{
 #[cfg(feature = "node")]
 pub use reader_gone::reader_gone;
 #[doc(hidden)]
-pub use relay::message_stream::{MessageStream, SharedStream};
+pub use relay::message_stream::{
+    InboundStream, MessageStream, OutboundStream, ReceivedHead, RequestRejection, SharedStream,
+};
 pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
 #[doc(hidden)]
 pub use relay::{body, close_both, relay_or_reset, relay_paced, reset_on_close};

@@ -7,14 +7,17 @@ use std::task::{Context, Poll, ready};
 
 use crate::base::memory::MemoryAccount;
 use crate::base::time;
+use crate::http::grpc::GrpcStatus;
 use crate::http::h2::connection::{Client, OpenOptions, ResponseBlock, StreamError};
 use crate::http::h2::encode::HeadBuilder;
-use crate::http::h2::field_block::FieldBlock;
 use crate::http::h2::frame::ErrorCode;
 use crate::http::h2::response::may_have_body;
+use crate::http::header_list::HeaderList;
 use crate::http::websocket;
 use crate::net::client_watch::CancellableStream;
-use crate::net::relay::message_stream::SharedStream;
+use crate::net::relay::message_stream::{
+    OutboundStream, ReceivedHead, RequestRejection, SharedStream,
+};
 use crate::net::relay::transport::RelayIo;
 
 use super::stream_io::{Sending, StreamIo, to_io_error};
@@ -23,10 +26,10 @@ use super::stream_slot::{ClientKey, StreamObserver, StreamSlot};
 /// One request to a backend, and its response.
 #[derive(Debug)]
 pub struct ClientStream {
-    pub(super) io: StreamIo<Client>,
+    io: StreamIo<Client>,
     slot: StreamSlot,
     account: Option<MemoryAccount>,
-    /// A final head that was put back by [`ClientStream::put_back_head`].
+    /// A final head that was put back by [`OutboundStream::put_back_head`].
     pending_head: Option<Box<ReceivedHead>>,
     is_head_request: bool,
     websocket_accept: Option<String>,
@@ -34,26 +37,6 @@ pub struct ClientStream {
     remaining: Option<u64>,
     /// Why no final response arrived.
     failure: Option<StreamError>,
-}
-
-/// The head of an interim or final response.
-#[derive(Debug)]
-pub struct ReceivedHead {
-    pub block: FieldBlock,
-    /// Nothing follows this head.
-    pub has_ended: bool,
-    /// The `Sec-WebSocket-Accept` for the request's key, if it was sent as an extended CONNECT.
-    pub websocket_accept: Option<String>,
-}
-
-/// A backend's objection to a request. Unlike other failures, it says nothing about the backend's
-/// health.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestRejection {
-    /// The request must be sent over HTTP/1.1 instead.
-    Http1Required,
-    /// The request is invalid or too large for the backend. HTTP/1.1 would have returned a 4xx.
-    Invalid,
 }
 
 impl ClientStream {
@@ -73,121 +56,6 @@ impl ClientStream {
     /// Makes the stream report to `observer`, as a stream of `client`.
     pub fn set_observer(&mut self, observer: Arc<dyn StreamObserver>, client: ClientKey) {
         self.slot.observer = Some((observer, client));
-    }
-
-    /// Names the account for the buffered response, and whether the request is a gRPC call.
-    pub fn set_caller(&mut self, account: Option<&MemoryAccount>, is_grpc: bool) {
-        self.account = account.cloned();
-        if is_grpc {
-            self.slot.usage.carries_grpc.store(true, Relaxed);
-        }
-    }
-
-    /// Sends `head`. A WebSocket upgrade is sent as an extended CONNECT (RFC 8441) if the backend
-    /// supports that.
-    ///
-    /// # Errors
-    /// The connection accepts no more streams, or a request was already sent.
-    pub fn send_request(&mut self, head: &HeadBuilder, has_body: bool) -> io::Result<()> {
-        if !self.slot.take_reservation() {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        let mut connection = self.io.connection.lock();
-        let is_tunnel = connection.supports_extended_connect() && head.offers_websocket();
-        if is_tunnel {
-            let key = head.fields().value_of("sec-websocket-key");
-            self.websocket_accept = Some(websocket::accept(key.unwrap_or_default()));
-        }
-        self.is_head_request = head.is_head_request();
-        self.io.sending = Sending::after_head(has_body, is_tunnel);
-        let options = OpenOptions {
-            scheme: self.slot.usage.scheme,
-            is_tunnel,
-            is_last: self.io.sending == Sending::Nothing,
-            account: &self.account.take().unwrap_or_default(),
-        };
-        let opened = connection.open(head, options);
-        self.failure = opened.err();
-        self.io.id = opened.map_err(to_io_error)?;
-        Ok(())
-    }
-
-    /// Polls for the headers of the next interim (1xx) or final response. Ready with `None` if the
-    /// backend did not process the request.
-    ///
-    /// # Errors
-    /// The stream or its connection failed.
-    pub fn poll_response(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<Option<ReceivedHead>>> {
-        if let Some(head) = self.pending_head.take() {
-            return Poll::Ready(Ok(Some(*head)));
-        }
-        let error = match self.failure {
-            Some(error) => error,
-            None => {
-                let polled = self.io.connection.lock().poll_response(self.io.id, cx);
-                match ready!(polled) {
-                    Ok(response) => return Poll::Ready(Ok(Some(self.receive_head(response)))),
-                    Err(error) => self.record_failure(error),
-                }
-            }
-        };
-        Poll::Ready(if self.was_unprocessed() { Ok(None) } else { Err(to_io_error(error)) })
-    }
-
-    /// Makes [`ClientStream::poll_response`] return the final `head` again.
-    pub fn put_back_head(&mut self, head: ReceivedHead) {
-        self.pending_head = Some(Box::new(head));
-    }
-
-    /// Ready when the backend has accepted the request, so that no GOAWAY can exclude it.
-    pub fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.io.connection.lock().poll_confirmed(self.io.id, cx)
-    }
-
-    /// Whether this is the first stream of its connection.
-    pub fn is_first(&self) -> bool {
-        self.io.id <= 1
-    }
-
-    /// Whether a GOAWAY has excluded the request, so that the backend has not processed it.
-    pub fn was_excluded(&self) -> bool {
-        self.failure == Some(StreamError::Unprocessed(ErrorCode::NO_ERROR))
-    }
-
-    /// The code of the backend's RST_STREAM, if it has reset the stream.
-    pub fn reset_code(&self) -> Option<ErrorCode> {
-        match self.io.connection.lock().stream_failure(self.io.id)? {
-            StreamError::Reset(code) => Some(code),
-            _ => None,
-        }
-    }
-
-    /// Keeps the response's window as small as for a nearby backend, to save memory.
-    pub fn limit_window(&mut self) {
-        self.io.connection.lock().limit_window(self.io.id);
-    }
-
-    /// The backend's objection, if that is why no response arrived.
-    pub fn rejection(&self) -> Option<RequestRejection> {
-        use StreamError::{ConnectionClosed, Reset, Unprocessed};
-        match self.failure? {
-            Reset(ErrorCode::HTTP_1_1_REQUIRED) | Unprocessed(ErrorCode::HTTP_1_1_REQUIRED) => {
-                Some(RequestRejection::Http1Required)
-            }
-            Reset(code) | ConnectionClosed(Some(code)) => matches!(
-                code,
-                ErrorCode::PROTOCOL_ERROR
-                    | ErrorCode::FRAME_SIZE_ERROR
-                    | ErrorCode::COMPRESSION_ERROR
-                    | ErrorCode::ENHANCE_YOUR_CALM
-                    | ErrorCode::HTTP_1_1_REQUIRED
-            )
-            .then_some(RequestRejection::Invalid),
-            _ => None,
-        }
     }
 
     fn receive_head(&mut self, ResponseBlock { head, has_ended }: ResponseBlock) -> ReceivedHead {
@@ -233,7 +101,115 @@ impl Drop for ClientStream {
     }
 }
 
+impl OutboundStream for ClientStream {
+    fn set_caller(&mut self, account: Option<&MemoryAccount>, is_grpc: bool) {
+        self.account = account.cloned();
+        if is_grpc {
+            self.slot.usage.carries_grpc.store(true, Relaxed);
+        }
+    }
+
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<ReceivedHead>>> {
+        if let Some(head) = self.pending_head.take() {
+            return Poll::Ready(Ok(Some(*head)));
+        }
+        let error = match self.failure {
+            Some(error) => error,
+            None => {
+                let polled = self.io.connection.lock().poll_response(self.io.id, cx);
+                match ready!(polled) {
+                    Ok(response) => return Poll::Ready(Ok(Some(self.receive_head(response)))),
+                    Err(error) => self.record_failure(error),
+                }
+            }
+        };
+        Poll::Ready(if self.was_unprocessed() { Ok(None) } else { Err(to_io_error(error)) })
+    }
+
+    fn put_back_head(&mut self, head: ReceivedHead) {
+        self.pending_head = Some(Box::new(head));
+    }
+
+    fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.io.connection.lock().poll_confirmed(self.io.id, cx)
+    }
+
+    fn is_first(&self) -> bool {
+        self.io.id <= 1
+    }
+
+    fn was_excluded(&self) -> bool {
+        self.failure == Some(StreamError::Unprocessed(ErrorCode::NO_ERROR))
+    }
+
+    fn reset_status(&self) -> Option<GrpcStatus> {
+        match self.io.connection.lock().stream_failure(self.io.id)? {
+            StreamError::Reset(code) => Some(GrpcStatus::from_reset(code)),
+            _ => None,
+        }
+    }
+
+    fn limit_window(&mut self) {
+        self.io.connection.lock().limit_window(self.io.id);
+    }
+
+    fn rejection(&self) -> Option<RequestRejection> {
+        use StreamError::{ConnectionClosed, Reset, Unprocessed};
+        match self.failure? {
+            Reset(ErrorCode::HTTP_1_1_REQUIRED) | Unprocessed(ErrorCode::HTTP_1_1_REQUIRED) => {
+                Some(RequestRejection::Http1Required)
+            }
+            Reset(code) | ConnectionClosed(Some(code)) => matches!(
+                code,
+                ErrorCode::PROTOCOL_ERROR
+                    | ErrorCode::FRAME_SIZE_ERROR
+                    | ErrorCode::COMPRESSION_ERROR
+                    | ErrorCode::ENHANCE_YOUR_CALM
+                    | ErrorCode::HTTP_1_1_REQUIRED
+            )
+            .then_some(RequestRejection::Invalid),
+            _ => None,
+        }
+    }
+}
+
 impl SharedStream for ClientStream {
+    fn outbound(&mut self) -> Option<&mut dyn OutboundStream> {
+        Some(self)
+    }
+
+    fn send_head(&mut self, head: &HeadBuilder, has_body: bool) -> io::Result<()> {
+        if !self.slot.take_reservation() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let mut connection = self.io.connection.lock();
+        let is_tunnel = connection.supports_extended_connect() && head.offers_websocket();
+        if is_tunnel {
+            let key = head.fields().value_of("sec-websocket-key");
+            self.websocket_accept = Some(websocket::accept(key.unwrap_or_default()));
+        }
+        self.is_head_request = head.is_head_request();
+        self.io.sending = Sending::after_head(has_body, is_tunnel);
+        let options = OpenOptions {
+            scheme: self.slot.usage.scheme,
+            is_tunnel,
+            is_last: self.io.sending == Sending::Nothing,
+            account: &self.account.take().unwrap_or_default(),
+        };
+        let opened = connection.open(head, options);
+        self.failure = opened.err();
+        self.io.id = opened.map_err(to_io_error)?;
+        Ok(())
+    }
+
+    fn end_body(&mut self, length: u64, trailers: Option<HeaderList>) -> io::Result<()> {
+        self.io.end_at_length(length, trailers)
+    }
+
+    fn take_trailers(&mut self) -> Option<HeaderList> {
+        self.io.take_trailers()
+    }
+
     fn write_capacity(&self) -> usize {
         self.io.write_capacity()
     }

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -13,7 +14,7 @@ use crate::http::h2::encode::HeadBuilder;
 use crate::http::h2::frame::{ErrorCode, StreamId};
 use crate::http::header_list::HeaderList;
 use crate::net::client_watch::CancellableStream;
-use crate::net::relay::message_stream::SharedStream;
+use crate::net::relay::message_stream::{InboundStream, SharedStream};
 use crate::net::relay::transport::RelayIo;
 
 use super::stream_io::{Sending, StreamIo, to_io_error};
@@ -22,7 +23,7 @@ use super::stream_io::{Sending, StreamIo, to_io_error};
 /// written to it.
 #[derive(Debug)]
 pub struct ServerStream {
-    pub(super) io: StreamIo<Server>,
+    io: StreamIo<Server>,
     /// Set for a gRPC call, unless its response declares a length and so cannot end early.
     grpc_messages: Option<MessageBoundary>,
 }
@@ -32,16 +33,66 @@ impl ServerStream {
         ServerStream { io: StreamIo::new(connection, id), grpc_messages: None }
     }
 
-    /// Enables [`ServerStream::abort_call`]. Call this before the response starts.
+    /// Enables [`InboundStream::abort_call`]. Call this before the response starts.
     pub fn mark_as_grpc_call(&mut self) {
         self.grpc_messages = Some(MessageBoundary::default());
     }
+}
 
-    /// Sends the head of an interim or final response.
-    ///
-    /// # Errors
-    /// The stream was reset, or a final response was already sent.
-    pub fn send_response(&mut self, head: &HeadBuilder, has_body: bool) -> io::Result<()> {
+impl Drop for ServerStream {
+    fn drop(&mut self) {
+        self.io.connection.lock().release(self.io.id);
+    }
+}
+
+impl InboundStream for ServerStream {
+    fn abort_call(&mut self, status: GrpcStatus, trailers: HeaderList) {
+        let (Some(messages), Sending::Body) = (self.grpc_messages, self.io.sending) else { return };
+        // Clients report trailers in the middle of a message as INTERNAL.
+        if let Some(code) = status.reset_code().filter(|_| !messages.is_between_messages()) {
+            return self.io.reset(code);
+        }
+        // An error means that the client has reset the stream.
+        let _ = self.io.end_now(Some(trailers));
+    }
+
+    fn refuse(&mut self) {
+        self.io.reset(ErrorCode::REFUSED_STREAM);
+    }
+
+    fn abort(&mut self) {
+        let _ = self.io.close(false);
+    }
+
+    fn abandoned(&self) -> Pin<Box<dyn Future<Output = io::Error> + Send>> {
+        let (connection, id) = (Arc::clone(&self.io.connection), self.io.id);
+        Box::pin(poll_fn(move |cx| {
+            let mut connection = connection.lock();
+            ready!(connection.poll_failed(id, cx));
+            Poll::Ready(to_io_error(
+                connection.stream_failure(id).unwrap_or(StreamError::Cancelled),
+            ))
+        }))
+    }
+
+    fn is_malformed(&self) -> bool {
+        self.io.connection.lock().stream_failure(self.io.id) == Some(StreamError::Malformed)
+    }
+
+    fn discard_body(&mut self, cx: &mut Context<'_>) -> Option<u64> {
+        if self.io.is_input_complete {
+            return None;
+        }
+        self.io.connection.lock().discard_input(self.io.id, cx)
+    }
+}
+
+impl SharedStream for ServerStream {
+    fn inbound(&mut self) -> Option<&mut dyn InboundStream> {
+        Some(self)
+    }
+
+    fn send_head(&mut self, head: &HeadBuilder, has_body: bool) -> io::Result<()> {
         if self.io.sending != Sending::Head {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -54,63 +105,14 @@ impl ServerStream {
         self.io.connection.lock().send_response(self.io.id, head, is_last).map_err(to_io_error)
     }
 
-    /// Ends an unfinished gRPC response so that the client reports `status`, which is also in
-    /// `trailers`. Does nothing if the stream can only be reset as usual.
-    pub fn abort_call(&mut self, status: GrpcStatus, trailers: HeaderList) {
-        let (Some(messages), Sending::Body) = (self.grpc_messages, self.io.sending) else { return };
-        // Clients report trailers in the middle of a message as INTERNAL.
-        if let Some(code) = status.reset_code().filter(|_| !messages.is_between_messages()) {
-            return self.io.reset(code);
-        }
-        // An error means that the client has reset the stream.
-        let _ = self.io.end_now(Some(trailers));
+    fn end_body(&mut self, length: u64, trailers: Option<HeaderList>) -> io::Result<()> {
+        self.io.end_at_length(length, trailers)
     }
 
-    /// Resets the stream so that the client knows that its request was not processed.
-    pub fn refuse(&mut self) {
-        self.io.reset(ErrorCode::REFUSED_STREAM);
+    fn take_trailers(&mut self) -> Option<HeaderList> {
+        self.io.take_trailers()
     }
 
-    /// Resets the stream unless its response is complete.
-    pub fn abort(&mut self) {
-        let _ = self.io.close(false);
-    }
-
-    /// Resolves when the client resets the stream or disconnects. It does not borrow the stream, but
-    /// must be polled by the stream's task.
-    pub fn abandoned(&self) -> impl Future<Output = io::Error> + Unpin + use<> {
-        let (connection, id) = (Arc::clone(&self.io.connection), self.io.id);
-        poll_fn(move |cx| {
-            let mut connection = connection.lock();
-            ready!(connection.poll_failed(id, cx));
-            Poll::Ready(to_io_error(
-                connection.stream_failure(id).unwrap_or(StreamError::Cancelled),
-            ))
-        })
-    }
-
-    /// Whether the stream was reset because the request body or its trailers are malformed.
-    pub fn is_malformed(&self) -> bool {
-        self.io.connection.lock().stream_failure(self.io.id) == Some(StreamError::Malformed)
-    }
-
-    /// Drops the rest of the request body as it arrives. Returns the number of dropped bytes, or
-    /// `None` once the client has stopped sending.
-    pub fn discard_body(&mut self, cx: &mut Context<'_>) -> Option<u64> {
-        if self.io.is_input_complete {
-            return None;
-        }
-        self.io.connection.lock().discard_input(self.io.id, cx)
-    }
-}
-
-impl Drop for ServerStream {
-    fn drop(&mut self) {
-        self.io.connection.lock().release(self.io.id);
-    }
-}
-
-impl SharedStream for ServerStream {
     fn write_capacity(&self) -> usize {
         self.io.write_capacity()
     }

@@ -8,7 +8,6 @@
 //! A read may return more than one message, and a write may accept less than one. The stream
 //! stores the leftover bytes. Leftovers are rare, so an idle stream holds no buffer.
 
-use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -27,8 +26,11 @@ use message_transport::MessageTransport;
 
 mod delivery;
 mod message_transport;
+mod shared_stream;
 
-pub use message_transport::SharedStream;
+pub use shared_stream::{
+    InboundStream, OutboundStream, ReceivedHead, RequestRejection, SharedStream,
+};
 
 /// Maximum size of one read.
 const READ_BUFFER_SIZE: usize = 64 * 1024;
@@ -189,10 +191,23 @@ impl MessageStream {
         })
     }
 
-    /// Returns the multiplexed stream, if it has type `T`.
-    pub fn downcast_mut<T: SharedStream>(&mut self) -> Option<&mut T> {
+    /// The multiplexed stream, or `None` for a dedicated connection.
+    #[inline]
+    pub fn multiplexed(&mut self) -> Option<&mut dyn SharedStream> {
         let MessageTransport::Multiplexed(stream) = &mut self.stream else { return None };
-        (&mut **stream as &mut dyn Any).downcast_mut()
+        Some(&mut **stream)
+    }
+
+    /// The multiplexed stream, if a client opened it.
+    #[inline]
+    pub fn inbound(&mut self) -> Option<&mut dyn InboundStream> {
+        self.multiplexed()?.inbound()
+    }
+
+    /// The multiplexed stream, if it leads to a backend.
+    #[inline]
+    pub fn outbound(&mut self) -> Option<&mut dyn OutboundStream> {
+        self.multiplexed()?.outbound()
     }
 
     /// How much to read from a source for this stream, so that little stays buffered if it is paused.

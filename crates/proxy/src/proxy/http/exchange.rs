@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::base::time;
 use crate::http::message::Framing;
 use crate::http::path::has_dot_segments;
-use crate::net::h2::ServerStream;
 use crate::proxy::outcome::Reason;
 
 use super::cache;
@@ -136,7 +135,7 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
             return Disposition::Reset(error.outcome());
         }
         Reply::Error(error @ ProxyError::UNPROCESSED) => {
-            if let Some(stream) = cx.client.downcast_mut::<ServerStream>() {
+            if let Some(stream) = cx.client.inbound() {
                 stream.refuse();
                 cx.record.finish(error.status, error.reason, error.side);
                 return Disposition::Reset(error.outcome());

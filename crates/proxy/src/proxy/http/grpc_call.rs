@@ -10,7 +10,6 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::net::MessageStream;
-use crate::net::h2::ClientStream;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 
 use super::error::RequestReason;
@@ -63,9 +62,9 @@ impl GrpcCall {
 
     /// Records whether `backend` has reset a failed attempt of the call that started at `started_at`.
     pub(super) fn record_reset(&self, backend: &mut MessageStream, started_at: Instant) {
-        let code = backend.downcast_mut::<ClientStream>().and_then(|stream| stream.reset_code());
+        let status = backend.outbound().and_then(|stream| stream.reset_status());
         let is_expired = self.call.is_expired(time::now().saturating_duration_since(started_at));
-        self.statuses.reset.set(code.map(|code| match GrpcStatus::from_reset(code) {
+        self.statuses.reset.set(status.map(|status| match status {
             // Servers cancel a call when its deadline passes.
             GrpcStatus::Cancelled if is_expired => GrpcStatus::DeadlineExceeded,
             status => status,

@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 
 use crate::base::time;
 use crate::http::h2::connection::ServerLimits;
-use crate::net::MessageStream;
 use crate::net::h2::ServerConnection;
+use crate::net::{InboundStream as _, MessageStream};
 use crate::proxy::live_connection::{Activity, Protocol};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;

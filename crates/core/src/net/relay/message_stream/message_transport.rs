@@ -1,6 +1,5 @@
 //! The transport of a message stream: a dedicated connection or a multiplexed stream.
 
-use std::any::Any;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,28 +8,11 @@ use socket2::SockRef;
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 
-use crate::net::client_watch::{CancellableStream, ClientWatch, ReceivedData};
+use crate::net::client_watch::{ClientWatch, ReceivedData};
 use crate::net::relay::transport::{MaybeTlsStream, RelayIo};
 use crate::net::tcp_info::unacknowledged_bytes;
 
-/// A stream for one request and its response. Reads and writes carry only their bodies.
-pub trait SharedStream: RelayIo + CancellableStream + Any + Send {
-    /// The bytes that a write would accept now.
-    fn write_capacity(&self) -> usize;
-
-    /// Whether the peer is known not to have processed the request.
-    fn was_unprocessed(&self) -> bool;
-
-    /// Whether the peer refused only this stream and kept the connection, which indicates overload.
-    fn was_refused_for_overload(&self) -> bool {
-        false
-    }
-
-    /// Whether a request on this stream can be upgraded to a WebSocket.
-    fn supports_websocket(&self) -> bool {
-        false
-    }
-}
+use super::shared_stream::SharedStream;
 
 /// A dedicated connection, or one stream of a multiplexed connection.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::base::time;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::ResponseHead;
-use crate::net::h2::{ClientStream, RequestRejection};
+use crate::net::RequestRejection;
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::stream::{
@@ -164,7 +164,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// already sent its head.
     fn send_request(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt<'_>) {
         let head = (!attempt.upload.state.has_sent_head).then(|| {
-            if let Some(stream) = attempt.backend.downcast_mut::<ClientStream>() {
+            if let Some(stream) = attempt.backend.outbound() {
                 stream.set_caller(self.caller.memory(), self.caller.request().grpc.is_some());
             }
             let mut head = OutgoingHead::for_stream(attempt.backend);
@@ -420,7 +420,7 @@ struct AttemptProgress {
 fn classify_close(attempt: &mut Attempt<'_>, is_clean: bool) -> AttemptError {
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);
-    let stream = attempt.backend.downcast_mut::<ClientStream>();
+    let stream = attempt.backend.outbound();
     match stream.and_then(|stream| stream.rejection()) {
         Some(RequestRejection::Http1Required) if state.is_replayable => AttemptError::Http1Required,
         Some(_) => AttemptError::RejectedStream,

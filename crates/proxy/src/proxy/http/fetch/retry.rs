@@ -2,7 +2,6 @@
 
 use crate::base::time;
 use crate::http::retry::{Failure, RetryPlan};
-use crate::net::h2::ClientStream;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::Reason;
 use crate::proxy::retry_counts::RetryResult;
@@ -122,7 +121,7 @@ impl<C: Caller> Fetch<'_, C> {
         if !self.is_exhausted && self.may_resend(&error, &mut connection) {
             return Step::Select;
         }
-        let stream = connection.backend.downcast_mut::<ClientStream>();
+        let stream = connection.backend.outbound();
         // After an earlier attempt, some backend may have processed the request.
         if stream.is_some_and(|stream| stream.was_excluded())
             && self.is_body_lost
@@ -169,7 +168,7 @@ impl<C: Caller> Fetch<'_, C> {
                 _ => false,
             };
         if is_unprocessed {
-            let stream = connection.backend.downcast_mut::<ClientStream>();
+            let stream = connection.backend.outbound();
             let is_late = stream.is_some_and(|stream| stream.was_excluded() && !stream.is_first());
             self.resend_cost += if is_late { 1 } else { UNSERVED_RESEND_COST };
             return true;

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 use crate::http::body::Frame;
 use crate::http::chunked::ChunkedError;
 use crate::net::MessageStream;
-use crate::net::h2::ClientStream;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::stream::{BodyError, BodyWriter, OutgoingHead, Pump, RequestBody};
 use crate::traffic::Pacer;
@@ -206,7 +205,7 @@ impl<'a> Upload<'a> {
             }
             if limit == MAX_REPLAY_BYTES {
                 // Until it is confirmed, a GOAWAY could exclude the request, which is then resent.
-                let stream = backend.downcast_mut::<ClientStream>();
+                let stream = backend.outbound();
                 self.awaits_backend =
                     stream.is_some_and(|stream| stream.poll_confirmed(cx).is_pending());
                 state.is_replayable = self.awaits_backend;

@@ -8,7 +8,6 @@ use crate::http::client::Origin;
 use crate::http::error::HeadError;
 use crate::http::message::{Framing, RequestHead};
 use crate::net::MessageStream;
-use crate::net::h2::ServerStream;
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::client_info::ClientInfo;
 use crate::proxy::http::disposition::Disposition;
@@ -114,7 +113,7 @@ impl RequestContext<'_> {
 
     /// The request's error, if its HTTP/2 stream was reset for a malformed body.
     pub(in crate::proxy::http) fn stream_error(&mut self) -> Option<RequestReason> {
-        let is_malformed = self.client.downcast_mut::<ServerStream>()?.is_malformed();
+        let is_malformed = self.client.inbound()?.is_malformed();
         is_malformed.then_some(match self.request.head.body {
             Framing::Chunked => RequestReason::Chunked(ChunkedError::Trailer),
             _ => RequestReason::Head(HeadError::ContentLength),

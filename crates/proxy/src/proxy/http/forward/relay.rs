@@ -4,7 +4,6 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use crate::net::h2::{ClientStream, ServerStream};
 use crate::net::{self, ByteCounter as _, RelayEnd, RelayOptions, Side};
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::body_watch::BodyWatch;
@@ -48,13 +47,13 @@ pub(super) async fn stream_bodies(
             }
             // The client may not read the response before it has sent its whole request.
             let is_abandoned = !attempt.upload.is_pending() && !attempt.upload.is_complete();
-            if is_abandoned && let Some(stream) = cx.client.downcast_mut::<ServerStream>() {
+            if is_abandoned && let Some(stream) = cx.client.inbound() {
                 stream.discard_body(task);
             }
         }
         let (source, destination) = (&mut *attempt.backend, &mut *cx.client);
         if cx.session.listener.worker.memory.is_under_pressure()
-            && let Some(stream) = source.downcast_mut::<ClientStream>()
+            && let Some(stream) = source.outbound()
         {
             stream.limit_window();
         }
@@ -93,7 +92,7 @@ pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_
     };
     let route_pacers = [route_upload, route_download];
     let (client, backend) = (&mut *cx.client, &mut *attempt.backend);
-    let mut abandoned = client.downcast_mut::<ServerStream>().map(|stream| stream.abandoned());
+    let mut abandoned = client.inbound().map(|stream| stream.abandoned());
     let end = {
         let mut relay = pin!(net::relay_paced(client, backend, options, route_pacers, &cx.record));
         // The relay does not read a stream that has ended or whose backend is not reading, so it would

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use crate::base::time;
 use crate::base::timer::Timer;
-use crate::net::MessageStream;
-use crate::net::h2::ServerStream;
+use crate::net::{InboundStream, MessageStream};
 use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::request::Request;
 use crate::proxy::outcome::{Outcome, Reason};
@@ -30,7 +29,7 @@ pub(super) async fn finish(
         _ if flush(stream, timer, timeout).await => {}
         _ => return,
     }
-    if let Some(stream) = stream.downcast_mut::<ServerStream>() {
+    if let Some(stream) = stream.inbound() {
         linger(stream, timer).await;
     }
 }
@@ -38,7 +37,7 @@ pub(super) async fn finish(
 /// Ends an incomplete response without waiting for the client, which may have stopped reading.
 fn abort(stream: &mut MessageStream, request: &Request, outcome: Outcome) {
     let _ = stream.poll_flush(&mut Context::from_waker(Waker::noop()));
-    let Some(stream) = stream.downcast_mut::<ServerStream>() else { return };
+    let Some(stream) = stream.inbound() else { return };
     // A status is more informative to a gRPC client than a reset.
     if let Some(call) = &request.grpc {
         let elapsed = time::now().saturating_duration_since(request.started_at);
@@ -60,7 +59,7 @@ fn flush(
             return Poll::Ready(true);
         }
         // The client may not open its window before it has sent its whole request.
-        if let Some(stream) = stream.downcast_mut::<ServerStream>() {
+        if let Some(stream) = stream.inbound() {
             stream.discard_body(task);
         }
         if unsent.replace(stream.unsent_len()) != unsent {
@@ -72,7 +71,7 @@ fn flush(
 
 /// Discards the rest of the request, within the limits of a lingering close over HTTP/1.1. Some
 /// clients read nothing until they have sent everything, and drop a response that a reset follows.
-fn linger(stream: &mut ServerStream, timer: &mut Timer) -> impl Future<Output = ()> {
+fn linger(stream: &mut dyn InboundStream, timer: &mut Timer) -> impl Future<Output = ()> {
     let (mut end, mut previous) = (None, None);
     poll_fn(move |task| {
         let discarded = stream.discard_body(task);

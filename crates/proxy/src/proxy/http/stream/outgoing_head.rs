@@ -1,11 +1,8 @@
 //! The head of a message, encoded for the stream that will carry it.
 
-use std::io;
-
 use crate::http::h2::encode::HeadBuilder;
 use crate::http::sink::{FieldSink, HeadSink};
 use crate::net::MessageStream;
-use crate::net::h2::{ClientStream, ServerStream};
 
 use super::scratch::ScratchBuffer;
 
@@ -23,19 +20,6 @@ impl OutgoingHead {
             false => OutgoingHead::Http1(ScratchBuffer::take()),
         }
     }
-}
-
-/// Sends `head` as a response on a client's stream, or as a request on a backend's stream.
-pub(super) fn send_http2(
-    head: &HeadBuilder,
-    stream: &mut MessageStream,
-    has_body: bool,
-) -> io::Result<()> {
-    if let Some(client) = stream.downcast_mut::<ServerStream>() {
-        return client.send_response(head, has_body);
-    }
-    let backend = stream.downcast_mut::<ClientStream>().ok_or(io::ErrorKind::InvalidInput)?;
-    backend.send_request(head, has_body)
 }
 
 impl FieldSink for OutgoingHead {

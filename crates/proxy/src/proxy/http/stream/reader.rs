@@ -8,8 +8,8 @@ use crate::http::chunked::{ChunkedBody, ChunkedError, Output, filter_trailers};
 use crate::http::edits::Edits;
 use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
+use crate::net::MessageStream;
 use crate::net::body::BodyTransfer;
-use crate::net::{MessageStream, h2};
 
 use super::scratch::ScratchBuffer;
 
@@ -270,7 +270,9 @@ impl BodyReader {
             return if bytes.is_empty() { Err(BodyError::Read) } else { Ok((length, used)) };
         }
         let BodyRules { has_metadata, max_header, .. } = self.rules;
-        let trailers = h2::take_trailers(stream)
+        let trailers = stream
+            .multiplexed()
+            .and_then(|stream| stream.take_trailers())
             .map(|trailers| filter_trailers(trailers.iter(), has_metadata, max_header));
         let trailers = trailers.transpose().map_err(BodyError::Malformed)?;
         self.finish(trailers);

@@ -9,7 +9,6 @@ use crate::http::head::{FieldStorage, HeadLimits};
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::response::{parse_response, repair_head};
 use crate::net::MessageStream;
-use crate::net::h2::ClientStream;
 
 use super::reader::BodyStart;
 
@@ -93,7 +92,7 @@ fn poll_http2<T>(
 ) -> Poll<io::Result<PolledHead<T>>> {
     // The backend may have responded before a write failed, so the error is ignored.
     let _ = backend.poll_flush(cx);
-    let stream = backend.downcast_mut::<ClientStream>().ok_or(io::ErrorKind::InvalidInput);
+    let stream = backend.outbound().ok_or(io::ErrorKind::InvalidInput);
     let Some(received) = ready!(stream.map_err(io::Error::from)?.poll_response(cx))? else {
         return Poll::Ready(Ok(PolledHead::Closed));
     };
@@ -116,7 +115,7 @@ fn poll_http2<T>(
     let result = match handle(cx, &head, start) {
         HandledHead::Consumed(result) => result,
         HandledHead::Unread(result) => {
-            if let Some(stream) = backend.downcast_mut::<ClientStream>() {
+            if let Some(stream) = backend.outbound() {
                 stream.put_back_head(received);
             }
             result

@@ -8,9 +8,9 @@ use crate::http::chunked::{ChunkedBody, Output};
 use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
 use crate::http::sink::FieldSink as _;
-use crate::net::{MessageStream, h2};
+use crate::net::MessageStream;
 
-use super::outgoing_head::{OutgoingHead, send_http2};
+use super::outgoing_head::OutgoingHead;
 use super::reader::{BodyError, BodyReader};
 use super::scratch::ScratchBuffer;
 
@@ -84,7 +84,8 @@ impl BodyWriter {
                 self.filter_and_encode(cx, stream, Some(text), frame)
             }
             (OutgoingHead::Http2(head), _) => {
-                send_http2(&head, stream, first_frame.is_some()).map_err(|_| BodyError::Write)?;
+                let shared = stream.multiplexed().ok_or(BodyError::Write)?;
+                shared.send_head(&head, first_frame.is_some()).map_err(|_| BodyError::Write)?;
                 first_frame.map_or(Ok(()), |frame| self.send(cx, stream, frame))
             }
         }
@@ -214,7 +215,8 @@ impl BodyWriter {
         if frame.end {
             let trailers = frame.trailers.filter(|trailers| !trailers.is_empty()).cloned();
             let length = self.written + frame.data.len() as u64;
-            h2::end_body(stream, length, trailers).map_err(|_| BodyError::Write)?;
+            let shared = stream.multiplexed().ok_or(BodyError::Write)?;
+            shared.end_body(length, trailers).map_err(|_| BodyError::Write)?;
         }
         self.write_bytes(cx, stream, frame.data)
     }
