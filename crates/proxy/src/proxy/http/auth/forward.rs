@@ -10,7 +10,6 @@ use tokio::time::timeout_at;
 use crate::base::timer::Timer;
 use crate::http::body::Frame;
 use crate::http::forward::{copy_fields, has_conditional_headers};
-use crate::http::head::HeadLimits;
 use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::sink::HeadSink;
@@ -189,24 +188,19 @@ impl Caller for Subrequest<'_> {
     type Body = Body;
 
     fn request(&self) -> FetchRequest<'_> {
-        FetchRequest {
-            worker: self.auth.worker,
-            connections: ConnectionPolicy {
-                may_reuse: true,
-                keeps_alive: true,
-                private_scope: self.private_scope.as_deref(),
-                private_connections: self.auth.private_connections,
-                owner: self.auth.owner(),
-            },
-            timeouts: Timeouts::none(self.auth.request.started_at),
-            response_limits: HeadLimits::for_responses(self.auth.rule.options.max_header),
-            framing: Framing::None,
-            is_head: false,
-            is_repeatable: true,
-            awaits_continue: false,
-            upgrade: None,
-            grpc: None,
-        }
+        let connections = ConnectionPolicy {
+            may_reuse: true,
+            keeps_alive: true,
+            private_scope: self.private_scope.as_deref(),
+            private_connections: self.auth.private_connections,
+            owner: self.auth.owner(),
+        };
+        FetchRequest::bodiless(
+            self.auth.worker,
+            connections,
+            Timeouts::none(self.auth.request.started_at),
+            self.auth.rule.options.max_header,
+        )
     }
 
     fn method(&self) -> &str {

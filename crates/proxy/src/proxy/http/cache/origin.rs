@@ -11,8 +11,7 @@ use crate::base::timer::Timer;
 use crate::http::body::Frame;
 use crate::http::cache::request::is_condition_or_range;
 use crate::http::cache::status::CacheResult;
-use crate::http::head::HeadLimits;
-use crate::http::message::{Field, Framing, ResponseHead};
+use crate::http::message::{Field, ResponseHead};
 use crate::net::HeaderVersion;
 use crate::net::body::{BodyTransfer, yield_to_reactor};
 use crate::net::h2::ClientKey;
@@ -111,24 +110,19 @@ impl Caller for FillCaller<'_> {
 
     fn request(&self) -> FetchRequest<'_> {
         let (request, route) = (self.request, &self.request.route);
-        FetchRequest {
-            worker: &request.worker,
-            connections: ConnectionPolicy {
-                may_reuse: route.options.reuse_backends,
-                keeps_alive: route.keeps_connections,
-                private_scope: None,
-                private_connections: &self.private_connections,
-                owner: ConnectionOwner { client: request.client.ip(), is_auth_service: false },
-            },
-            timeouts: self.timeouts,
-            response_limits: HeadLimits::for_responses(route.options.max_header),
-            framing: Framing::None,
-            is_head: false,
-            is_repeatable: true,
-            awaits_continue: false,
-            upgrade: None,
-            grpc: None,
-        }
+        let connections = ConnectionPolicy {
+            may_reuse: route.options.reuse_backends,
+            keeps_alive: route.keeps_connections,
+            private_scope: None,
+            private_connections: &self.private_connections,
+            owner: ConnectionOwner { client: request.client.ip(), is_auth_service: false },
+        };
+        FetchRequest::bodiless(
+            &request.worker,
+            connections,
+            self.timeouts,
+            route.options.max_header,
+        )
     }
 
     fn method(&self) -> &str {

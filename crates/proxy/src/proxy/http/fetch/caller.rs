@@ -133,6 +133,30 @@ pub(in crate::proxy::http) struct FetchRequest<'a> {
     pub(in crate::proxy::http) grpc: Option<&'a GrpcCall>,
 }
 
+impl<'a> FetchRequest<'a> {
+    /// A GET request without a body. `max_header` limits the headers of its response.
+    #[inline]
+    pub(in crate::proxy::http) fn bodiless(
+        worker: &'a WorkerContext,
+        connections: ConnectionPolicy<'a>,
+        timeouts: Timeouts,
+        max_header: usize,
+    ) -> Self {
+        FetchRequest {
+            worker,
+            connections,
+            timeouts,
+            response_limits: HeadLimits::for_responses(max_header),
+            framing: Framing::None,
+            is_head: false,
+            is_repeatable: true,
+            awaits_continue: false,
+            upgrade: None,
+            grpc: None,
+        }
+    }
+}
+
 /// Which connections a request may use. See [`crate::http::connection_auth`] for private ones.
 #[derive(Clone, Copy)]
 pub(in crate::proxy::http) struct ConnectionPolicy<'a> {
