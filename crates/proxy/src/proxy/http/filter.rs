@@ -22,23 +22,20 @@ mod context;
 pub mod cors;
 mod grpc;
 mod headers;
-mod hooks;
 mod kind;
 mod rate_limit;
 mod response;
 mod rewrite_responses;
+mod settings;
 pub mod sign_in;
 mod sticky;
 
-use std::sync::Arc;
-
-use crate::base::LimitId;
-use crate::http::rewrite::Rewrite;
-use crate::http::route::Condition;
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
-use crate::traffic::auto_ban::AutoBanPlan;
 
-use super::route::{CacheSettings, RouteParts, RuleCache};
+use super::error::ProxyError;
+use super::reply::Reply;
+use super::request::Request;
+use super::route::{RouteParts, RuleCache};
 use access::AccessFilter;
 use auth::AuthFilter;
 use auto_ban::AutoBanFilter;
@@ -47,77 +44,15 @@ use compression::CompressionFilter;
 #[cfg(test)]
 pub(super) use compression::Compressor;
 use concurrency::ConcurrencyFilter;
-pub(super) use context::{HeadersContext, RequestContext};
-use cors::{CorsFilter, CorsPolicy, Preflights};
-pub(super) use hooks::RoutingContext;
+pub(super) use context::{HeadersContext, RequestContext, RoutingContext};
+use cors::{CorsFilter, Preflights};
 pub(super) use kind::FilterKind;
 use rate_limit::RateLimitFilter;
-pub use rate_limit::{QuotaSettings, SharedLimit};
 pub(super) use response::{Response, ResponseSource};
 use rewrite_responses::RewriteResponsesFilter;
-use sign_in::SignInUrl;
+pub(super) use settings::InheritedLimits;
+pub use settings::{FilterSettings, QuotaSettings, RuleFilterSettings, SharedLimit};
 pub(super) use sticky::sticky_pool;
-
-/// The settings of a route that are not in its [`RoutePlan`]. The plan types are released with public
-/// fields and cannot gain any, so new filters are configured here.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct FilterSettings {
-    /// The CORS policy. `None` leaves CORS to the backend.
-    pub cors: Option<Arc<CorsPolicy>>,
-    /// `None` if the route does not use the cache.
-    pub cache: Option<CacheSettings>,
-    /// The cost of a request, and the overrides and shared limits that apply to it.
-    pub quotas: QuotaSettings,
-    /// The `auto_ban` entries of the rule, followed by the route's.
-    pub auto_bans: Vec<Arc<AutoBanPlan>>,
-    /// `tls.forward_client_cert`, which is the same for all routes of a rule.
-    pub forwards_client_cert: bool,
-    /// The application's cookie, if sticky sessions follow it.
-    pub session_cookie: Option<Arc<str>>,
-    /// Where a client goes to sign in after a 401 from the auth service.
-    pub sign_in: Option<Arc<SignInUrl>>,
-    /// The conditions of the route's `match` that its plan cannot hold. A rule has none.
-    pub conditions: Vec<Condition>,
-    /// The route's `rewrite`. Its plan then has no prefixes.
-    pub rewrite: Option<Rewrite>,
-    /// `rewrite_responses`.
-    pub rewrites_responses: bool,
-    /// `http.request_buffer` in bytes. 0 streams every body.
-    pub request_buffer: usize,
-}
-
-/// The filter settings of a rule and of its routes.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct RuleFilterSettings {
-    /// For the rule's own backends, and for requests that match no route.
-    pub rule: FilterSettings,
-    /// In the order of the plan's routes, with inheritance resolved. A route without an entry uses
-    /// the rule's settings.
-    pub routes: Vec<FilterSettings>,
-    /// The `max_size` of the rule's cache. `None` if no route uses it.
-    pub cache_size: Option<u64>,
-    /// The limits that routes can share.
-    pub shared_limits: Vec<SharedLimit>,
-}
-
-impl RuleFilterSettings {
-    /// The settings of the route at `index`.
-    pub fn route(&self, index: usize) -> &FilterSettings {
-        self.routes.get(index).unwrap_or(&self.rule)
-    }
-
-    /// The names of the headers that the routes of `plan` match on.
-    pub(super) fn matched_headers<'a>(
-        &'a self,
-        plan: &'a HttpPlan,
-    ) -> impl Iterator<Item = &'a str> {
-        let exact = plan.routes.iter().flat_map(|route| &route.matches.headers);
-        let conditions = self.routes.iter().flat_map(|route| &route.conditions);
-        exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
-    }
-}
 
 /// The filters of a rule that belong to no route.
 #[derive(Default)]
@@ -130,22 +65,6 @@ pub(super) struct RuleFilters {
     matches_origin: bool,
     pub(super) cache: Option<RuleCache>,
     pub(super) inherited: InheritedLimits,
-}
-
-/// The rate limits and `auto_ban` entries that every route inherits from its rule.
-#[derive(Default)]
-pub(super) struct InheritedLimits {
-    pub(super) limit_ids: Vec<LimitId>,
-    pub(super) auto_ban_count: usize,
-}
-
-impl InheritedLimits {
-    pub(super) fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Self {
-        InheritedLimits {
-            limit_ids: plan.rate_limits.iter().map(|plan| plan.limit.id).collect(),
-            auto_ban_count: settings.rule.auto_bans.len(),
-        }
-    }
 }
 
 impl RuleFilters {
@@ -164,6 +83,19 @@ impl RuleFilters {
             cache,
             inherited: InheritedLimits::new(plan, settings),
         }
+    }
+
+    /// Inspects a request after the route lookup, whether or not a route matched.
+    ///
+    /// # Errors
+    /// The request ends with this response, which passes through the filters of `request.route`.
+    #[inline]
+    pub(super) fn on_route(
+        &self,
+        cx: &RoutingContext<'_>,
+        request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        self.preflights.as_ref().map_or(Ok(()), |preflights| preflights.on_route(cx, request))
     }
 }
 
@@ -223,5 +155,58 @@ impl Filter {
             FilterKind::Grpc => Some(Filter::Grpc),
         };
         FilterKind::ALL.into_iter().filter_map(build).collect()
+    }
+
+    /// Inspects the head, and stores the state for later hooks in `request`.
+    ///
+    /// # Errors
+    /// The request is rejected. It does not count against rate limits.
+    pub(super) fn on_headers(
+        &self,
+        cx: &HeadersContext<'_>,
+        request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        match self {
+            Filter::Access(filter) => filter.on_headers(cx)?,
+            Filter::RateLimit(filter) => filter.on_headers(cx, request)?,
+            Filter::Auth(filter) => filter.on_headers(cx, request),
+            Filter::Sticky => sticky::on_headers(cx, request),
+            Filter::Headers => headers::on_headers(cx, request)?,
+            Filter::Compression(filter) => filter.on_headers(cx, request),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Admits the request. A filter must box any large future that it rarely awaits.
+    ///
+    /// # Errors
+    /// The request ends with this reply.
+    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        match self {
+            Filter::RateLimit(filter) => filter.on_request(cx).await,
+            Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
+            Filter::Concurrency(filter) => filter.on_request(cx).await,
+            Filter::ClientCert => client_cert::on_request(cx),
+            _ => Ok(()),
+        }
+    }
+
+    /// Edits a final response before its head is encoded.
+    pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
+        match self {
+            Filter::RateLimit(filter) => filter.on_response(request, response),
+            Filter::Auth(filter) => filter.on_response(request, response),
+            Filter::Sticky => sticky::on_response(request, response),
+            Filter::Headers => headers::on_response(response),
+            Filter::ClientCert => client_cert::on_response(response),
+            Filter::RewriteResponses(filter) => filter.on_response(request, response),
+            Filter::Cache(filter) => filter.on_response(request, response),
+            Filter::Compression(filter) => filter.on_response(request, response),
+            Filter::Cors(filter) => filter.on_response(request, response),
+            Filter::AutoBan(filter) => filter.on_response(request, response),
+            Filter::Grpc => grpc::on_response(request, response),
+            _ => {}
+        }
     }
 }

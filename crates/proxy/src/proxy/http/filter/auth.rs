@@ -21,11 +21,11 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::Pool;
 
-use super::FilterSettings;
 use super::context::{HeadersContext, RequestContext};
 use super::cors::is_preflight;
 use super::rate_limit::RateLimitFilter;
 use super::response::{Response, ResponseSource};
+use super::settings::FilterSettings;
 use super::sign_in::SignInUrl;
 
 /// Headers with which a denial leads the client to log in. The route's edits are meant for its
@@ -162,8 +162,10 @@ async fn query_auth_service(
             Ok(user)
         }
         Decision::Deny(mut denial) => {
-            if let Some(sign_in) = sign_in {
-                sign_in.redirect(&mut denial, cx.request);
+            let request = &*cx.request;
+            let follows_redirects = request.grpc.is_none() && request.upgrade.is_none();
+            if let Some(sign_in) = sign_in.filter(|_| follows_redirects) {
+                sign_in.redirect(&mut denial, &request.head, &request.template_values(None));
             }
             Err(denial_reply(denial, cx.request))
         }

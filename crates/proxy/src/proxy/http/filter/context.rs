@@ -23,6 +23,18 @@ use crate::proxy::session_record::SessionRecord;
 use crate::traffic::Permit;
 use crate::upstream::{ConnectionOwner, PrivateScope};
 
+/// A request and the result of its route lookup.
+pub(in crate::proxy::http) struct RoutingContext<'a> {
+    /// The head as the router saw it.
+    pub(in crate::proxy::http) head: &'a RequestHead<'a>,
+    pub(in crate::proxy::http) origin: &'a Origin<'a>,
+    pub(in crate::proxy::http) normal_path: &'a str,
+    /// The index of the route that matched.
+    pub(in crate::proxy::http) matched: Option<usize>,
+    pub(in crate::proxy::http) rule: &'a Rule,
+    pub(in crate::proxy::http) http: &'a HttpRule,
+}
+
 /// A request whose head was just parsed and routed.
 pub(in crate::proxy::http) struct HeadersContext<'a> {
     pub(in crate::proxy::http) head: &'a RequestHead<'a>,

@@ -19,7 +19,7 @@ use crate::proxy::http::request::Request;
 use crate::proxy::http_plan::HttpPlan;
 
 use super::response::{Response, ResponseSource};
-use super::{FilterSettings, RuleFilterSettings};
+use super::settings::{FilterSettings, RuleFilterSettings};
 pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use policy::has_cors_prefix;
 pub(super) use policy::is_preflight;

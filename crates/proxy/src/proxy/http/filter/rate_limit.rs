@@ -1,7 +1,6 @@
 //! Enforces the request rate limits of a route and its rule, and reports them in `RateLimit` headers.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use crate::base::time;
 use crate::http::client::Origin;
@@ -17,39 +16,13 @@ use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::Reason;
 use crate::traffic::request_limits::{
-    LimitExceeded, OverridePlan, RemainingQuota, RequestKeys, RequestLimitPlan, RequestLimits,
-    ShadowRejections,
+    LimitExceeded, RemainingQuota, RequestKeys, RequestLimits, ShadowRejections,
 };
 use crate::traffic::{Action, LimitKey, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
-
-/// The rate limit settings of a rule or route that are not in its plan.
-#[derive(Clone, Debug, PartialEq)]
-pub struct QuotaSettings {
-    /// The tokens that a request takes from each limit.
-    pub cost: u32,
-    /// The overrides of each limit in the plan, in the same order.
-    pub overrides: Vec<Option<Arc<OverridePlan>>>,
-    /// The rule's shared limits that apply, as indexes.
-    pub shared_limits: Vec<usize>,
-}
-
-impl Default for QuotaSettings {
-    fn default() -> Self {
-        QuotaSettings { cost: 1, overrides: Vec::new(), shared_limits: Vec::new() }
-    }
-}
-
-/// A named limit, which counts the requests of all routes that use it together.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SharedLimit {
-    /// The limit.
-    pub plan: RequestLimitPlan,
-    /// The keys that have their own quota.
-    pub overrides: Option<Arc<OverridePlan>>,
-}
+use super::settings::QuotaSettings;
 
 pub(in crate::proxy::http) struct RateLimitFilter {
     pub(super) limits: RequestLimits,

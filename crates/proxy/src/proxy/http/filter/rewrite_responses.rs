@@ -12,8 +12,8 @@ use crate::proxy::http::request::Request;
 use crate::proxy::http::route::Route;
 use crate::proxy::http_plan::RoutePlan;
 
-use super::FilterSettings;
 use super::response::Response;
+use super::settings::FilterSettings;
 
 pub(in crate::proxy::http) struct RewriteResponsesFilter {
     strip_prefix: String,

@@ -4,11 +4,11 @@ use crate::http::accept::{Accept, Format};
 use crate::http::encode;
 use crate::http::field_name::names_equal;
 use crate::http::message::Field;
+use crate::http::owned_head::OwnedRequestHead;
 use crate::http::sink::FieldSink as _;
 use crate::http::status::reason_phrase;
 use crate::http::template::{Template, TemplateError, Values};
 use crate::proxy::http::reply::BufferedResponse;
-use crate::proxy::http::request::Request;
 
 /// Stands for the requested URL, percent-encoded.
 const URL_PLACEHOLDER: &str = "{url}";
@@ -70,25 +70,25 @@ impl SignInUrl {
 
     /// Replaces `denial` with a redirect if it is a 401 for a client that can show a sign-in page.
     /// The cookies of the denial are kept, because they may start the login.
-    pub(super) fn redirect(&self, denial: &mut BufferedResponse, request: &Request) {
-        let is_page = || request.head.with_head(|head| is_navigation(head.fields));
-        if denial.cause.status != 401
-            || request.grpc.is_some()
-            || request.upgrade.is_some()
-            || !is_page()
-        {
+    pub(super) fn redirect(
+        &self,
+        denial: &mut BufferedResponse,
+        head: &OwnedRequestHead,
+        values: &Values<'_>,
+    ) {
+        if denial.cause.status != 401 || !head.with_head(|head| is_navigation(head.fields)) {
             return;
         }
-        let Some(location) = self.location(&request.template_values(None)) else { return };
+        let Some(location) = self.location(values) else { return };
         // 303 makes every client fetch the page with GET.
-        let status = if request.is_head || request.head.method() == "GET" { 302 } else { 303 };
+        let status = if matches!(head.method(), "GET" | "HEAD") { 302 } else { 303 };
         denial.cause.status = status;
         reason_phrase(status).clone_into(&mut denial.reason_phrase);
         denial.fields.retain(|name| names_equal(name, "set-cookie"));
         denial.fields.add("Location", &location);
         denial.body = Some(Vec::new());
         denial.hides_failed_login =
-            request.head.fields().any(|field| field.name.eq_ignore_ascii_case("authorization"));
+            head.fields().any(|field| field.name.eq_ignore_ascii_case("authorization"));
     }
 
     /// The redirect target for a request with these `values`. Returns `None` if the request is for
