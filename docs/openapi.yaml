@@ -580,6 +580,7 @@ paths:
               schema: {$ref: '#/components/schemas/ConfigHistory'}
         '401': {$ref: '#/components/responses/Unauthorized'}
         '409': {$ref: '#/components/responses/Conflict'}
+        '403': {$ref: '#/components/responses/Forbidden'}
 
   /api/v1/limits/show:
     post:

@@ -42,7 +42,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::admin::commands::CommandKind;
+use crate::admin::operations::{GetBans, GetMembers, GetRules, GetStatus};
 use crate::admin::tables;
 use crate::node;
 use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -225,19 +225,19 @@ pub fn main() -> ExitCode {
         Command::Apply(args) => apply::apply(&args),
         Command::Config(command) => show_config::run(&command),
         Command::Demo => return demo::demo(),
-        Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),
+        Command::Members(args) => print_view(&args, GetMembers::PATH, tables::render_members),
         Command::Ips(args) => ips::ips(&args),
         Command::Certificates(args) => certificates::run(&args),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
         Command::Rules(args) => all_nodes::print_scoped_view(
             &args,
-            "/api/v1/rules",
+            GetRules::PATH,
             tables::render_rules,
             tables::render_rules_all_nodes,
         ),
         Command::Status(args) => {
-            print_view(&args, "/api/v1/status", |status, _| tables::render_status(status))
+            print_view(&args, GetStatus::PATH, |status, _| tables::render_status(status))
         }
         Command::Cache(command) => cache::run(command),
         Command::Connections(args) => connections::run(&args),
@@ -245,7 +245,7 @@ pub fn main() -> ExitCode {
         Command::Top(args) => top::top(&args),
         Command::Ban(args) => overrides::ban(&args),
         Command::Unban(args) => overrides::unban(&args),
-        Command::Bans(args) => print_view(&args, CommandKind::Ban.path(), tables::render_bans),
+        Command::Bans(args) => print_view(&args, GetBans::PATH, tables::render_bans),
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),

@@ -8,15 +8,19 @@ mod target;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status, Upgraded};
+use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Upgraded};
 use super::commands::CommandKind;
-use super::connections::{self, ConnectionFilter, KillResult};
+use super::connections::{ConnectionFilter, KillResult};
 use super::key_usage::{KeyAction, KeyRequest, KeyUsage};
-use super::purge::{self, PurgeRequest, PurgeResult};
-use super::upgrade;
+use super::operations::{
+    Done, GetStatus, KillConnections, Leave, Operation, PurgeCache, Reload, ResetLimitKey,
+    ShowLimitKey, Upgrade,
+};
+use super::purge::{PurgeRequest, PurgeResult};
 use crate::net::tls::Trust;
 
 pub use self::error::ClientError;
@@ -49,16 +53,6 @@ struct ErrorBody {
 }
 
 #[derive(Deserialize)]
-struct CommandResponse {
-    done: String,
-}
-
-#[derive(Deserialize)]
-struct ReloadResponse {
-    reload: u64,
-}
-
-#[derive(Deserialize)]
 struct ReadinessResponse {
     reasons: Vec<String>,
 }
@@ -79,6 +73,37 @@ impl Client {
         Client { timeout, ..self }
     }
 
+    /// Runs an operation that needs no parameters.
+    ///
+    /// # Errors
+    /// The request failed or was rejected.
+    pub async fn call<O: Operation>(&self) -> Result<O::Response, ClientError> {
+        Ok(self.call_with::<O>("", &()).await?.1)
+    }
+
+    /// Runs an operation, and returns the raw JSON and its parsed form. `query` is empty or starts
+    /// with `?`. `body` is sent only if the operation has one.
+    ///
+    /// # Errors
+    /// The request failed or was rejected.
+    pub async fn call_with<O: Operation>(
+        &self,
+        query: &str,
+        body: &impl Serialize,
+    ) -> Result<(String, O::Response), ClientError> {
+        let spec = O::ID.spec();
+        let (path, body) = (format!("{}{query}", spec.path), spec.body.map(|_| json!(body)));
+        let (status, text) = self.send(spec.method(), &path, body.as_ref()).await?;
+        match (self.expect_status(spec.status, status, &text), spec.unsupported) {
+            (Err(ClientError::Rejected(target, _)), Some(why))
+                if status == StatusCode::NOT_FOUND =>
+            {
+                Err(ClientError::Rejected(target, why.to_owned()))
+            }
+            (result, _) => result.and_then(|()| self.parse(text)),
+        }
+    }
+
     /// Sends `GET path` and returns the raw JSON and its parsed form.
     ///
     /// # Errors
@@ -87,11 +112,7 @@ impl Client {
         &self,
         path: &str,
     ) -> Result<(String, T), ClientError> {
-        let (status, body) = self.send(Method::GET, path, None).await?;
-        self.expect_status(StatusCode::OK, status, &body)?;
-        let parsed = serde_json::from_str(&body)
-            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
-        Ok((body, parsed))
+        self.parse(self.get_text(path).await?)
     }
 
     /// Sends `GET path` and returns the response body.
@@ -124,13 +145,10 @@ impl Client {
     /// # Errors
     /// The request failed, or the reload did not finish within 60 s.
     pub async fn reload(&self) -> Result<ConfigStatus, ClientError> {
-        let (status, body) = self.send(Method::POST, "/api/v1/reload", None).await?;
-        self.expect_status(StatusCode::ACCEPTED, status, &body)?;
-        let ReloadResponse { reload } = serde_json::from_str(&body)
-            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
+        let reload = self.call::<Reload>().await?.reload;
         let wait_for_result = async {
             loop {
-                let (_, status) = self.get_json::<Status>("/api/v1/status").await?;
+                let status = self.call::<GetStatus>().await?;
                 if status.config.reloads >= reload {
                     return Ok(status.config.as_of_reload(reload));
                 }
@@ -149,16 +167,9 @@ impl Client {
     /// # Errors
     /// The request or the upgrade failed.
     pub async fn upgrade(&self, timeout: Duration) -> Result<Upgraded, ClientError> {
-        let path = format!("{}?timeout={}ms", upgrade::PATH, timeout.as_millis());
+        let query = format!("?timeout={}ms", timeout.as_millis());
         let client = self.clone().with_timeout(timeout + HANDOVER_TIMEOUT);
-        let (status, body) = client.send(Method::POST, &path, None).await?;
-        if status == StatusCode::NOT_FOUND && serde_json::from_str::<ErrorBody>(&body).is_ok() {
-            let reason = "it runs a version without `tidegate upgrade`; restart it instead";
-            return Err(ClientError::Rejected(self.target.clone(), reason.to_owned()));
-        }
-        self.expect_status(StatusCode::OK, status, &body)?;
-        serde_json::from_str(&body)
-            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))
+        Ok(client.call_with::<Upgrade>(&query, &()).await?.1)
     }
 
     /// Makes the node leave its cluster and stop.
@@ -166,8 +177,7 @@ impl Client {
     /// # Errors
     /// The request failed or was rejected.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        let (status, body) = self.send(Method::POST, "/api/v1/leave", None).await?;
-        self.expect_status(StatusCode::ACCEPTED, status, &body)
+        self.call::<Leave>().await.map(|_| ())
     }
 
     /// Sends a command and returns the node's description of its effect.
@@ -186,11 +196,8 @@ impl Client {
             body.as_object_mut().map(|fields| fields.remove("keep_last"));
             (status, text) = self.send(Method::POST, kind.path(), Some(&body)).await?;
         }
-        let body = text;
-        self.expect_status(StatusCode::OK, status, &body)?;
-        let response: CommandResponse = serde_json::from_str(&body)
-            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
-        Ok(response.done)
+        self.expect_status(StatusCode::OK, status, &text)?;
+        Ok(self.parse::<Done>(text)?.1.done)
     }
 
     /// Closes the connections that match `filter`, on this node or on all nodes.
@@ -202,19 +209,12 @@ impl Client {
         filter: &ConnectionFilter,
         all_nodes: bool,
     ) -> Result<NodeResponses<KillResult>, ClientError> {
-        let not_tidegate = |error: serde_json::Error| {
-            ClientError::NotTidegate(self.target.clone(), error.to_string())
-        };
-        let path = if all_nodes { "?nodes=all" } else { "" };
-        let path = format!("{}{path}", connections::KILL_PATH);
-        let body = serde_json::to_value(filter).map_err(not_tidegate)?;
-        let (status, response) = self.send(Method::POST, &path, Some(&body)).await?;
-        self.expect_status(StatusCode::OK, status, &response)?;
+        let query = if all_nodes { "?nodes=all" } else { "" };
+        let (text, _) = self.call_with::<KillConnections>(query, filter).await?;
         if all_nodes {
-            return serde_json::from_str(&response).map_err(not_tidegate);
+            return Ok(self.parse(text)?.1);
         }
-        let killed = serde_json::from_str(&response).map_err(not_tidegate)?;
-        let local = NodeResponse { node: String::new(), answer: killed };
+        let local = NodeResponse { node: String::new(), answer: self.parse(text)?.1 };
         Ok(NodeResponses { nodes: vec![local], missing: Vec::new() })
     }
 
@@ -226,21 +226,7 @@ impl Client {
         &self,
         request: &PurgeRequest,
     ) -> Result<(String, NodeResponses<PurgeResult>), ClientError> {
-        let not_tidegate = |error: serde_json::Error| {
-            ClientError::NotTidegate(self.target.clone(), error.to_string())
-        };
-        let body = serde_json::to_value(request).map_err(not_tidegate)?;
-        let (status, response) = self.send(Method::POST, purge::PATH, Some(&body)).await?;
-        match self.expect_status(StatusCode::OK, status, &response) {
-            Err(ClientError::Rejected(target, _)) if status == StatusCode::NOT_FOUND => {
-                let reason =
-                    "it runs an older version without a cache; select another node with --admin";
-                return Err(ClientError::Rejected(target, reason.to_owned()));
-            }
-            result => result?,
-        }
-        let parsed = serde_json::from_str(&response).map_err(not_tidegate)?;
-        Ok((response, parsed))
+        self.call_with::<PurgeCache>("", request).await
     }
 
     /// Shows or resets the usage of a rate limit key. Returns the response as JSON and parsed.
@@ -252,14 +238,16 @@ impl Client {
         request: &KeyRequest,
         action: KeyAction,
     ) -> Result<(String, KeyUsage), ClientError> {
-        let not_tidegate = |error: serde_json::Error| {
-            ClientError::NotTidegate(self.target.clone(), error.to_string())
-        };
-        let body = serde_json::to_value(request).map_err(not_tidegate)?;
-        let (status, response) = self.send(Method::POST, action.path(), Some(&body)).await?;
-        self.expect_status(StatusCode::OK, status, &response)?;
-        let parsed = serde_json::from_str(&response).map_err(not_tidegate)?;
-        Ok((response, parsed))
+        match action {
+            KeyAction::Show => self.call_with::<ShowLimitKey>("", request).await,
+            KeyAction::Reset => self.call_with::<ResetLimitKey>("", request).await,
+        }
+    }
+
+    fn parse<T: DeserializeOwned>(&self, text: String) -> Result<(String, T), ClientError> {
+        let parsed = serde_json::from_str(&text)
+            .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
+        Ok((text, parsed))
     }
 
     /// Converts a response with an unexpected status to an error, using the node's JSON error body.

@@ -1,18 +1,5 @@
 //! Cluster-wide operator commands and their request bodies.
 //!
-//! | path | body |
-//! | --- | --- |
-//! | `/api/v1/bans` | `{"client": "203.0.113.7", "for": "10m", "cut": true, "wide": false}` |
-//! | `/api/v1/bans/lift` | `{"client": "203.0.113.7"}` |
-//! | `/api/v1/backends/drain` | `{"backend": "10.0.0.7:8081", "rule": "web", "cut": true}` |
-//! | `/api/v1/backends/undrain` | `{"backend": "10.0.0.7:8081", "rule": "web"}` |
-//! | `/api/v1/backends/add` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 2}` |
-//! | `/api/v1/backends/remove` | `{"rule": "web", "backend": "10.0.0.9:8081"}` |
-//! | `/api/v1/backends/weight` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 3}` |
-//! | `/api/v1/members/forget` | `{"node": "lb3"}` |
-//! | `/api/v1/ips/move` | `{"address": "10.0.0.100", "node": "lb2"}` |
-//! | `/api/v1/certificates/renew` | `{"name": "example.com"}` |
-//!
 //! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
 //! group. Clients omit the field if it is unset, because older nodes reject it.
 //!
@@ -90,13 +77,6 @@ pub enum Command {
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
-    /// Move a floating IP to another node.
-    MoveIp {
-        /// The floating IP.
-        address: std::net::IpAddr,
-        /// The next holder's name.
-        node: String,
-    },
     /// Order an ACME certificate now.
     Renew {
         /// The name, in the form that the plan uses.
@@ -140,8 +120,6 @@ pub enum CommandKind {
     SetWeight,
     /// `POST /api/v1/members/forget`.
     Forget,
-    /// `POST /api/v1/ips/move`.
-    MoveIp,
     /// `POST /api/v1/certificates/renew`.
     Renew,
 }
@@ -155,6 +133,8 @@ pub enum CommandError {
     NotFound(String),
     /// The command conflicts with the current state.
     Conflict(String),
+    /// The node cannot produce a response.
+    Unavailable(String),
     /// `keep_last` is set, and these rules and routes would lose their last usable backend.
     LastUsableBackend(Vec<String>),
 }
@@ -165,6 +145,7 @@ impl CommandError {
         match self {
             CommandError::Invalid(text)
             | CommandError::NotFound(text)
+            | CommandError::Unavailable(text)
             | CommandError::Conflict(text) => text.into(),
             CommandError::LastUsableBackend(pools) => {
                 let hint = "omit `keep_last` to proceed anyway";
@@ -250,34 +231,11 @@ struct ForgetBody {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MoveIpBody {
-    address: std::net::IpAddr,
-    node: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct RenewBody {
     name: String,
 }
 
 impl CommandKind {
-    /// The request path for this kind of command.
-    pub fn path(self) -> &'static str {
-        match self {
-            CommandKind::Ban => "/api/v1/bans",
-            CommandKind::Unban => "/api/v1/bans/lift",
-            CommandKind::Drain => "/api/v1/backends/drain",
-            CommandKind::Undrain => "/api/v1/backends/undrain",
-            CommandKind::Add => "/api/v1/backends/add",
-            CommandKind::Remove => "/api/v1/backends/remove",
-            CommandKind::SetWeight => "/api/v1/backends/weight",
-            CommandKind::Forget => "/api/v1/members/forget",
-            CommandKind::MoveIp => "/api/v1/ips/move",
-            CommandKind::Renew => "/api/v1/certificates/renew",
-        }
-    }
-
     /// Parses the command in `body`.
     ///
     /// # Errors
@@ -304,10 +262,6 @@ impl CommandKind {
                 let DrainBody { backend, rule, route, keep_last, cut } = parse_body(body)?;
                 let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Drain { selector, keep_last, close_connections: cut })
-            }
-            CommandKind::MoveIp => {
-                let MoveIpBody { address, node } = parse_body(body)?;
-                Ok(Command::MoveIp { address, node })
             }
             CommandKind::Renew => {
                 let name = parse_body::<RenewBody>(body)?.name.to_ascii_lowercase();

@@ -16,10 +16,6 @@ use crate::base::{Endpoint, RuleName};
 pub use crate::internal::proxy::Connection;
 use crate::internal::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
 
-/// The path that lists connections.
-pub const PATH: &str = "/api/v1/connections";
-/// The path that closes connections.
-pub const KILL_PATH: &str = "/api/v1/connections/kill";
 /// The number of connections listed if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 50;
 
@@ -160,11 +156,11 @@ impl ConnectionQuery {
         Ok(ConnectionQuery { filter, sort: sort.unwrap_or_default(), limit })
     }
 
-    /// The request URI for this query.
-    pub fn uri(&self, all_nodes: bool) -> String {
+    /// The query string, starting with `?`.
+    pub fn encode(&self, all_nodes: bool) -> String {
         let ConnectionFilter { id, client, backend, rule } = &self.filter;
         let sort = serde_json::to_value(self.sort).unwrap_or_default();
-        let mut uri = format!("{PATH}?limit={}&sort={}", self.limit, sort.as_str().unwrap_or(""));
+        let mut uri = format!("?limit={}&sort={}", self.limit, sort.as_str().unwrap_or(""));
         for (name, value) in [("id", id), ("client", client), ("backend", backend), ("rule", rule)]
         {
             if let Some(value) = value {
@@ -210,8 +206,8 @@ mod tests {
             rule: Some("wéb & more=100%+1".into()),
         };
         let query = ConnectionQuery { filter, sort: ConnectionOrder::Newest, limit: 7 };
-        assert_eq!(parse_uri(&query.uri(true)).unwrap(), query);
-        let defaults = parse_uri(PATH).unwrap();
+        assert_eq!(parse_uri(&format!("/{}", query.encode(true))).unwrap(), query);
+        let defaults = parse_uri("/").unwrap();
         assert_eq!((defaults.limit, defaults.sort), (DEFAULT_LIMIT, ConnectionOrder::Bytes));
         assert_eq!(defaults.filter, ConnectionFilter::default());
     }
@@ -227,7 +223,7 @@ mod tests {
             ("limit=many", "`limit` must be"),
             ("limit=10001", "from 0 to 10000"),
         ] {
-            let error = parse_uri(&format!("{PATH}?{query}")).unwrap_err();
+            let error = parse_uri(&format!("/?{query}")).unwrap_err();
             assert!(error.message().contains(hint), "{query}: {error:?}");
         }
     }

@@ -1,11 +1,14 @@
 //! A fake node with fixed values, for the tests of this module.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::api_types::{
@@ -16,15 +19,12 @@ use super::api_types::{
 use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
-use super::explain_query::ExplainQuery;
-use super::key_usage::{KeyAction, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
 use super::node_api::{ApiFuture, NodeApi};
+use super::operations::{Handler, Handlers, Operation, OperationId, Reply, View};
 use super::overview::{Overview, SeriesByName};
 use super::purge::PurgeResult;
 use super::running_config::{ConfigQuery, RunningConfig};
-use super::shared_config::{ApplyReport, ChangeOptions, ConfigChange, ConfigHistory};
-use super::views::View;
 use crate::base::metrics::Sink;
 use crate::cache::Purge;
 use crate::net::tls::Certificate;
@@ -249,75 +249,81 @@ fn check_result(verdict: &str, since_s: f64) -> CheckResult {
     CheckResult { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
 }
 
-impl NodeApi for FakeNode {
-    fn status(&self) -> Status {
-        self.status.clone()
-    }
+impl Handlers for FakeNode {}
 
-    fn members(&self) -> Members {
-        self.members.clone()
+impl<O: Operation> Handler<O> for FakeNode {
+    fn handle(&self, request: O::Request) -> ApiFuture<'_, Reply<O>> {
+        let json = self.respond(O::ID, &request);
+        Box::pin(async { Ok(serde_json::from_str(&json?.to_string()).unwrap()) })
     }
+}
 
-    fn certificates(&self) -> super::api_types::Certificates {
-        super::api_types::Certificates::default()
-    }
-
-    fn rules(&self) -> Rules {
-        self.rules.clone()
-    }
-
-    fn backends(&self) -> Backends {
-        self.backends.clone()
-    }
-
-    fn limits(&self) -> Limits {
-        self.limits.clone()
-    }
-
-    fn floating_ips(&self) -> super::api_types::FloatingIps {
-        Default::default()
-    }
-
-    fn bans(&self) -> Bans {
-        self.bans.clone()
-    }
-
-    /// Returns one client whose name is the filter, so that tests can check the parsed query.
-    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
-        let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
-        let clients = LimitedClients { clients: vec![client], ..LimitedClients::default() };
-        Box::pin(async { clients })
-    }
-
-    fn explain_cache(
-        &self,
-        query: ExplainQuery,
-        all_nodes: bool,
-    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
-        Box::pin(async move { Ok(serde_json::value::to_raw_value(&(query, all_nodes)).unwrap()) })
-    }
-
-    fn config(&self, query: &ConfigQuery) -> Result<RunningConfig, String> {
-        match query.rule.as_deref() {
-            None | Some("web") => {
-                Ok(RunningConfig { yaml: format!("{query:?}"), ..RunningConfig::default() })
-            }
-            Some(_) => Err("there is no such rule".to_owned()),
+impl FakeNode {
+    /// Some responses echo the request, so that tests can check how it was parsed.
+    fn respond(&self, id: OperationId, request: &dyn Any) -> Result<Value, CommandError> {
+        if let Some(command) = request.downcast_ref::<Command>() {
+            self.command_error.clone().map_or(Ok(()), Err)?;
+            self.commands.lock().push(command.clone());
+            return Ok(json!({ "done": "done" }));
         }
+        Ok(match id {
+            OperationId::GetStatus => json!(self.status),
+            OperationId::GetMembers => json!(self.members),
+            OperationId::GetRules => json!(self.rules),
+            OperationId::GetBackends => json!(self.backends),
+            OperationId::GetLimits => json!(self.limits),
+            OperationId::GetBans => json!(self.bans),
+            OperationId::GetOverview => {
+                let read_only = request.downcast_ref::<Option<String>>().unwrap().clone();
+                json!(Overview { read_only, ..self.overview.clone() })
+            }
+            OperationId::GetEvents => {
+                let events = self.events(request.downcast_ref().unwrap()).now_or_never().unwrap();
+                json!(events.map_err(CommandError::Invalid)?)
+            }
+            OperationId::GetLimitedClients => {
+                let client = format!("{:?}", request.downcast_ref::<ClientFilter>().unwrap());
+                let clients = vec![LimitedClient { client, ..LimitedClient::default() }];
+                json!(LimitedClients { clients, ..LimitedClients::default() })
+            }
+            OperationId::GetConfig => {
+                let query: &ConfigQuery = request.downcast_ref().unwrap();
+                if query.rule.as_ref().is_some_and(|rule| rule != "web") {
+                    return Err(CommandError::NotFound("there is no such rule".to_owned()));
+                }
+                json!(RunningConfig { yaml: format!("{query:?}"), ..RunningConfig::default() })
+            }
+            OperationId::TestPeers => {
+                let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };
+                json!(PeerLinks { peers: vec![link], absent: Vec::new() })
+            }
+            OperationId::GetConnections | OperationId::KillConnections => {
+                let request: &(ConnectionOperation, bool) = request.downcast_ref().unwrap();
+                json!({ "asked": request.0, "everywhere": request.1 })
+            }
+            OperationId::PurgeCache => {
+                let removed = request.downcast_ref::<Vec<Purge>>().unwrap().len() as u64;
+                let answer = PurgeResult { removed, has_cache: true };
+                json!({ "nodes": [{ "node": "n1", "answer": answer }], "missing": [] })
+            }
+            OperationId::Reload => json!({ "reload": self.status.config.reloads + 1 }),
+            OperationId::Leave => {
+                self.leave_calls.fetch_add(1, Ordering::Relaxed);
+                json!({ "leaving": true })
+            }
+            _ => return Err(CommandError::Conflict(format!("the fake node lacks {id:?}"))),
+        })
     }
+}
 
+impl NodeApi for FakeNode {
     fn view_all_nodes(&self, view: View) -> ApiFuture<'_, NodeResponses<Box<RawValue>>> {
         Box::pin(async move {
-            let response = self.view(view).unwrap();
+            let response = view.read(self).await.unwrap();
             let missing = MissingNode { node: "n2".into(), why: "is asleep".into() };
             let nodes = vec![NodeResponse { node: "n1".into(), answer: response }];
             NodeResponses { nodes, missing: vec![missing] }
         })
-    }
-
-    fn probe_peers(&self) -> ApiFuture<'_, PeerLinks> {
-        let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };
-        Box::pin(std::future::ready(PeerLinks { peers: vec![link], absent: Vec::new() }))
     }
 
     /// Returns the sample events, then an empty batch for cursor "1". Rejects any other cursor.
@@ -345,78 +351,11 @@ impl NodeApi for FakeNode {
         self.certificate.clone()
     }
 
-    /// Echoes the arguments, so that tests can check how the request was parsed.
-    fn run_connection_operation(
-        &self,
-        operation: ConnectionOperation,
-        all_nodes: bool,
-    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
-        let response = serde_json::json!({ "asked": operation, "everywhere": all_nodes });
-        Box::pin(async move { Ok(serde_json::value::to_raw_value(&response).unwrap()) })
-    }
-
-    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>> {
-        let result = match &self.command_error {
-            Some(error) => Err(error.clone()),
-            None => {
-                self.commands.lock().push(command);
-                Ok("done".to_owned())
-            }
-        };
-        Box::pin(async { result })
-    }
-
-    fn key_usage(
-        &self,
-        _: KeyRequest,
-        _: KeyAction,
-    ) -> ApiFuture<'_, Result<KeyUsage, CommandError>> {
-        Box::pin(async { Ok(KeyUsage { limits: Vec::new(), missing: Vec::new() }) })
-    }
-
-    fn purge(
-        &self,
-        purges: Vec<Purge>,
-    ) -> ApiFuture<'_, Result<NodeResponses<PurgeResult>, CommandError>> {
-        let answer = PurgeResult { removed: purges.len() as u64, has_cache: true };
-        let nodes = vec![NodeResponse { node: "n1".to_owned(), answer }];
-        Box::pin(async { Ok(NodeResponses { nodes, missing: Vec::new() }) })
-    }
-
-    fn change_config(
-        &self,
-        _: ConfigChange,
-        _: ChangeOptions,
-    ) -> ApiFuture<'_, Result<ApplyReport, CommandError>> {
-        Box::pin(async { Err(CommandError::Conflict("shared configuration is disabled".into())) })
-    }
-
-    fn config_history(&self) -> Result<ConfigHistory, CommandError> {
-        Err(CommandError::Conflict("shared configuration is disabled".into()))
-    }
-
     fn collect_metrics(&self, out: &mut dyn Sink) {
         out.flag("tidegate_ready", "1 if the node is ready.", &[], self.check_ready().is_ok());
     }
 
     fn check_ready(&self) -> Result<(), Vec<String>> {
         if self.not_ready.is_empty() { Ok(()) } else { Err(self.not_ready.clone()) }
-    }
-
-    fn reload(&self) -> Result<u64, String> {
-        Ok(self.status.config.reloads + 1)
-    }
-
-    fn upgrade(
-        &self,
-        timeout: std::time::Duration,
-    ) -> ApiFuture<'_, Result<super::api_types::Upgraded, CommandError>> {
-        Box::pin(
-            async move { Err(CommandError::Conflict(format!("not ready within {timeout:?}"))) },
-        )
-    }
-
-    fn leave(&self) {
-        self.leave_calls.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::api_types::MissingNode;
 use super::commands::CommandError;
 
-/// The path that shows a key's usage.
-pub const SHOW_PATH: &str = "/api/v1/limits/show";
-/// The path that resets a key's usage.
-pub const RESET_PATH: &str = "/api/v1/limits/reset";
 /// Maximum length of a key in bytes.
 pub const MAX_KEY_BYTES: usize = 16 << 10;
 /// Maximum size of a request body. It leaves room for escapes in the key.
@@ -71,16 +67,6 @@ pub struct BucketUsage {
     pub remaining: u64,
     /// Seconds until the bucket is full or the window ends.
     pub reset_s: f64,
-}
-
-impl KeyAction {
-    /// The path of the action's endpoint.
-    pub fn path(self) -> &'static str {
-        match self {
-            KeyAction::Show => SHOW_PATH,
-            KeyAction::Reset => RESET_PATH,
-        }
-    }
 }
 
 impl KeyRequest {

@@ -21,10 +21,12 @@ pub mod limited_clients;
 mod manual;
 pub mod metrics;
 pub mod node_api;
+pub mod operations;
 pub mod overview;
 pub mod process;
 pub mod purge;
 mod query;
+mod response;
 pub mod routes;
 pub mod running_config;
 pub mod server;
@@ -32,7 +34,6 @@ pub mod session;
 pub mod shared_config;
 pub mod tables;
 pub mod upgrade;
-pub mod views;
 
 #[cfg(test)]
 mod fake;
@@ -40,5 +41,5 @@ mod fake;
 pub use client::{Client, ClientError, Target, TargetError};
 pub use guard::Guard;
 pub use node_api::NodeApi;
+pub use operations::View;
 pub use server::{ServerPlan, serve, serve_readiness};
-pub use views::View;

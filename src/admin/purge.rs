@@ -6,8 +6,6 @@ use super::commands::{CommandError, parse_body};
 use crate::cache::{Purge, PurgeError, UrlPattern};
 use crate::cluster::purges::MAX_PURGE_TEXT;
 
-/// The path of the route.
-pub const PATH: &str = "/api/v1/cache/purge";
 /// Maximum size of the request body.
 pub const MAX_BODY_BYTES: usize = 1 << 20;
 /// Maximum number of URLs or tags in one request.

@@ -1,8 +1,6 @@
 //! Maps a request to its response. Only commands have a body, which is read after the request
 //! headers have been authorized.
 
-mod cache_explain;
-mod response;
 mod route;
 mod shared_config;
 #[cfg(test)]
@@ -17,29 +15,25 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
-use self::response::{
-    EVENT_STREAM, HTML, command_error_response, error, event_stream_response, json,
-    rejection_response, respond, with_html_page,
-};
 use self::route::Route;
 use super::api_types::Events;
 use super::commands::CommandError;
 use super::connection_info::ConnectionInfo;
-use super::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use super::event_query::EventQuery;
 use super::event_stream;
 use super::guard::{Guard, Rejection};
-use super::key_usage::{self, KeyRequest};
-use super::limited_clients::ClientFilter;
-use super::node_api::{NODE_STOPPED, NodeApi};
-use super::overview::{self, Overview};
+use super::node_api::NodeApi;
+use super::operations::{Effect, Input, OperationId, View};
 use super::query::Query;
-use super::running_config::ConfigQuery;
+use super::response::{
+    EVENT_STREAM, HTML, command_error_response, error, event_stream_response, json,
+    rejection_response, respond, with_html_page,
+};
 use super::session::NewSession;
-use super::{assets, commands, metrics, purge, upgrade};
+use super::{assets, metrics, overview};
 use crate::base::time;
 
-pub use self::response::{Body, HttpResponse, body_timeout, body_too_large};
+pub use super::response::{Body, HttpResponse, body_timeout, body_too_large};
 
 /// An authorized request.
 #[derive(Clone, Debug)]
@@ -63,10 +57,7 @@ impl AuthorizedRequest {
     /// The maximum size of its body, or `None` if the body is not read.
     pub fn max_body_bytes(&self) -> Option<usize> {
         match self.route {
-            Route::Command(_) | Route::KillConnections => Some(commands::MAX_BODY_BYTES),
-            Route::Apply => Some(super::shared_config::MAX_BODY_BYTES),
-            Route::KeyUsage(_) => Some(key_usage::MAX_BODY_BYTES),
-            Route::Purge => Some(purge::MAX_BODY_BYTES),
+            Route::Operation(id) => id.spec().body.map(|_| id.spec().max_bytes),
             _ => None,
         }
     }
@@ -118,7 +109,7 @@ pub fn authorize(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allowed_methods()));
         return Err(Box::new(response));
     }
-    if matches!(route, Route::Apply | Route::Rollback) {
+    if route.effect() == Effect::Reconfigure {
         shared_config::authorize(conn, guard, uses_session)?;
     }
     if route.is_mutating() {
@@ -167,101 +158,32 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             response.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
             response
         }
-        Route::Overview => match overview::stream::next_overview(api.subscribe_overview()).await {
-            Some(overview) => {
-                let read_only = read_only.map(|rejection| rejection.message().to_owned());
-                json(StatusCode::OK, &Overview { read_only, ..Overview::clone(&overview) })
-            }
-            None => error(StatusCode::SERVICE_UNAVAILABLE, NODE_STOPPED),
-        },
         Route::Live => json(StatusCode::OK, &json!({ "alive": true })),
         Route::Ready => readyz_response(api),
         Route::Metrics => match metrics::render(api) {
             Ok(text) => respond(StatusCode::OK, metrics::CONTENT_TYPE, text),
             Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
         },
-        Route::View(view) => match query.all_nodes() {
-            Ok(true) => json(StatusCode::OK, &api.view_all_nodes(view).await),
-            Err(rejection) => command_error_response(&rejection),
-            Ok(false) => match api.view(view) {
-                Ok(view_json) => json(StatusCode::OK, &view_json),
-                Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
-            },
-        },
-        Route::Peers => json(StatusCode::OK, &api.probe_peers().await),
-        Route::Events => match query_events(&query, &headers, api).await {
-            Ok((_, events)) => json(StatusCode::OK, &events),
-            Err(reason) => error(StatusCode::BAD_REQUEST, &reason),
-        },
-        Route::Connections => {
-            let request = ConnectionQuery::parse(&query).map(ConnectionOperation::List);
-            connections_response(request, &query, api).await
-        }
-        Route::KillConnections => {
-            let request = ConnectionFilter::from_body(body).map(ConnectionOperation::Kill);
-            connections_response(request, &query, api).await
-        }
-        Route::Purge => match async { api.purge(purge::parse_purges(body)?).await }.await {
-            Ok(responses) => json(StatusCode::OK, &responses),
-            Err(rejection) => command_error_response(&rejection),
-        },
         // Only HEAD reaches this point; `stream` handles GET.
         Route::EventStream | Route::OverviewStream => respond(StatusCode::OK, EVENT_STREAM, ""),
-        Route::LimitedClients => match ClientFilter::parse(&query) {
-            Ok(filter) => json(StatusCode::OK, &api.limited_clients(filter).await),
-            Err(rejection) => command_error_response(&rejection),
-        },
-        Route::KeyUsage(action) => {
-            match async { api.key_usage(KeyRequest::from_body(body)?, action).await }.await {
-                Ok(usage) => json(StatusCode::OK, &usage),
-                Err(rejection) => command_error_response(&rejection),
-            }
-        }
-        Route::CacheExplain => cache_explain::respond(&query, api).await,
-        Route::Config => config_response(&query, api),
-        Route::Apply => shared_config::change(&query, Some(body), api).await,
-        Route::Rollback => shared_config::change(&query, None, api).await,
-        Route::ConfigHistory => shared_config::history(api),
-        Route::Reload => match api.reload() {
-            Ok(number) => json(StatusCode::ACCEPTED, &json!({ "reload": number })),
-            Err(reason) => error(StatusCode::CONFLICT, &reason),
-        },
-        Route::Upgrade => {
-            match async { api.upgrade(upgrade::timeout_from_query(&query)?).await }.await {
-                Ok(upgraded) => json(StatusCode::OK, &upgraded),
-                Err(rejection) => command_error_response(&rejection),
-            }
-        }
-        Route::Leave => {
-            api.leave();
-            json(StatusCode::ACCEPTED, &json!({ "leaving": true }))
-        }
-        Route::Command(kind) => {
-            let result = match kind.parse_command(body) {
-                Ok(command) => api.run_command(command).await,
-                Err(rejection) => Err(rejection),
-            };
-            match result {
-                Ok(message) => json(StatusCode::OK, &json!({ "done": message })),
-                Err(rejection) => command_error_response(&rejection),
-            }
+        Route::Operation(id) => {
+            let input = Input { query: &query, headers: &headers, body, read_only };
+            let result = run_operation(id, &input, api).await;
+            result.unwrap_or_else(|rejection| command_error_response(&rejection))
         }
     }
 }
 
-/// Lists or closes connections, on all nodes if `query` has `nodes=all`, and builds the response.
-async fn connections_response(
-    request: Result<ConnectionOperation, CommandError>,
-    query: &Query,
+async fn run_operation(
+    id: OperationId,
+    input: &Input<'_>,
     api: &dyn NodeApi,
-) -> HttpResponse {
-    let (request, all_nodes) = match (request, query.all_nodes()) {
-        (Ok(request), Ok(all_nodes)) => (request, all_nodes),
-        (Err(rejection), _) | (_, Err(rejection)) => return command_error_response(&rejection),
-    };
-    match api.run_connection_operation(request, all_nodes).await {
-        Ok(result) => json(StatusCode::OK, &result),
-        Err(rejection) => command_error_response(&rejection),
+) -> Result<HttpResponse, CommandError> {
+    match View::of(id) {
+        Some(view) if input.query.all_nodes()? => {
+            Ok(json(StatusCode::OK, &api.view_all_nodes(view).await))
+        }
+        _ => id.run(input, api).await,
     }
 }
 
@@ -326,18 +248,5 @@ fn readyz_response(api: &dyn NodeApi) -> HttpResponse {
             let body = json!({ "ready": false, "reasons": reasons });
             json(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
-    }
-}
-
-fn config_response(query: &Query, api: &dyn NodeApi) -> HttpResponse {
-    let request = match ConfigQuery::parse(query) {
-        Ok(request) => request,
-        Err(rejection) => return command_error_response(&rejection),
-    };
-    match (query.get("format"), api.config(&request)) {
-        (None | Some("json"), Ok(config)) => json(StatusCode::OK, &config),
-        (Some("yaml"), Ok(config)) => respond(StatusCode::OK, "application/yaml", config.yaml),
-        (Some(_), Ok(_)) => error(StatusCode::BAD_REQUEST, "`format` must be `json` or `yaml`"),
-        (_, Err(reason)) => error(StatusCode::NOT_FOUND, &reason),
     }
 }

@@ -10,12 +10,6 @@ use super::commands::CommandError;
 use super::query::Query;
 use crate::cluster::replication::message::MAX_PAYLOAD_BYTES;
 
-/// `POST` applies the bundle in the request body.
-pub const APPLY_PATH: &str = "/api/v1/config/apply";
-/// `POST` applies the bundle of an earlier revision.
-pub const ROLLBACK_PATH: &str = "/api/v1/config/rollback";
-/// `GET` lists the recent revisions.
-pub const HISTORY_PATH: &str = "/api/v1/config/history";
 /// Maximum size of a bundle.
 pub const MAX_BODY_BYTES: usize = MAX_PAYLOAD_BYTES;
 

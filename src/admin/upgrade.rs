@@ -7,8 +7,6 @@ use super::commands::CommandError;
 use super::query::Query;
 use crate::base::parse_duration;
 
-/// The path of the endpoint.
-pub const PATH: &str = "/api/v1/upgrade";
 /// The default time for the new process to load its configuration and check the backends.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest timeout. With the handover, it stays below the maximum age of an admin connection.

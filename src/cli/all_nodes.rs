@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use crate::admin::api_types::{Members, MissingNode, NodeResponses};
+use crate::admin::operations::GetMembers;
 use crate::admin::tables::Width;
 use clap::Args;
 use serde::Deserialize as _;
@@ -42,7 +43,7 @@ pub(super) fn print_scoped_view<T: DeserializeOwned>(
         ));
     }
     let mut views = NodeResponses::<T>::deserialize(&response).map_err(failed)?;
-    let (_, members) = block_on(client.get_json("/api/v1/members"))?.map_err(failed)?;
+    let members = block_on(client.call::<GetMembers>())?.map_err(failed)?;
     add_failed_members(&mut views, members);
     print(&match args.view.format {
         Format::Json => {

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::admin_api::{Format, ViewArgs, admin_client, print_view, with_query};
 use super::console::{CliError, block_on, failed, print, print_note};
-use crate::admin::shared_config::{APPLY_PATH, HISTORY_PATH, ROLLBACK_PATH};
+use crate::admin::operations::{ApplyConfig, GetConfigHistory, RollBackConfig};
 use crate::admin::tables;
 use crate::config::bundle::Bundle;
 use crate::config::display_name;
@@ -60,17 +60,17 @@ pub(super) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
         ));
     }
     let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;
-    change(APPLY_PATH, None, Some(&bundle), &args.options)
+    change(ApplyConfig::PATH, None, Some(&bundle), &args.options)
 }
 
 /// Runs `tidegate config rollback`.
 pub(super) fn rollback(args: &RollbackArgs) -> Result<(), CliError> {
-    change(ROLLBACK_PATH, args.revision, None, &args.options)
+    change(RollBackConfig::PATH, args.revision, None, &args.options)
 }
 
 /// Runs `tidegate config history`.
 pub(super) fn history(args: &ViewArgs) -> Result<(), CliError> {
-    print_view(args, HISTORY_PATH, tables::render_config_history)
+    print_view(args, GetConfigHistory::PATH, tables::render_config_history)
 }
 
 /// Sends a change, prints its report, and fails unless it succeeded.

@@ -2,6 +2,7 @@
 
 use crate::admin::api_types::Backends;
 use crate::admin::limited_clients::is_limit_of;
+use crate::admin::operations::GetBackends;
 use crate::admin::tables;
 use clap::Args;
 use serde_json::Value;
@@ -9,8 +10,6 @@ use serde_json::Value;
 use super::admin_api::{Format, ViewArgs, admin_client, print_view};
 use super::console::{CliError, block_on, failed, print, terminal_width};
 use super::names::NameValidator;
-
-const PATH: &str = "/api/v1/backends";
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendsArgs {
@@ -24,11 +23,12 @@ pub(super) struct BackendsArgs {
 /// Runs `tidegate backends`. With `--rule`, the node's response is filtered locally.
 pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
     let Some(rule) = &args.rule else {
-        return print_view(&args.view, PATH, tables::render_backends);
+        return print_view(&args.view, GetBackends::PATH, tables::render_backends);
     };
     let client = admin_client(&args.view.node)?;
     let matches_rule = |name: &str| is_limit_of(name, rule);
-    let (json, mut response) = block_on(client.get_json::<Backends>(PATH))?.map_err(failed)?;
+    let (json, mut response) =
+        block_on(client.get_json::<Backends>(GetBackends::PATH))?.map_err(failed)?;
     response.backends.retain(|backend| matches_rule(&backend.rule));
     if response.backends.is_empty() {
         block_on(NameValidator { client: &client, local: false }.check_rule(rule, true))??;

@@ -1,6 +1,7 @@
 //! `tidegate cache`: inspects the HTTP cache.
 
 use crate::admin::explain_query::ExplainQuery;
+use crate::admin::operations::ExplainCache;
 use crate::admin::tables;
 use clap::{Args, Subcommand};
 
@@ -39,7 +40,7 @@ pub(super) fn run(CacheCommand::Explain(args): CacheCommand) -> Result<(), CliEr
     parameters.extend(query.headers.iter().map(|header| ("header", Some(header.as_str()))));
     print_scoped_view(
         &args.scope,
-        &with_query("/api/v1/cache/explain", &parameters),
+        &with_query(ExplainCache::PATH, &parameters),
         tables::render_cache_explanation,
         tables::render_cache_explanation_all_nodes,
     )

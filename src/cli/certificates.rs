@@ -10,6 +10,7 @@ use super::admin_api::{NodeArgs, ViewArgs, print_view};
 use super::console::CliError;
 use super::overrides::run_command;
 use crate::admin::commands::CommandKind;
+use crate::admin::operations::GetCertificates;
 use crate::admin::tables;
 use crate::base::time;
 
@@ -38,7 +39,7 @@ enum CertificatesCommand {
 /// Runs `tidegate certificates`.
 pub(super) fn run(args: &CertificatesArgs) -> Result<(), CliError> {
     match &args.command {
-        None => print_view(&args.view, "/api/v1/certificates", |view, width| {
+        None => print_view(&args.view, GetCertificates::PATH, |view, width| {
             tables::render_certificates(view, time::unix_ms() as f64 / 1000.0, width)
         }),
         Some(CertificatesCommand::Export(args)) => export::run(args),

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 
 use crate::admin::api_types::{NodeResponse, NodeResponses};
 use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
+use crate::admin::operations::GetConnections;
 use crate::admin::{Client, tables};
 use crate::internal::proxy::ConnectionOrder;
 use clap::{Args, Subcommand, ValueEnum};
@@ -114,7 +115,7 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
     }
     let filter = args.selection.filter(None);
     let query = ConnectionQuery { filter, sort: args.sort.order(), limit: args.limit.into() };
-    let uri = query.uri(!args.selection.local);
+    let uri = format!("{}{}", GetConnections::PATH, query.encode(!args.selection.local));
     let selection = &args.selection;
     match selection.local {
         true => print_view_checked(
@@ -181,7 +182,8 @@ async fn count_if_all_match(
     all_nodes: bool,
 ) -> Result<Option<u64>, CliError> {
     let filter = filter.clone();
-    let uri = ConnectionQuery { filter, sort: ConnectionOrder::Bytes, limit: 0 }.uri(all_nodes);
+    let query = ConnectionQuery { filter, sort: ConnectionOrder::Bytes, limit: 0 };
+    let uri = format!("{}{}", GetConnections::PATH, query.encode(all_nodes));
     let nodes: Vec<Connections> = match all_nodes {
         false => vec![client.get_json(&uri).await.map_err(failed)?.1],
         true => {

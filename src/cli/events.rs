@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::admin::api_types::{Event, Events, MissingNode};
 use crate::admin::node_api::NODE_STOPPED;
+use crate::admin::operations::GetEvents;
 use crate::admin::{Client, ClientError};
 use crate::base::text::masked;
 use crate::net::reader_gone;
@@ -98,7 +99,7 @@ fn events_path(args: &EventArgs, cursor: &str) -> String {
     let kinds =
         if args.kind.is_empty() { String::new() } else { format!("&kind={}", args.kind.join(",")) };
     let wait = if cursor.starts_with("after") { LONG_POLL_TIMEOUT.as_secs() } else { 0 };
-    format!("/api/v1/events?{cursor}&wait={wait}s{kinds}")
+    format!("{}?{cursor}&wait={wait}s{kinds}", GetEvents::PATH)
 }
 
 /// Whether the error is expected while a node restarts.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use super::console::block_on;
 use crate::admin::Client;
 use crate::admin::api_types::{FloatingIpState, FloatingIps};
+use crate::admin::operations::GetFloatingIps;
 use crate::config::Plan;
 use crate::node::floating_ips::diagnosis::{Problem, inspect, privilege_problem};
 
@@ -71,5 +72,5 @@ fn query_running_node(plan: &Plan) -> Option<FloatingIps> {
         _ => return None,
     };
     let client = Client::new(format!("http://{host}").parse().ok()?, plan.admin.token.clone());
-    Some(block_on(client.get_json("/api/v1/ips")).ok()?.ok()?.1)
+    block_on(client.call::<GetFloatingIps>()).ok()?.ok()
 }

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
 
-use super::admin_api::{NodeArgs, ViewArgs, print_view};
-use super::console::CliError;
-use super::overrides::run_command;
-use crate::admin::commands::CommandKind;
+use super::admin_api::{NodeArgs, ViewArgs, admin_client, print_view};
+use super::console::{CliError, block_on, failed};
+use super::overrides::print_result;
+use crate::admin::operations::{GetFloatingIps, MoveFloatingIp, MoveIpRequest};
 use crate::admin::tables;
 
 #[derive(Args, Clone, Debug)]
@@ -37,9 +36,11 @@ enum IpsCommand {
 /// Runs `tidegate ips`.
 pub(super) fn ips(args: &IpsArgs) -> Result<(), CliError> {
     match &args.command {
-        None => print_view(&args.view, "/api/v1/ips", tables::render_floating_ips),
+        None => print_view(&args.view, GetFloatingIps::PATH, tables::render_floating_ips),
         Some(IpsCommand::Move { address, target, node }) => {
-            run_command(node, CommandKind::MoveIp, &json!({ "address": address, "node": target }))
+            let request = MoveIpRequest { address: *address, node: target.clone() };
+            let reply = block_on(admin_client(node)?.call_with::<MoveFloatingIp>("", &request))?;
+            print_result(&reply.map_err(failed)?.1.done)
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::admin::key_usage::{KeyAction, KeyRequest, MAX_KEY_BYTES};
 use crate::admin::limited_clients::LimitedClients;
+use crate::admin::operations::{GetLimitedClients, GetLimits};
 use crate::admin::tables;
 use clap::{Args, Subcommand};
 
@@ -73,7 +74,7 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
     if !args.clients {
         return all_nodes::print_scoped_view(
             &args.scope,
-            "/api/v1/limits",
+            GetLimits::PATH,
             tables::render_limits,
             tables::render_limits_all_nodes,
         );
@@ -86,7 +87,7 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
         ("limit", Some(&*top)),
         ("nodes", (!args.local).then_some("all")),
     ];
-    let path = with_query("/api/v1/limits/clients", &query);
+    let path = with_query(GetLimitedClients::PATH, &query);
     print_view_checked::<LimitedClients>(
         &args.scope.view,
         &path,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use crate::admin::Client;
 use crate::admin::api_types::{Backends, MissingNode, NodeResponses, Rules};
+use crate::admin::operations::{GetBackends, GetRules};
 use crate::config::nearest;
 use ipnet::IpNet;
 
@@ -41,7 +42,7 @@ impl NameValidator<'_> {
     /// # Errors
     /// Every node responded, and none has the rule.
     pub(super) async fn check_rule(&self, rule: &str, allow_routes: bool) -> Result<(), CliError> {
-        let (nodes, missing) = self.fetch_all::<Rules>("/api/v1/rules").await?;
+        let (nodes, missing) = self.fetch_all::<Rules>(GetRules::PATH).await?;
         let mut names = BTreeSet::new();
         for rule in nodes.into_iter().flat_map(|item| item.rules) {
             let named_routes =
@@ -67,7 +68,7 @@ impl NameValidator<'_> {
     /// Warns if no node has `backend`. This is not an error, because connections can stay open
     /// after their backend is removed.
     pub(super) async fn warn_unknown_backend(&self, backend: &str) -> Result<(), CliError> {
-        let (nodes, _) = self.fetch_all::<Backends>("/api/v1/backends").await?;
+        let (nodes, _) = self.fetch_all::<Backends>(GetBackends::PATH).await?;
         let backends = nodes.into_iter().flat_map(|item| item.backends);
         let names: BTreeSet<String> = backends.flat_map(|item| [item.name, item.address]).collect();
         if !names.contains(backend) && !names.is_empty() {

@@ -241,6 +241,6 @@ pub(super) fn run_command(
 
 /// Prints a command's result. Control characters are masked, because the text contains rule,
 /// node and backend names.
-fn print_result(message: &str) -> Result<(), CliError> {
+pub(super) fn print_result(message: &str) -> Result<(), CliError> {
     print(&format!("{}\n", masked_lines(message)))
 }

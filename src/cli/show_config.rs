@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::admin::operations::GetConfig;
 use crate::admin::running_config::RunningConfig;
 use crate::config;
 use crate::config::effective::{ShowOptions, show};
@@ -82,5 +83,5 @@ fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let changed = args.changed.then_some("true");
     let query = [("changed", changed), ("rule", args.rule.as_deref()), ("format", format)];
     let client = admin_client(&args.node)?;
-    print(&block_on(client.get_text(&with_query("/api/v1/config", &query)))?.map_err(failed)?)
+    print(&block_on(client.get_text(&with_query(GetConfig::PATH, &query)))?.map_err(failed)?)
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::admin::Client;
 use crate::admin::api_types::{Event, Events};
 use crate::admin::client::ClientError;
+use crate::admin::operations::{GetEvents, GetOverview};
 use crate::admin::overview::Overview;
 use crate::admin::tables::render_reload_result;
 use clap::Args;
@@ -165,7 +166,7 @@ fn watch_overview(client: &Client, sender: &Sender<Message>) {
 }
 
 async fn fetch_overview(client: &Client) -> Result<Overview, ClientError> {
-    client.get_json::<Overview>("/api/v1/overview").await.map(|(_, overview)| overview)
+    client.call::<GetOverview>().await
 }
 
 /// Fetches the last day's events, then follows new ones. The cursor stays valid if the node
@@ -174,7 +175,7 @@ fn watch_events(client: &Client, sender: &Sender<Message>) {
     let client = client.clone().with_timeout(LONG_POLL_TIMEOUT + POLL_GRACE);
     let mut cursor = "since=24h".to_owned();
     loop {
-        let path = format!("/api/v1/events?{cursor}");
+        let path = format!("{}?{cursor}", GetEvents::PATH);
         let Ok(Ok((_, events))) = block_on(client.get_json::<Events>(&path)) else {
             sleep(RETRY_DELAY);
             continue;

@@ -43,7 +43,6 @@ fn command_event(command: &Command) -> (EventKind, String) {
         Command::Unban { client } => (EventKind::ClientUnbanned, format_client(*client)),
         Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)),
         Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
-        Command::MoveIp { address, .. } => (EventKind::FloatingIpAcquired, address.to_string()),
         Command::Renew { name } => (EventKind::CertificatesRenewed, name.clone()),
         Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)),
         Command::Add { selector, .. }
@@ -69,10 +68,6 @@ impl Node {
                 self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
-            // The new holder reports the event.
-            Command::MoveIp { address, node } => {
-                return super::floating_ips::move_floating_ip(self, address, node).await;
-            }
             // The node that runs the order reports the event.
             Command::Renew { name } => return renew::renew_certificate(self, &name),
             Command::Unban { client } => self.plan_unban(client)?,

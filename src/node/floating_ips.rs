@@ -27,5 +27,4 @@ mod service;
 mod slot;
 mod warnings;
 
-pub(super) use self::api::move_floating_ip;
 pub(super) use self::service::{FloatingIpService, InheritedAddress};

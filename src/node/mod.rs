@@ -52,6 +52,7 @@ mod resolved_names;
 mod round_robin;
 mod run;
 mod running_config;
+mod serve;
 mod service_manager;
 mod services;
 mod shared_config;

@@ -9,14 +9,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
-use super::admin_view::{AdminView, acme_view, cache_stats, current_problems};
+use super::admin_view::{cache_stats, current_problems, limits_view, local_views, status_view};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
-use crate::admin::NodeApi;
 use crate::admin::api_types::NodeResponses;
 use crate::admin::overview::aggregate::{
-    LocalViews, MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys,
-    merge_time_series,
+    MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys, merge_time_series,
 };
 use crate::admin::overview::history::backends::BackendReport;
 use crate::admin::overview::history::{STEP_MS, SeriesKey, TrafficCounters, TrafficRates};
@@ -65,7 +63,7 @@ impl Node {
         for rule in &snapshot.rules {
             counters.extend(rule_counters(rule));
         }
-        let limits = AdminView(Arc::downgrade(self)).limits().limits;
+        let limits = limits_view(self).limits;
         let totals = limits.iter().map(|limit| TrafficCounters {
             count: limit.admitted,
             errors: limit.refused,
@@ -87,8 +85,7 @@ impl Node {
         with_series: bool,
         with_backends: bool,
     ) -> NodeReport {
-        let api = AdminView(Arc::downgrade(self));
-        let status = api.status();
+        let status = status_view(self);
         let snapshot = self.snapshot.current();
         let active = snapshot.rules.iter();
         let active = active.map(|rule| (rule.plan.name.to_string(), rule.stats.counts().active));
@@ -152,17 +149,7 @@ impl Node {
 
     /// Combines this node's admin API views with the nodes' reports into the cluster overview.
     fn compute_overview(self: &Arc<Self>, responses: &[ReportResponse]) -> Overview {
-        let api = AdminView(Arc::downgrade(self));
-        let views = LocalViews {
-            status: api.status(),
-            members: api.members(),
-            rules: api.rules(),
-            backends: api.backends(),
-            limits: api.limits(),
-            bans: api.bans(),
-            acme: acme_view(self),
-        };
-        build_overview(&views, responses, time::unix_ms())
+        build_overview(&local_views(self), responses, time::unix_ms())
     }
 
     /// Unregisters the publisher and returns true if there are no subscribers left.

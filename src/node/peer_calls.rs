@@ -15,10 +15,10 @@ use tokio::sync::mpsc::Receiver;
 use super::admin_view::AdminView;
 use super::instance::Node;
 use super::purges::confirm_purge;
+use crate::admin::View;
 use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::explain_query::ExplainQuery;
-use crate::admin::{NodeApi, View};
 use crate::base::{KeyHash, LimitId, time};
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
 use crate::cluster::purges::PurgeRange;
@@ -116,7 +116,7 @@ impl Node {
         match query {
             PeerQuery::View(view) => {
                 let api = AdminView(Arc::downgrade(self));
-                api.view(view).map_err(|error| error.to_string())
+                view.read(&api).await.map_err(|error| error.message().into_owned())
             }
             PeerQuery::Overview { points, backends } => {
                 to_json(&self.overview_report(points, backends))

@@ -10,6 +10,7 @@ use std::sync::Arc;
 pub(super) use self::confirm::confirm_purge;
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
+use super::serve::serve;
 use super::services::{Hook, Service, Startup, done};
 use crate::admin::api_types::{MissingNode, NodeResponses};
 use crate::admin::purge::PurgeResult;
@@ -32,8 +33,12 @@ impl Service for Arc<Purges> {
     }
 }
 
+serve! {
+    PurgeCache => |node, purges| Ok(purge(&node, purges).await);
+}
+
 /// Issues `purges`, and waits until every reachable node has applied them.
-pub(super) async fn purge(node: &Arc<Node>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
+async fn purge(node: &Arc<Node>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
     let range = node.services.purges.issue(time::now(), purges);
     let mut responses = node.query_all(&PeerQuery::Purged(range)).await;
     if let Some(cluster) = &node.cluster {

@@ -29,9 +29,7 @@ mod view;
 mod voters;
 mod voting;
 
-pub(super) use apply::change_shared_config;
 pub(super) use startup::{plan_without_revision, select_first_plan};
 pub(super) use state::SharedConfig;
 pub use state::SharedConfigError;
 pub(super) use state::{REVISION_MARKER, stored_revisions};
-pub(super) use view::config_history;

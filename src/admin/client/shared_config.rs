@@ -5,7 +5,8 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError};
-use crate::admin::shared_config::{APPLY_PATH, ApplyReport};
+use crate::admin::operations::ApplyConfig;
+use crate::admin::shared_config::ApplyReport;
 use crate::base::Host;
 
 /// Just below the age at which the admin listener closes a connection.
@@ -31,7 +32,7 @@ impl Client {
         }
         // An empty apply is a 400 if the client is authorized. Checking that first avoids an upload
         // that the node would cut short, which could hide its error response.
-        let (status, body) = self.send(Method::POST, APPLY_PATH, None).await?;
+        let (status, body) = self.send(Method::POST, ApplyConfig::PATH, None).await?;
         if status == StatusCode::NOT_FOUND {
             let reason = "it runs an older version without shared configuration";
             return Err(ClientError::Rejected(self.target.clone(), reason.to_owned()));

@@ -2,11 +2,9 @@
 
 use hyper::Method;
 
-use crate::admin::commands::CommandKind;
-use crate::admin::key_usage::{self, KeyAction};
 use crate::admin::node_api::ChangeKind;
-use crate::admin::views::View;
-use crate::admin::{assets, connections, manual, purge, shared_config, upgrade};
+use crate::admin::operations::{Effect, OperationId};
+use crate::admin::{assets, manual};
 
 /// An endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,52 +13,26 @@ pub(super) enum Route {
     Live,
     Ready,
     Metrics,
-    View(View),
-    Peers,
-    Events,
     EventStream,
-    Overview,
     OverviewStream,
     /// A static file: its content type and content.
     Asset(&'static str, &'static str),
     /// A page of the manual.
     Manual(manual::Page),
     Session,
-    LimitedClients,
-    KeyUsage(KeyAction),
-    CacheExplain,
-    Config,
-    Apply,
-    Rollback,
-    ConfigHistory,
-    Connections,
-    KillConnections,
-    Purge,
-    Reload,
-    Upgrade,
-    Leave,
-    Command(CommandKind),
+    Operation(OperationId),
 }
 
 impl Route {
     /// The endpoint at `path`. `method` only distinguishes adding a ban (POST) from listing bans,
     /// which share a path.
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
-        use CommandKind::{
-            Add, Ban, Drain, Forget, MoveIp, Remove, Renew, SetWeight, Unban, Undrain,
-        };
-        let is_post = method == Method::POST;
-        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget, MoveIp, Renew];
-        if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == path)
-            && (kind != Ban || is_post)
-        {
-            return Some(Route::Command(kind));
+        let is_other_method = |id: &OperationId| id.spec().method().is_safe() != method.is_safe();
+        if let Some(id) = operations_at(path).min_by_key(is_other_method) {
+            return Some(Route::Operation(id));
         }
         if let Some((content_type, text)) = assets::find(path) {
             return Some(Route::Asset(content_type, text));
-        }
-        if let Some(view) = View::from_path(path) {
-            return Some(Route::View(view));
         }
         if let Some(page) = manual::Page::find(path) {
             return Some(Route::Manual(page));
@@ -70,26 +42,9 @@ impl Route {
             "/livez" => Route::Live,
             "/readyz" => Route::Ready,
             "/metrics" => Route::Metrics,
-            "/api/v1/peers" => Route::Peers,
-            "/api/v1/events" => Route::Events,
             "/api/v1/events/stream" => Route::EventStream,
-            "/api/v1/overview" => Route::Overview,
             "/api/v1/overview/stream" => Route::OverviewStream,
             "/api/v1/session" => Route::Session,
-            "/api/v1/limits/clients" => Route::LimitedClients,
-            key_usage::SHOW_PATH => Route::KeyUsage(KeyAction::Show),
-            key_usage::RESET_PATH => Route::KeyUsage(KeyAction::Reset),
-            "/api/v1/cache/explain" => Route::CacheExplain,
-            "/api/v1/config" => Route::Config,
-            shared_config::APPLY_PATH => Route::Apply,
-            shared_config::ROLLBACK_PATH => Route::Rollback,
-            shared_config::HISTORY_PATH => Route::ConfigHistory,
-            connections::PATH => Route::Connections,
-            connections::KILL_PATH => Route::KillConnections,
-            purge::PATH => Route::Purge,
-            "/api/v1/reload" => Route::Reload,
-            upgrade::PATH => Route::Upgrade,
-            "/api/v1/leave" => Route::Leave,
             _ => return None,
         })
     }
@@ -100,33 +55,24 @@ impl Route {
         matches!(self, Route::Live | Route::Ready | Route::Asset(..))
     }
 
+    pub(super) fn effect(self) -> Effect {
+        match self {
+            Route::Operation(id) => id.spec().effect,
+            _ => Effect::Read,
+        }
+    }
+
     pub(super) fn is_mutating(self) -> bool {
-        matches!(
-            self,
-            Route::Reload
-                | Route::Upgrade
-                | Route::Leave
-                | Route::Command(_)
-                | Route::KillConnections
-                | Route::KeyUsage(KeyAction::Reset)
-                | Route::Purge
-                | Route::Apply
-                | Route::Rollback
-        )
+        !matches!(self.effect(), Effect::Read | Effect::Lookup)
     }
 
     /// The kind of change, for a route that must not overlap with the handover of an upgrade.
     pub(super) fn change_kind(self) -> Option<ChangeKind> {
-        match self {
-            Route::Upgrade => None,
-            Route::Apply | Route::Rollback => Some(ChangeKind::SharedConfig),
-            _ => self.is_mutating().then_some(ChangeKind::Command),
+        match self.effect() {
+            Effect::Read | Effect::Lookup | Effect::Replace => None,
+            Effect::Reconfigure => Some(ChangeKind::SharedConfig),
+            Effect::Change => Some(ChangeKind::Command),
         }
-    }
-
-    /// Showing a key changes nothing, but uses POST to keep the key out of the URL.
-    fn requires_post(self) -> bool {
-        self.is_mutating() || self == Route::KeyUsage(KeyAction::Show)
     }
 
     /// Whether it is served under any host name, as scrapers and probes require.
@@ -137,9 +83,9 @@ impl Route {
     /// The value of the `Allow` header.
     pub(super) fn allowed_methods(self) -> &'static str {
         match self {
-            Route::View(View::Bans) | Route::Command(CommandKind::Ban) => "GET, HEAD, POST",
+            Route::Operation(id) if operations_at(id.spec().path).count() > 1 => "GET, HEAD, POST",
             Route::Session => "POST, DELETE",
-            _ if self.requires_post() => "POST",
+            _ if self.effect() != Effect::Read => "POST",
             _ => "GET, HEAD",
         }
     }
@@ -147,10 +93,14 @@ impl Route {
     pub(super) fn accepts_method(self, method: &Method) -> bool {
         if self == Route::Session {
             method == Method::POST || method == Method::DELETE
-        } else if self.requires_post() {
+        } else if self.effect() != Effect::Read {
             method == Method::POST
         } else {
             method == Method::GET || method == Method::HEAD
         }
     }
+}
+
+fn operations_at(path: &str) -> impl Iterator<Item = OperationId> {
+    OperationId::ALL.iter().map(|(id, _)| *id).filter(move |id| id.spec().path == path)
 }

@@ -1,13 +1,10 @@
-//! The routes of shared configuration.
+//! The authorization of changes to the shared configuration.
 
 use hyper::StatusCode;
 
-use super::response::{HttpResponse, command_error_response, error, json};
 use crate::admin::connection_info::ConnectionInfo;
 use crate::admin::guard::Guard;
-use crate::admin::node_api::NodeApi;
-use crate::admin::query::Query;
-use crate::admin::shared_config::{ApplyOutcome, ConfigChange};
+use crate::admin::response::{HttpResponse, error};
 
 /// Applies the stricter rules for a change of the shared configuration, which affects every node and
 /// may carry private keys. The caller has already verified the token or the session, if a token is
@@ -28,30 +25,6 @@ pub(super) fn authorize(
         return Ok(());
     };
     Err(Box::new(error(StatusCode::FORBIDDEN, message)))
-}
-
-/// Applies `bundle`, or rolls back if there is none.
-pub(super) async fn change(
-    query: &Query,
-    bundle: Option<&[u8]>,
-    api: &dyn NodeApi,
-) -> HttpResponse {
-    let result = match ConfigChange::parse(query, bundle) {
-        Ok((change, options)) => api.change_config(change, options).await,
-        Err(rejection) => Err(rejection),
-    };
-    match result {
-        Ok(report) if report.outcome == ApplyOutcome::Failed => json(StatusCode::CONFLICT, &report),
-        Ok(report) => json(StatusCode::OK, &report),
-        Err(rejection) => command_error_response(&rejection),
-    }
-}
-
-pub(super) fn history(api: &dyn NodeApi) -> HttpResponse {
-    match api.config_history() {
-        Ok(history) => json(StatusCode::OK, &history),
-        Err(rejection) => command_error_response(&rejection),
-    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use super::super::api_types::{
 };
 use super::super::commands::Command;
 use super::super::fake::FakeNode;
-use super::super::limited_clients::LimitedClients;
+use super::super::limited_clients::{ClientFilter, LimitedClients};
+use super::super::running_config::ConfigQuery;
 use super::*;
 
 const LOOPBACK: ConnectionInfo = ConnectionInfo {

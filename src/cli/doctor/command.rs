@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use crate::admin::operations::{GetBackends, GetFloatingIps, GetMembers, GetStatus, TestPeers};
 use crate::admin::{Client, ClientError};
 use crate::cli::doctor::{self, Facts, NodeViews};
 use clap::Args;
@@ -46,10 +47,10 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
 /// Fetches the admin API views that the checks need.
 async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
     Ok(NodeViews {
-        status: client.get_json("/api/v1/status").await?.1,
-        members: client.get_json("/api/v1/members").await?.1,
-        backends: client.get_json("/api/v1/backends").await?.1,
-        peers: client.get_json("/api/v1/peers").await.ok().map(|(_, peers)| peers),
-        floating_ips: client.get_json("/api/v1/ips").await.map(|(_, ips)| ips).unwrap_or_default(),
+        status: client.call::<GetStatus>().await?,
+        members: client.call::<GetMembers>().await?,
+        backends: client.call::<GetBackends>().await?,
+        peers: client.call::<TestPeers>().await.ok(),
+        floating_ips: client.call::<GetFloatingIps>().await.unwrap_or_default(),
     })
 }

@@ -7,7 +7,7 @@ use crate::node::instance::Node;
 use crate::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
 
 /// Builds the response to `GET /api/v1/limits`.
-pub(super) fn view(node: &Node) -> api_types::Limits {
+pub(in crate::node) fn view(node: &Node) -> api_types::Limits {
     let snapshot = node.snapshot.current();
     let plan = node.plan();
     let limits = snapshot.rules.iter().flat_map(|rule| rule_limits(rule, &plan.rates));

@@ -22,7 +22,7 @@ const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file clus
      file to every node and set `cluster.keys_file`";
 
 /// Builds the response to `GET /api/v1/status`.
-pub(super) fn view(node: &Node) -> api_types::Status {
+pub(in crate::node) fn view(node: &Node) -> api_types::Status {
     let ready = node.check_ready();
     let members = super::members::view(node);
     let problems = super::problems::current_problems(node);

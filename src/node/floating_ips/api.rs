@@ -7,14 +7,23 @@ use std::time::Duration;
 use super::service::{FloatingIpService, wait_until};
 use crate::admin::api_types::{FloatingIp, FloatingIpState, FloatingIps};
 use crate::admin::commands::CommandError;
+use crate::admin::operations::Done;
 use crate::base::metrics::Sink;
 use crate::base::time;
 use crate::cluster::floating_ips::{Fitness, FloatingIpPlan, MoveError};
 use crate::node::instance::Node;
 use crate::node::peer_calls::{PeerQuery, parse_envelope};
+use crate::node::serve::serve;
 
 /// How long the holder waits for the target of a move. This is shorter than a peer call's timeout.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+serve! {
+    GetFloatingIps => |node, ()| Ok(node.services.floating_ips.view());
+    MoveFloatingIp => |node, request| {
+        Ok(Done { done: move_floating_ip(&node, request.address, request.node).await? })
+    };
+}
 
 impl FloatingIpService {
     /// Returns the addresses as this node sees them.
@@ -113,7 +122,7 @@ impl FloatingIpService {
 }
 
 /// Asks the holder of `address` to hand it over to the node named `target`.
-pub(in crate::node) async fn move_floating_ip(
+async fn move_floating_ip(
     node: &Node,
     address: IpAddr,
     target: String,

@@ -24,6 +24,7 @@ use crate::cluster::replication::{
 use crate::config::bundle::{Bundle, Extraction};
 use crate::internal::events::EventKind;
 use crate::node::instance::Node;
+use crate::node::serve::serve;
 
 /// The error for a node without `cluster.shared_config`.
 pub(super) fn not_enabled() -> CommandError {
@@ -32,11 +33,17 @@ pub(super) fn not_enabled() -> CommandError {
     CommandError::Conflict(message.to_owned())
 }
 
+serve! {
+    ApplyConfig, RollBackConfig => |node, (change, options)| {
+        change_shared_config(node, change, options).await
+    };
+}
+
 /// Runs a change on the whole cluster.
 ///
 /// # Errors
 /// The change was rejected before any peer saw it.
-pub(in crate::node) async fn change_shared_config(
+async fn change_shared_config(
     node: Arc<Node>,
     change: ConfigChange,
     options: ChangeOptions,

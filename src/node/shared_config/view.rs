@@ -10,6 +10,7 @@ use crate::base::metrics::Sink;
 use crate::base::time;
 use crate::cluster::replication::{History, Revision};
 use crate::node::instance::Node;
+use crate::node::serve::serve;
 
 impl SharedConfig {
     /// The `shared_config` section of the status.
@@ -75,11 +76,15 @@ impl SharedConfig {
     }
 }
 
+serve! {
+    GetConfigHistory => |node, ()| config_history(&node);
+}
+
 /// Builds the response to `GET /api/v1/config/history`.
 ///
 /// # Errors
 /// The node does not use shared configuration.
-pub(in crate::node) fn config_history(node: &Node) -> Result<ConfigHistory, CommandError> {
+fn config_history(node: &Node) -> Result<ConfigHistory, CommandError> {
     let shared = node.services.shared_config.as_ref().ok_or_else(not_enabled)?;
     let history = shared.replica.lock().history().cloned();
     let describe = |revision: &Revision| RevisionInfo {

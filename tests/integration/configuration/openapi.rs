@@ -4,23 +4,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use tidegate::admin::View;
+use tidegate::admin::operations::{Effect, OperationId};
 
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING_FILES: [&str; 10] = [
-    "shared_config.rs",
-    "routes/route.rs",
-    "views.rs",
-    "commands.rs",
-    "connections.rs",
-    "key_usage.rs",
-    "purge.rs",
-    "upgrade.rs",
-    "assets.rs",
-    "manual.rs",
-];
+const ROUTING_FILES: [&str; 4] = ["operations.rs", "routes/route.rs", "assets.rs", "manual.rs"];
 
 fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap()
@@ -60,4 +51,57 @@ fn admin_api_page_lists_every_openapi_operation() {
     let listed = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
     let listed = listed.filter(|code| code.contains(" /")).map(str::to_owned);
     assert_eq!(operations, listed.collect());
+}
+
+/// With `UPDATE_DOCS=1`, this adds the entries of new paths. Parameters, examples and further
+/// responses are then written by hand.
+#[test]
+fn openapi_entries_follow_the_declared_operations() {
+    let paths = Value::Object(openapi_paths());
+    for &(id, summary) in OperationId::ALL {
+        let (path, method) = (id.spec().path, id.spec().method().as_str().to_lowercase());
+        let derived = json!({ path: { method: derive_entry(id, summary) } });
+        let yaml = serde_yaml::to_string(&derived).unwrap().replace('\n', "\n  ");
+        if paths.get(path).is_none() && std::env::var_os("UPDATE_DOCS").is_some() {
+            let end = format!("\n  {}\n\ncomponents:", yaml.trim_end());
+            let text = read("docs/openapi.yaml").replacen("\ncomponents:", &end, 1);
+            fs::write(root().join("docs/openapi.yaml"), text).unwrap();
+        } else {
+            assert!(includes(&paths, &derived), "docs/openapi.yaml must include:\n  {yaml}");
+        }
+    }
+}
+
+fn derive_entry(id: OperationId, summary: &str) -> Value {
+    let link = |kind: &str, name: &str| json!({ "$ref": format!("#/components/{kind}/{name}") });
+    let content = |schema: Value| json!({ "application/json": { "schema": schema } });
+    let (spec, mut name) = (id.spec(), format!("{id:?}"));
+    name[..1].make_ascii_lowercase();
+    let mut entry = json!({ "operationId": name, "summary": summary.trim() });
+    let mut schema = link("schemas", spec.schema);
+    let mut errors = vec![("401", "Unauthorized"), ("403", "Forbidden")];
+    if View::of(id).is_some() {
+        entry["parameters"] = json!([link("parameters", "nodes")]);
+        schema = json!({ "oneOf": [schema, link("schemas", &format!("{}ByNode", spec.schema))] });
+        errors.push(("400", "BadRequest"));
+    }
+    if let Some(body) = spec.body {
+        let content = content(link("schemas", body));
+        entry["requestBody"] = json!({ "required": true, "content": content });
+        errors.extend([("400", "BadRequest"), ("408", "Timeout"), ("413", "TooLarge")]);
+    }
+    errors.extend((spec.effect == Effect::Change).then_some(("409", "Conflict")));
+    entry["responses"][spec.status.as_str()] =
+        json!({ "description": "Success.", "content": content(schema) });
+    for (status, name) in errors {
+        entry["responses"][status] = link("responses", name);
+    }
+    entry
+}
+
+/// The file may add keys and alternative schemas, and reword descriptions.
+fn includes(written: &Value, derived: &Value) -> bool {
+    let Some(fields) = derived.as_object() else { return written == derived };
+    written["oneOf"][0] == *derived
+        || fields.iter().all(|(key, value)| key == "description" || includes(&written[key], value))
 }

@@ -32,6 +32,7 @@ pub(super) fn command_error_response(rejection: &CommandError) -> HttpResponse {
         CommandError::Invalid(_) => StatusCode::BAD_REQUEST,
         CommandError::NotFound(_) => StatusCode::NOT_FOUND,
         CommandError::Conflict(_) => StatusCode::CONFLICT,
+        CommandError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         CommandError::LastUsableBackend(pools) => {
             let body = json!({ "error": rejection.message(), "last_of": pools });
             return json(StatusCode::CONFLICT, &body);

@@ -1,0 +1,48 @@
+//! The handlers of the admin operations that belong to no service.
+
+use super::{backends, bans, certificates, limits, members, rules, status};
+use crate::admin::commands::CommandError::{Conflict, Invalid, NotFound, Unavailable};
+use crate::admin::key_usage::KeyAction;
+use crate::admin::node_api::NODE_STOPPED;
+use crate::admin::operations::{Done, Leaving, ReloadStarted};
+use crate::admin::overview::Overview;
+use crate::admin::overview::stream::next_overview;
+use crate::node::instance::Node;
+use crate::node::serve::serve;
+
+serve! {
+    GetStatus => |node, ()| Ok(status::view(&node));
+    GetMembers => |node, ()| Ok(members::view(&node));
+    GetRules => |node, ()| Ok(rules::view(&node));
+    GetBackends => |node, ()| Ok(backends::view(&node));
+    GetLimits => |node, ()| Ok(limits::view(&node));
+    GetBans => |node, ()| Ok(bans::view(&node));
+    GetCertificates => |node, ()| Ok(certificates::view(&node));
+    TestPeers => |node, ()| Ok(node.probe_peers().await);
+    GetOverview => |node, read_only| {
+        let overviews = node.subscribe_overview();
+        drop(node);
+        let next = next_overview(overviews).await.ok_or(Unavailable(NODE_STOPPED.to_owned()))?;
+        Ok(Overview { read_only, ..Overview::clone(&next) })
+    };
+    GetEvents => |node, query| node.cluster_events(&query).await.map_err(Invalid);
+    GetLimitedClients => |node, filter| Ok(node.select_limited_clients(&filter).await);
+    ShowLimitKey => |node, request| node.key_usage(&request, KeyAction::Show).await;
+    ResetLimitKey => |node, request| node.key_usage(&request, KeyAction::Reset).await;
+    ExplainCache => |node, (query, all_nodes)| node.explain_cache(query, all_nodes).await;
+    GetConnections, KillConnections => |node, (operation, all_nodes)| match all_nodes {
+        false => node.run_connection_operation(&operation, usize::MAX).await,
+        true => node.run_connection_operation_on_all_nodes(operation).await,
+    };
+    GetConfig => |node, query| node.running_config(&query).map_err(NotFound);
+    Reload => |node, ()| Ok(ReloadStarted { reload: node.request_reload().map_err(Conflict)? });
+    Upgrade => |node, timeout| node.request_upgrade(timeout).await.map_err(Conflict);
+    Leave => |node, ()| {
+        node.leave_request.notify_one();
+        Ok(Leaving { leaving: true })
+    };
+    Ban, Unban, DrainBackend, UndrainBackend, AddBackend, RemoveBackend, SetBackendWeight,
+    ForgetNode, RenewCertificate => |node, command| {
+        Ok(Done { done: node.run_command(command).await? })
+    };
+}
