@@ -204,6 +204,14 @@ pub(super) fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<T, 
     }
 }
 
+/// Whether a peer runs a version without peer calls, or without the query.
+pub(super) fn is_unsupported(response: &PeerResponse) -> bool {
+    match &response.result {
+        Ok(body) => matches!(serde_json::from_slice(body), Ok(ResponseEnvelope::UnknownQuestion)),
+        Err(error) => matches!(error, CallError::Unsupported),
+    }
+}
+
 fn parse_payload<T: DeserializeOwned>(response: &RawValue) -> Result<T, String> {
     serde_json::from_str(response.get())
         .map_err(|error| format!("sent a response that this node cannot parse: {error}"))

@@ -9,8 +9,8 @@ use crate::base::Actor;
 use crate::cluster::replication::{
     Digest, Objection, PeerStatus, Request, Response, Revision, channel,
 };
-use crate::cluster::{CallError, MemberState, MemberView};
-use crate::node::peer_calls::{PeerQuery, parse_envelope};
+use crate::cluster::{MemberState, MemberView};
+use crate::node::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 /// Maximum number of nodes that are contacted concurrently.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 128;
@@ -105,13 +105,12 @@ impl Context<'_> {
         let responses = self.node.cluster.as_ref()?.call_peers(Some(&member.name), query).await;
         // Calls are addressed by name, so a duplicate name makes the response ambiguous.
         let [response] = &responses[..] else { return None };
-        let result = response.result.as_ref().map_err(ToString::to_string);
-        let reason = match result.and_then(|body| parse_envelope::<bool>(body)) {
-            Ok(false) => "does not have `cluster.shared_config: true`".to_owned(),
-            Err(error) if error == CallError::Unsupported.to_string() => {
-                format!("runs an older version ({}) without shared configuration", member.version)
-            }
-            Ok(true) | Err(_) => return None,
+        let reason = if is_unsupported(response) {
+            format!("runs an older version ({}) without shared configuration", member.version)
+        } else if parse_envelope::<bool>(response.result.as_ref().ok()?).ok()? {
+            return None;
+        } else {
+            "does not have `cluster.shared_config: true`".to_owned()
         };
         let objection = Objection::Unsupported(reason);
         self.shared.unsupported.lock().insert(actor(member), objection.clone());
