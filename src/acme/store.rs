@@ -8,7 +8,7 @@
 //! Each file is replaced atomically. Files have mode 0600 and directories 0700.
 
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -121,8 +121,7 @@ impl Store {
         DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
         let file = RecordFile { version: FORMAT_VERSION, record };
         let bytes = Zeroizing::new(serde_json::to_vec_pretty(&file)?);
-        whole_file::replace_by(&parent.join("write.new"), &path, &bytes, Access::PRIVATE)?;
-        File::open(parent)?.sync_all()
+        whole_file::replace_by(&parent.join("write.new"), &path, &bytes, Access::PRIVATE)
     }
 
     /// Deletes the expired certificates of names that are no longer managed. Accounts are kept. A

@@ -1,7 +1,6 @@
 //! `cluster.json`: the settings and the peers with which the state has been used.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -71,8 +70,7 @@ impl OwnerRecord {
         }
         let bytes = serde_json::to_vec_pretty(self)?;
         let (temp_file, file) = (dir.join(TEMP_FILE), dir.join(OWNER_FILE));
-        whole_file::replace_by(&temp_file, &file, &bytes, Access::PRIVATE)?;
-        File::open(dir)?.sync_all()
+        whole_file::replace_by(&temp_file, &file, &bytes, Access::PRIVATE)
     }
 
     /// The record for the same state under the settings of `fresh`. Changes accumulate until the

@@ -47,10 +47,11 @@ pub fn create(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(path)))
 }
 
-/// Atomically creates or replaces the file at `path`.
+/// Atomically and durably creates or replaces the file at `path`.
 ///
 /// # Errors
-/// The file cannot be written. The old file is left unchanged.
+/// The file cannot be written. The old file is left unchanged, unless only the final sync of the
+/// directory failed.
 pub fn replace(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(format!(".{}.new", std::process::id()));
@@ -69,7 +70,10 @@ pub fn replace_by(temp_path: &Path, path: &Path, bytes: &[u8], access: Access) -
         _ => {}
     }
     create(temp_path, bytes, access)?;
-    fs::rename(temp_path, path).inspect_err(|_| drop(fs::remove_file(temp_path)))
+    fs::rename(temp_path, path).inspect_err(|_| drop(fs::remove_file(temp_path)))?;
+    // The rename survives a power failure only once the directory has been written.
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! A payload is synced before the history that names it, and both are replaced atomically, so a
 //! crash leaves the old or the new revision. Files have mode 0600 and directories 0700.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -168,8 +168,7 @@ impl Store {
 pub(super) fn write_file(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-    whole_file::replace_by(temp_path, path, bytes, Access::PRIVATE)?;
-    File::open(parent)?.sync_all()
+    whole_file::replace_by(temp_path, path, bytes, Access::PRIVATE)
 }
 
 pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {

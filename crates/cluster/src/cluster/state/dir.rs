@@ -202,8 +202,7 @@ impl StateDir {
         // The directory may have disappeared, for example after a disk failure.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         let temp_path = self.path.join(TEMP_FILE);
-        whole_file::replace_by(&temp_path, &self.path.join(STATE_FILE), &bytes, Access::PRIVATE)?;
-        File::open(&self.path)?.sync_all()
+        whole_file::replace_by(&temp_path, &self.path.join(STATE_FILE), &bytes, Access::PRIVATE)
     }
 }
 

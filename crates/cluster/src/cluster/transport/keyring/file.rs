@@ -105,9 +105,7 @@ pub fn replace(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
     // Preserve the owner, because the node often runs as a different user than this command.
     let owner = fs::metadata(&path).map(|old| (old.uid(), old.gid())).map_err(write_error)?;
     let access = Access { owner: Some(owner), ..Access::PRIVATE };
-    let replaced = whole_file::replace(&path, keyring.to_text().as_bytes(), access)
-        .and_then(|()| File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all());
-    replaced.map_err(write_error)
+    whole_file::replace(&path, keyring.to_text().as_bytes(), access).map_err(write_error)
 }
 
 #[cfg(test)]
