@@ -3,7 +3,8 @@
 use super::layout::{KeyValueLines, short_digest};
 use super::reload::change_lines;
 use crate::admin::api_types::{
-    AcmeProblemKind, AcmeStatus, BackendOverride, DrainingProcess, Status, UnservedRule,
+    AcmeProblemKind, AcmeStatus, BackendOverride, DrainingProcess, ProblemKind, Status,
+    UnservedRule,
 };
 use crate::admin::humanize;
 
@@ -84,6 +85,9 @@ pub fn render_status(view: &Status) -> String {
     }
     if let Some(problem) = &view.full_limit_tables {
         lines.add("RATE LIMITS", &format!("more keys than `max_keys`: {problem}"));
+    }
+    for problem in view.problems.iter().filter(|problem| problem.kind == ProblemKind::Other) {
+        lines.add("PROBLEM", &problem.text);
     }
     if let Some(errors) = &view.certificates_fault {
         lines.add("files", "some failed to load, so their previous versions stay in use:");

@@ -2,6 +2,7 @@
 //! file.
 
 use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
+use crate::admin::api_types::ProblemKind;
 use crate::base::text::first_fault;
 
 /// Reports an invalid configuration file, or else a reload that the running node rejected.
@@ -40,7 +41,8 @@ pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     }
 }
 
-/// Reports a node that is not ready, and each rule without an available backend.
+/// Reports a node that is not ready, each rule without an available backend, and the node's
+/// problems that have no check of their own.
 pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let mut findings = Vec::new();
@@ -52,6 +54,17 @@ pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
             command: "tidegate status".to_owned(),
             ..Finding::default()
         });
+    }
+    for problem in &status.problems {
+        if matches!(problem.kind, ProblemKind::SharedConfig | ProblemKind::Other) {
+            findings.push(Finding {
+                measured: problem.text.clone(),
+                needed: "a node that reports no problem".to_owned(),
+                why: format!("see `{}` in the runbook", problem.help),
+                command: "tidegate status".to_owned(),
+                ..Finding::default()
+            });
+        }
     }
     for unserved in &status.unserved {
         findings.push(Finding {

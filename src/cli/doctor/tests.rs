@@ -517,6 +517,16 @@ fn host_and_file_are_checked_without_a_node() {
 }
 
 #[test]
+fn problem_of_an_unknown_kind_appears_in_doctor_and_status() {
+    let mut facts = healthy_facts();
+    let problem = r#"{"kind": "newer", "text": "cannot fetch keys", "help": "h", "since": 1.0}"#;
+    let status = &mut node_mut(&mut facts).status;
+    status.problems.push(serde_json::from_str(problem).unwrap());
+    assert!(crate::admin::tables::render_status(status).contains("cannot fetch keys"));
+    assert!(run_checks(&facts).to_text().contains("cannot fetch keys"));
+}
+
+#[test]
 fn acme_names_that_were_not_probed_are_reported_next_to_their_problems() {
     use crate::admin::certificates::tests::{describe, placeholder};
     let mut facts = healthy_facts();
