@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
@@ -14,7 +13,7 @@ use crate::harness::{
 };
 
 fn run_tidegate(arguments: &[&str]) -> Output {
-    try_run(Command::new(binary()).args(arguments), Duration::from_secs(10))
+    try_run(Command::new(binary()).args(arguments), node::DEFAULT_TIMEOUT)
         .unwrap_or_else(|| panic!("tidegate {arguments:?} timed out"))
 }
 
@@ -138,7 +137,7 @@ fn port_in_use_fails_startup_and_logs_the_address() {
     let config =
         format!("rules: [{{ name: web, listen: \"{web}\", backends: [\"127.0.0.1:1\"] }}]\n");
     let mut node = Node::launch(Host::local(), "n", &config);
-    let (status, _) = node.wait_exit(Duration::from_secs(10));
+    let (status, _) = node.wait_exit(node::DEFAULT_TIMEOUT);
     assert_eq!(status.code(), Some(1));
     assert!(node.log().contains(&web.to_string()), "{}", node.log());
 }

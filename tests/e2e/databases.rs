@@ -31,7 +31,9 @@ const NOBODY: u32 = 65_534;
 /// Starts a node with one rule for each named health check of `server`.
 fn start_node(server: SocketAddr, checks: &[(&str, &str)]) -> Node {
     let rule = |(name, check): &(&str, &str)| {
-        let check = format!("health_check: {{ interval: 50ms, {check} }}");
+        // A check that times out would appear in the server's log as an aborted connection.
+        let timeout = if check.contains("timeout:") { "" } else { "timeout: 10s, " };
+        let check = format!("health_check: {{ interval: 50ms, {timeout}{check} }}");
         rule_yaml(name, free_loopback_addr(), &[server], &[&check])
     };
     let rules: String = checks.iter().map(rule).collect();

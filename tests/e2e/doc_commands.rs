@@ -144,7 +144,7 @@ impl Drop for Site {
 
 /// Returns the configuration of the node at 10.0.0.`last_octet`. `etc` holds the gossip keys.
 fn node_config(name: &str, last_octet: u8, etc: &Path) -> String {
-    let check = "{ type: http, path: /healthz, interval: 500ms, timeout: 300ms, rise: 1 }";
+    let check = "{ type: http, path: /healthz, interval: 500ms, timeout: 5s, rise: 1 }";
     let backends = r#"["10.0.1.1:8081", "10.0.1.2:8081"]"#;
     format!(
         r#"rules:

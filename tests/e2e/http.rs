@@ -180,7 +180,7 @@ fn example_limit_is_cluster_wide_and_sets_retry_after() {
     let Some(_permit) = acquire_permit(&[CURL]) else { return };
     let site = Site::start();
     // Windows start on the minute, and all requests must fall into one window.
-    wait_until("at least 10 s remain in the window", Duration::from_secs(11), || {
+    wait_until("at least 10 s remain in the window", DEFAULT_TIMEOUT, || {
         (millis_into_minute() < 50_000).then_some(())
     });
 

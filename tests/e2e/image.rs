@@ -80,7 +80,7 @@ fn dockerfile_builds_small_healthy_non_root_image() {
     let detach_args =
         ["run", "--detach", "--read-only", "--name", CONTAINER, "--volume", &configs, IMAGE];
     docker(&[&detach_args[..], &["run", "--config", config]].concat(), 30);
-    wait_until("Docker reports the container healthy", Duration::from_secs(30), || {
+    wait_until("Docker reports the container healthy", Duration::from_secs(120), || {
         let state = docker(&["inspect", "--format", "{{.State.Health.Status}}", CONTAINER], 20);
         (state.trim() == "healthy").then_some(())
     });

@@ -105,7 +105,7 @@ impl Pods {
                 alive.map(|row| (row["name"].as_str().unwrap(), row["address"].as_str().unwrap()));
             alive.collect::<BTreeMap<_, _>>() == expected
         };
-        wait_until("all pods are one cluster", Duration::from_secs(20), || {
+        wait_until("all pods are one cluster", 3 * DEFAULT_TIMEOUT, || {
             PODS.iter().all(sees_all).then_some(())
         })
         .1

@@ -14,6 +14,7 @@ use testbed::{REQUIREMENTS, Testbed};
 
 use crate::harness::host::Host;
 use crate::harness::load::Load;
+use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{Requirement, acquire_permit, report, wait_until};
 
@@ -60,16 +61,15 @@ fn cluster_limit_caps_total_admissions_of_three_nodes() {
     );
 
     // The nodes' counters must match the clients' counts.
-    let (counts, _) =
-        wait_until("the nodes have counted all connections", Duration::from_secs(2), || {
-            let count = |key: &str| -> u64 {
-                let read_counter =
-                    |view: serde_json::Value| view["limits"][0][key].as_u64().unwrap_or(0);
-                cluster.nodes.iter().map(|node| read_counter(node.api_view("limits"))).sum()
-            };
-            let counts = (count("admitted"), count("refused"));
-            ((counts.0 + counts.1) as usize == records.len()).then_some(counts)
-        });
+    let (counts, _) = wait_until("the nodes have counted all connections", DEFAULT_TIMEOUT, || {
+        let count = |key: &str| -> u64 {
+            let read_counter =
+                |view: serde_json::Value| view["limits"][0][key].as_u64().unwrap_or(0);
+            cluster.nodes.iter().map(|node| read_counter(node.api_view("limits"))).sum()
+        };
+        let counts = (count("admitted"), count("refused"));
+        ((counts.0 + counts.1) as usize == records.len()).then_some(counts)
+    });
     assert_eq!(counts.0 as f64, admitted);
     assert_eq!(cluster.nodes[0].api_view("limits")["limits"][0]["scope"], "cluster");
 }

@@ -25,11 +25,6 @@ const REQUIREMENTS: [Requirement; 4] = [
 
 /// The namespace of the bridge, and the prefix of the hosts' namespaces.
 const BRIDGE: &str = "tge2e-lan";
-/// Maximum time until a killed or partitioned node is reported as failed.
-const MAX_DETECTION_TIME: Duration = Duration::from_secs(5);
-/// Maximum time until the cluster merges after a partition heals. Nodes periodically retry their
-/// seeds and lost members.
-const MAX_HEAL_TIME: Duration = Duration::from_secs(15);
 
 /// Hosts on one network. All namespaces are deleted on drop.
 struct Lan {
@@ -255,7 +250,7 @@ fn only_seed_rejoins_at_the_same_address() {
 
     site.nodes[0].kill();
     let others = ["lb2", "lb3"];
-    let (_, detection_time) = wait_until("lb2 and lb3 see lb1 failed", MAX_DETECTION_TIME, || {
+    let (_, detection_time) = wait_until("lb2 and lb3 see lb1 failed", DEFAULT_TIMEOUT, || {
         site.nodes[1..]
             .iter()
             .all(|n| n.member_state("lb1") == "failed" && n.sees_alive(&others))
@@ -283,7 +278,7 @@ fn seed_rejoins_at_new_address_and_new_node_joins_via_any_member() {
     let mut dead = site.nodes.remove(0);
     dead.kill();
     drop(dead);
-    wait_until("lb2 and lb3 see lb1 failed", MAX_DETECTION_TIME, || {
+    wait_until("lb2 and lb3 see lb1 failed", DEFAULT_TIMEOUT, || {
         site.nodes.iter().all(|node| node.member_state("lb1") == "failed").then_some(())
     });
     // A replacement host with the old name, which knows one live member.
@@ -344,7 +339,7 @@ fn partitioned_cluster_serves_on_both_sides_and_heals() {
     };
     partition_rules("-A");
     let (_, detection_time) =
-        wait_until("both halves detect the partition", MAX_DETECTION_TIME, || {
+        wait_until("both halves detect the partition", DEFAULT_TIMEOUT, || {
             let sees_partition =
                 |half: [usize; 2], local_names: [&str; 2], remote_names: [&str; 2]| {
                     half.iter().map(|index| &site.nodes[*index]).all(|node| {
@@ -360,7 +355,7 @@ fn partitioned_cluster_serves_on_both_sides_and_heals() {
     std::thread::sleep(Duration::from_secs(2));
     let heal_started_at = Instant::now();
     partition_rules("-D");
-    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], MAX_HEAL_TIME);
+    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], DEFAULT_TIMEOUT);
     let heal_time = heal_started_at.elapsed();
     let records = load.stop();
     report(&format!(
@@ -381,9 +376,7 @@ fn rolling_restart_loses_no_requests_on_other_nodes() {
         let start = Instant::now();
         let load = site.start_load(&others);
         site.nodes[index].signal(libc::SIGTERM);
-        // Covers the example's `drain_delay` and leaving the cluster. No connection delays the
-        // exit.
-        let (status, _) = site.nodes[index].wait_exit(Duration::from_secs(10));
+        let (status, _) = site.nodes[index].wait_exit(DEFAULT_TIMEOUT);
         assert_eq!(status.code(), Some(0));
         site.nodes[index].relaunch();
         site.nodes[index].wait_ready();

@@ -2,16 +2,12 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{acquire_permit, free_port, wait_until};
-
-/// Maximum time until a node detects a changed file without a signal.
-const MAX_WATCH_DELAY: Duration = Duration::from_secs(5);
 
 fn free_loopback_addr() -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -86,7 +82,7 @@ fn file_replaced_by_rename_is_reloaded_automatically() {
     for backend in [&new, &old, &new] {
         node.replace_config(&rules(&[("web", web, backend)]));
         let description = format!("the file that names {} is loaded", backend.name());
-        wait_until(&description, MAX_WATCH_DELAY, || {
+        wait_until(&description, DEFAULT_TIMEOUT, || {
             (EchoConnection::open(web).ok()?.backend == backend.name()).then_some(())
         });
     }

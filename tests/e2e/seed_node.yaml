@@ -7,7 +7,7 @@ rules:
   - name: web
     listen: "0.0.0.0:80"
     backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
-    health_check: { type: http, path: /healthz, interval: 1s, timeout: 500ms, rise: 2, fall: 2 }
+    health_check: { type: http, path: /healthz, interval: 1s, timeout: 5s, rise: 2, fall: 2 }
     rate_limit: { connections_per_second: 1000, burst: 2000 }     # per client address, across all nodes
 
 cluster:

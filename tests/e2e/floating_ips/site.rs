@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::host::Host;
-use crate::harness::node::Node;
+use crate::harness::node::{Node, http_get_within};
 use crate::harness::{binary, run, try_run, wait_until_with_message};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -158,7 +158,9 @@ floating_ips: [{floating_ips}]
     /// Returns the name of the node that responds to the client at `address`.
     pub(crate) fn request(&self, address: &str) -> Option<String> {
         let target = (address.parse::<IpAddr>().unwrap(), 80).into();
-        Some(self.client.host.run_inside(|| crate::harness::node::http_get(target, "/"))?.1)
+        // Callers poll, and a request to a frozen or unplugged holder gets no response.
+        let get = || http_get_within(Duration::from_secs(2), target, "/");
+        Some(self.client.host.run_inside(get)?.1)
     }
 
     #[track_caller]

@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::host::Host;
+use super::node::DEFAULT_TIMEOUT;
 use super::{binary, free_port, load, wait_until};
 
 /// A running backend, killed on drop.
@@ -67,7 +68,7 @@ impl Backend {
     fn wait_listening(&self) {
         let description = format!("backend {} accepts on {}", self.name, self.listen);
         self.host.run_inside(|| {
-            wait_until(&description, Duration::from_secs(10), || {
+            wait_until(&description, DEFAULT_TIMEOUT, || {
                 std::net::TcpStream::connect_timeout(&self.listen, Duration::from_secs(1)).ok()
             })
         });

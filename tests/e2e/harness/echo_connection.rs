@@ -2,7 +2,8 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+
+use super::node::IO_TIMEOUT;
 
 /// A connection that a test keeps open to check that it survives an event.
 pub(crate) struct EchoConnection {
@@ -14,9 +15,9 @@ pub(crate) struct EchoConnection {
 impl EchoConnection {
     /// Connects and reads the backend's greeting.
     pub(crate) fn open(address: SocketAddr) -> Result<EchoConnection, String> {
-        let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))
+        let stream = TcpStream::connect_timeout(&address, IO_TIMEOUT)
             .map_err(|error| format!("connect {address}: {error}"))?;
-        stream.set_read_timeout(Some(Duration::from_secs(2))).map_err(|error| error.to_string())?;
+        stream.set_read_timeout(Some(IO_TIMEOUT)).map_err(|error| error.to_string())?;
         let mut connection =
             EchoConnection { stream: BufReader::new(stream), backend: String::new() };
         let greeting = connection.read_line()?;

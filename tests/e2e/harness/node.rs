@@ -19,6 +19,10 @@ use super::{binary, cpu_time, free_port, signal, wait_until};
 /// The default timeout, for node startup and for any wait without a specific bound.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The timeout of one connect or read. It outlasts a stall on a busy host, but ends before a node's
+/// 10 s header timeout could unblock the request by closing other connections.
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// A running node, killed on drop. The end of its log is printed if the test fails.
 pub(crate) struct Node {
     child: Child,
@@ -251,8 +255,15 @@ pub(crate) fn parse_members(view: &Value) -> BTreeMap<String, String> {
 
 /// Sends an HTTP GET request and returns the status and body.
 pub(crate) fn http_get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
-    // A frozen node accepts connections but never responds.
-    let timeout = Duration::from_secs(2);
+    http_get_within(IO_TIMEOUT, address, path)
+}
+
+/// Like [`http_get`], with another timeout for the connect and for each read.
+pub(crate) fn http_get_within(
+    timeout: Duration,
+    address: SocketAddr,
+    path: &str,
+) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;

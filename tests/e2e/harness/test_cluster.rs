@@ -66,7 +66,7 @@ impl TestCluster {
                  \x20 - name: web\n\
                  \x20   listen: \"{}\"\n\
                  \x20   backends: [{servers}]\n\
-                 \x20   health_check: {{ type: http, path: /healthz, interval: 500ms, timeout: 300ms, rise: 1, fall: 2 }}\n\
+                 \x20   health_check: {{ type: http, path: /healthz, interval: 500ms, timeout: 5s, rise: 1, fall: 2 }}\n\
                  {extra_settings}\
                  cluster:\n\
                  \x20 enabled: true\n\

@@ -63,7 +63,8 @@ fn curl(body: &Path, format: &str, arguments: &[&str]) -> String {
 }
 
 /// Retries must have no visible effect when nothing fails.
-const RETRIES: &str = "retries: { on: [connect, refused, 5xx], per_try_timeout: 1s, methods: all }";
+const RETRIES: &str =
+    "retries: { on: [connect, refused, 5xx], per_try_timeout: 10s, methods: all }";
 
 /// Checks downloads, conditional and range requests, and uploads through the rule at `web`.
 fn check_transfers(case: &str, web: SocketAddr, site: &Site, lines: &[u8], upload_file: &str) {

@@ -100,6 +100,8 @@ fn retry_budget_caps_extra_load_when_all_backends_fail() {
     let url = format!("http://{web}/");
     let seconds = load_duration().as_secs().min(12);
     let mut wrk = Command::new("wrk");
+    // By default, wrk reports a response that takes 2 s as an error.
+    wrk.args(["--timeout", "20s"]);
     wrk.args(["--threads", "1", "--connections", "8", "--duration", &format!("{seconds}s"), &url]);
     let output = run(&mut wrk, Duration::from_secs(seconds + 20));
     let first_number =

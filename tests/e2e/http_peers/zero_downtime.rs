@@ -53,6 +53,8 @@ fn reloads_under_load_drop_no_requests_or_connections() {
     let (start, load) = (Instant::now(), KeepAliveLoad::start(&[web], 8, Duration::ZERO));
     let wrk_thread = thread::spawn(move || {
         let mut wrk = Command::new("wrk");
+        // By default, wrk reports a response that takes 2 s as an error.
+        wrk.args(["--timeout", "20s"]);
         wrk.args(["--threads", "1", "--connections", "16", "--duration", &format!("{seconds}s")]);
         run(wrk.arg(url), Duration::from_secs(seconds + 20))
     });

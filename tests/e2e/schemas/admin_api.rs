@@ -259,7 +259,7 @@ rules:
     api.post("members/forget", &json!({ "node": "lb2" }), 200);
     api.post("upgrade?timeout=1h", &Value::Null, 400);
     let _held = TcpStream::connect(cached).unwrap();
-    api.post("upgrade?timeout=9s", &Value::Null, 200);
+    api.post("upgrade?timeout=25s", &Value::Null, 200);
     assert!(api.get("/api/v1/status")["old_processes"][0].is_object());
     api.post("leave", &Value::Null, 202);
 

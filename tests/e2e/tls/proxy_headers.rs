@@ -162,10 +162,10 @@ fn uses_client_address_from_trusted_proxy_header() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let certs = Certs::generate();
     let server = start_nginx(&certs, false);
-    // Each client is limited to two connections per hour.
+    // Each client is limited to two connections per day.
     let settings = [
         "proxy_protocol: { accept: true, send: v2 }",
-        "rate_limit: { type: fixed_window, limit: 2, window: 1h }",
+        "rate_limit: { type: fixed_window, limit: 2, window: 1d }",
     ];
     let fronts: [(&str, &dyn Fn(SocketAddr) -> Server); 4] = [
         ("haproxy, version 1", &|web| start_haproxy_in_front(web, "", "send-proxy")),
