@@ -17,7 +17,7 @@ use crate::harness::host::Host;
 use crate::harness::namespace::Namespace;
 use crate::harness::node::Node;
 use crate::harness::server::{Server, path_string, temp_dir};
-use crate::harness::{binary, run, wait_until, wait_until_with_message};
+use crate::harness::{binary, paced, run, wait_until, wait_until_with_message};
 
 pub(crate) const GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 254));
 /// The limit for every wait, which allows for a heavily loaded host.
@@ -35,15 +35,8 @@ pub(crate) fn rules(tls: &str, others: &str) -> String {
 }
 
 #[track_caller]
-pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    // Many tests poll at the same time, and each poll costs a node some CPU time.
-    let slow_poll = || {
-        poll().or_else(|| {
-            std::thread::sleep(Duration::from_millis(40));
-            None
-        })
-    };
-    wait_until(description, TIMEOUT, slow_poll).0
+pub(crate) fn wait_for<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
+    wait_until(description, TIMEOUT, paced(poll)).0
 }
 
 #[track_caller]

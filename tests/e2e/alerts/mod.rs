@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
-use crate::harness::{Requirement, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, paced, wait_until};
 
 const PROMTOOL: Requirement = Requirement::Tool("promtool", "prometheus");
 const CURL: Requirement = Requirement::Tool("curl", "curl");
@@ -108,12 +108,6 @@ fn start_node(name: &str, config: &str) -> Node {
 #[track_caller]
 fn wait_for_metric(node: &Node, metric: &str, labels: &[&str], predicate: impl Fn(f64) -> bool) {
     let description = format!("{metric}{labels:?} of {} reaches the expected value", node.name);
-    wait_until(&description, 3 * DEFAULT_TIMEOUT, || {
-        // Rendering the metrics is too expensive for a tight loop over several seconds.
-        let value = node.metric(metric, labels).filter(|value| predicate(*value));
-        value.or_else(|| {
-            std::thread::sleep(std::time::Duration::from_millis(40));
-            None
-        })
-    });
+    let poll = || node.metric(metric, labels).filter(|value| predicate(*value));
+    wait_until(&description, 3 * DEFAULT_TIMEOUT, paced(poll));
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::host::Host;
 use crate::harness::node::{Node, http_get_within};
-use crate::harness::{binary, run, try_run, wait_until_with_message};
+use crate::harness::{binary, paced, run, try_run, wait_until_with_message};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const V4: &str = "10.0.0.100";
@@ -152,7 +152,7 @@ floating_ips: [{floating_ips}]
             (accepts(holder) && is_served()).then_some(holder)
         };
         let message = || format!("{address} has the expected holder: {:?}", self.holders(address));
-        wait_until_with_message(TIMEOUT, poll, message).0
+        wait_until_with_message(TIMEOUT, paced(poll), message).0
     }
 
     /// Returns the name of the node that responds to the client at `address`.
@@ -167,7 +167,7 @@ floating_ips: [{floating_ips}]
     pub(crate) fn wait(&self, description: &str, condition: impl Fn() -> bool) {
         let views = || self.nodes.iter().map(|node| format!("\n{}", node.api_view("ips")));
         let message = || description.to_owned() + &views().collect::<String>();
-        wait_until_with_message(TIMEOUT, || condition().then_some(()), message);
+        wait_until_with_message(TIMEOUT, paced(|| condition().then_some(())), message);
     }
 
     /// Runs a `tidegate` command against a node. Returns whether it succeeded, and its output.

@@ -182,6 +182,17 @@ pub(crate) fn wait_until_with_message<T>(
     (value, start.elapsed())
 }
 
+/// Adds a pause after each unsuccessful call of `poll`. A tight loop around an expensive poll, such
+/// as one that starts a process, would starve the other tests of CPU.
+pub(crate) fn paced<T>(mut poll: impl FnMut() -> Option<T>) -> impl FnMut() -> Option<T> {
+    move || {
+        poll().or_else(|| {
+            thread::sleep(Duration::from_millis(40));
+            None
+        })
+    }
+}
+
 /// Runs a tool to completion.
 ///
 /// # Panics

@@ -16,7 +16,7 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::namespace::Namespace;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, binary, load, signal, try_run, wait_until_with_message};
+use crate::harness::{Requirement, binary, load, paced, signal, try_run, wait_until_with_message};
 
 pub(super) const REQUIREMENTS: [Requirement; 2] =
     [Requirement::Root, Requirement::Tool("ip", "iproute2")];
@@ -143,14 +143,14 @@ impl Member {
     #[track_caller]
     pub(super) fn wait_for(&self, condition: impl Fn(&Value) -> bool) -> Value {
         let poll = || Some(self.status()).filter(&condition);
-        wait_until_with_message(TIMEOUT, poll, || format!("{:#}", self.status())).0
+        wait_until_with_message(TIMEOUT, paced(poll), || format!("{:#}", self.status())).0
     }
 
     /// Waits until the output of a command contains `expected`.
     #[track_caller]
     pub(super) fn wait_for_output(&self, arguments: &str, expected: &str) {
         let poll = || self.run(arguments).text.contains(expected).then_some(());
-        wait_until_with_message(TIMEOUT, poll, || {
+        wait_until_with_message(TIMEOUT, paced(poll), || {
             format!("{expected}: {}", self.run(arguments).text)
         });
     }

@@ -13,7 +13,7 @@ use super::scenario;
 use super::site::{Site, TIMEOUT, ip};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::{Requirement, repo_root, run, wait_until_with_message};
+use crate::harness::{Requirement, paced, repo_root, run, wait_until_with_message};
 use crate::pages::fenced_blocks;
 
 const TOOLS: [Requirement; 3] = [
@@ -155,5 +155,5 @@ fn wait_for_json(node: &Machine, name: &str, condition: impl Fn(&Value) -> bool)
 fn wait_for_output(machine: &Machine, command: &str, condition: impl Fn(&str) -> bool) {
     let poll = || machine.try_shell(command).ok().filter(|output| condition(output));
     let message = || format!("{}: {command}\n{:?}", machine.name, machine.try_shell(command));
-    wait_until_with_message(TIMEOUT, poll, message);
+    wait_until_with_message(TIMEOUT, paced(poll), message);
 }
