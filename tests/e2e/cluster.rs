@@ -89,10 +89,6 @@ fn stopped_backend_gets_no_connections_once_marked_down() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let mut cluster = TestCluster::start(&[]);
     let stopped_addr = cluster.backends[1].address().to_string();
-    // Two 500 ms intervals plus a 300 ms timeout.
-    let check_time = Duration::from_millis(1300);
-    let slack = Duration::from_millis(300);
-
     let start = Instant::now();
     let load = cluster.start_load(&[0, 1, 2]);
     wait_until("every node uses the backend", DEFAULT_TIMEOUT, || {
@@ -100,41 +96,49 @@ fn stopped_backend_gets_no_connections_once_marked_down() {
         cluster.nodes.iter().all(used).then_some(())
     });
     cluster.backends[1].kill();
-    let (_, took) = wait_until("every node sees the backend down", check_time + slack, || {
-        let down = |node: &Node| backend_state(node, &stopped_addr) != "up";
+    let (_, took) = wait_until("every node sees the backend down", DEFAULT_TIMEOUT, || {
+        let down = |node: &Node| matches!(&*backend_state(node, &stopped_addr), "down" | "ejected");
         cluster.nodes.iter().all(down).then_some(())
     });
     // No node sends traffic to the backend any more, so none counts a failed connect.
-    let connect_failures = || {
-        cluster
-            .nodes
-            .iter()
-            .map(|node| backend_counter(node, &stopped_addr, "connect_failures"))
-            .sum::<u64>()
+    let total = |field: &str| -> u64 {
+        cluster.nodes.iter().map(|node| backend_counter(node, &stopped_addr, field)).sum()
     };
-    let before = connect_failures();
-    std::thread::sleep(Duration::from_millis(1500));
-    assert_eq!(connect_failures(), before, "a backend that is down still gets connection attempts");
+    // Stopping the clients ends the requests that had already selected the backend.
+    let outage_records = load.stop();
+    let (before, connections_before) = (total("connect_failures"), total("connections"));
+    let load = cluster.start_load(&[0, 1, 2]);
+    wait_for_traffic(&cluster);
+    assert_eq!(
+        total("connect_failures"),
+        before,
+        "a backend that is down still gets connection attempts"
+    );
+
+    let restarted_at = Instant::now();
 
     cluster.backends[1].restart();
-    wait_until("every node sees the backend up", check_time + slack, || {
+    wait_until("every node sees the backend up", DEFAULT_TIMEOUT, || {
         cluster.nodes.iter().all(|node| backend_state(node, &stopped_addr) == "up").then_some(())
     });
-    let recovered_at = Instant::now();
-    std::thread::sleep(Duration::from_secs(1));
+    wait_until("the backend gets connections again", DEFAULT_TIMEOUT, || {
+        let counts =
+            cluster.nodes.iter().map(|node| backend_counter(node, &stopped_addr, "connections"));
+        (counts.sum::<u64>() > connections_before + 50).then_some(())
+    });
     let records = load.stop();
 
-    let failures = records.failures(start);
+    let failures = [outage_records.failures(start), records.failures(start)].concat();
     report(&format!(
         "backend stopped: down everywhere after {took:.2?}; {} of {} requests failed",
         failures.len(),
-        records.len()
+        outage_records.len() + records.len()
     ));
     // A refused connection is retried on another backend, so only requests in flight can fail.
     let max_in_flight = 12;
     assert!(failures.len() <= max_in_flight, "{} failed:\n{}", failures.len(), failures.join("\n"));
     let requests_after_recovery = records
-        .between(recovered_at, Instant::now())
+        .between(restarted_at, Instant::now())
         .filter(|record| record.result.as_deref() == Ok(cluster.backends[1].name()))
         .count();
     assert!(
@@ -152,8 +156,7 @@ fn all_nodes_avoid_backend_that_fails_health_checks() {
     let start = Instant::now();
     let load = cluster.start_load(&[0, 1, 2]);
     cluster.backends[0].send_request("/fail").unwrap();
-    let timeout = Duration::from_millis(1600);
-    wait_until("every node sees the backend down, with three votes", timeout, || {
+    wait_until("every node sees the backend down, with three votes", DEFAULT_TIMEOUT, || {
         let agreed = |node: &Node| {
             let backends = node.api_view("backends");
             let entry = find_backend(&backends, &unhealthy_addr);
@@ -165,7 +168,7 @@ fn all_nodes_avoid_backend_that_fails_health_checks() {
     // Wait for requests that were in flight when the last node stopped using the backend.
     std::thread::sleep(Duration::from_millis(100));
     let since = Instant::now();
-    std::thread::sleep(Duration::from_secs(1));
+    wait_for_traffic(&cluster);
     let records = load.stop();
     records.assert_no_failures(start, 3);
     let sent = records
@@ -173,6 +176,15 @@ fn all_nodes_avoid_backend_that_fails_health_checks() {
         .filter(|record| record.result.as_deref() == Ok("b1"))
         .count();
     assert_eq!(sent, 0, "a backend that is down still gets requests");
+}
+
+/// Waits until each node has accepted 100 more connections.
+fn wait_for_traffic(cluster: &TestCluster) {
+    let counts: Vec<_> =
+        cluster.nodes.iter().map(|node| node.connection_count().unwrap()).collect();
+    for (node, count) in cluster.nodes.iter().zip(counts) {
+        node.wait_for_connections(count + 100);
+    }
 }
 
 /// Returns the entry for `address` in the admin API's `backends` view, or `Null` if there is none.

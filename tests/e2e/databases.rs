@@ -159,7 +159,12 @@ fn start_postgresql(bin_dir: &Path) -> (Server, TempDir) {
     let port = address.port().to_string();
     postgres.args(["-D", &path, "-p", &port, "-h", "127.0.0.1", "-c", "fsync=off"]);
     postgres.args(["-c", "shared_buffers=1MB", "-c", "unix_socket_directories="]);
-    (Server::launch(postgres, address, log_dir), data)
+    let server = Server::launch(postgres, address, log_dir);
+    // The port opens earlier, and the server logs each login until then as an error.
+    wait_until("PostgreSQL is ready", DEFAULT_TIMEOUT, || {
+        server.output().find("ready to accept connections")
+    });
+    (server, data)
 }
 
 #[test]

@@ -160,6 +160,7 @@ fn routing_example_routes_redirects_and_reports_latency() {
         assert!(line[time].as_f64().is_some_and(|ms| ms > 0.0 && ms < 10_000.0), "{line}");
     }
 
+    site.nodes[0].wait_idle();
     let admin = site.nodes[0].admin.to_string();
     let table = run(Command::new(binary()).args(["rules", "--admin", &admin]), DEFAULT_TIMEOUT);
     for (route, requests) in [("web/a", "1"), ("web/b", "2"), ("to-https/all", "2")] {

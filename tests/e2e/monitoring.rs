@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::harness::certs::Certs;
-use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{
@@ -88,6 +88,9 @@ fn every_grafana_panel_has_data_from_a_real_cluster() {
     command.arg(format!("--storage.tsdb.path={}", path_of("data")));
     command.arg(format!("--web.listen-address={address}"));
     let _prometheus = Server::launch(command, address, directory);
+    wait_until("Prometheus is ready", DEFAULT_TIMEOUT, || {
+        http_get(address, "/-/ready").filter(|(status, _)| *status == 200)
+    });
 
     let dashboard = fs::read_to_string(repo_root().join("deploy/grafana/tidegate.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();

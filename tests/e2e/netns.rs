@@ -233,8 +233,12 @@ fn multihomed_seed_advertises_the_address_its_peer_used() {
     // The cluster must stay stable, with no node marked as failed.
     std::thread::sleep(Duration::from_secs(4));
     for node in &nodes {
-        assert!(node.sees_alive(&["lb1", "lb2"]));
-        assert_eq!(member_address(node, "lb1"), "10.0.0.1:9090");
+        let members = node.members();
+        assert!(members.values().all(|state| state != "failed"), "{members:?}");
+        wait_until("both nodes are alive, and lb1 has its new address", DEFAULT_TIMEOUT, || {
+            (node.sees_alive(&["lb1", "lb2"]) && member_address(node, "lb1") == "10.0.0.1:9090")
+                .then_some(())
+        });
     }
 }
 
@@ -307,7 +311,7 @@ fn seed_rejoins_at_new_address_and_new_node_joins_via_any_member() {
         site.nodes.iter().all(agreed).then_some(())
     });
     let new_nodes_load = site.start_load(&[5, 4]);
-    std::thread::sleep(Duration::from_secs(1));
+    site.nodes[2..].iter().for_each(|node| node.wait_for_connections(50));
     new_nodes_load.stop().assert_no_failures(start, 2);
     let records = load.stop();
     report(&format!(

@@ -144,7 +144,7 @@ fn invalid_config_is_rejected_and_reported_until_fixed() {
         "a bad file does not take a node out of service"
     );
     wait_for_backend(web, "old");
-    assert!(node.log().contains("luck"), "the errors are logged");
+    node.wait_for_log("luck");
 
     // The file is valid but cannot be applied, because the new listener's port is in use.
     let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -46,8 +46,9 @@ fn top_shows_cluster_and_restores_terminal() {
     // A failed node appears automatically and in color. Then the queried node restarts.
     cluster.nodes[2].kill();
     wait_for_text(&mut terminal, &["failed", COLOR_PREFIX]);
-    cluster.nodes[0].relaunch();
+    cluster.nodes[0].kill();
     wait_for_text(&mut terminal, &["stale"]);
+    cluster.nodes[0].relaunch();
     // Each node's rule listens on a different port. The verdict reports this after reconnecting.
     wait_for_text(&mut terminal, &["different", "configuration"]);
 

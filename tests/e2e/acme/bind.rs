@@ -50,7 +50,8 @@ fn values_are_written_in_the_view_of_the_key_despite_wildcard_aliases() {
         for name in names {
             site.wait_for_certificate(&ca, &name.replace('*', "any"));
         }
-        assert_eq!((counts(), ca.counts()), ([0, 0], [1, 3, 3]));
+        wait_for("all values are removed", || (counts() == [0, 0]).then_some(()));
+        assert_eq!(ca.counts(), [1, 3, 3]);
     });
 }
 

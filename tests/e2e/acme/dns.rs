@@ -89,7 +89,7 @@ fn wildcard_base_name_and_alias_are_validated_together_and_cleaned_up() {
             site.wait_for_entry(0, name, |entry| entry["state"] == "valid");
             site.wait_for_certificate(&ca, &name.replace('*', "any"));
         }
-        assert_eq!(counts(), [1, 0, 0]);
+        wait_for("all records are removed", || (counts() == [1, 0, 0]).then_some(()));
         assert_eq!(txt("_acme-challenge"), ["unrelated"]);
         assert_eq!(ca.counts(), [1, 4, 4]);
     });
@@ -112,7 +112,7 @@ fn alias_in_a_zone_of_another_provider_is_followed() {
         site.change_dns("set-txt", &json!({"host": target, "value": value}));
         ca.front().forward_all();
         site.wait_for_certificate(&ca, "www.shop.test");
-        assert!(txt("customer").is_empty());
+        wait_for("the record is removed", || txt("customer").is_empty().then_some(()));
     });
 }
 
@@ -153,7 +153,9 @@ fn successor_removes_the_record_of_a_killed_node() {
         for index in survivors {
             wait_for("the certificate is served", || served(index, &ca, "www.example.test"));
         }
-        assert_eq!(txt("_acme-challenge"), ["unrelated"]);
+        wait_for("the record is removed", || {
+            (txt("_acme-challenge") == ["unrelated"]).then_some(())
+        });
         assert_eq!(ca.counts(), [1, 1, 1]);
     });
 }

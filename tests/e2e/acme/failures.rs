@@ -225,7 +225,8 @@ fn untrusted_directory_and_oversized_response_are_reported() {
         assert!(ca.front().calls("/").is_empty());
 
         let huge = || Action::Respond { status: 201, retry_after: None, body: " ".repeat(1 << 20) };
-        intercept(&ca, 0, NEW_ACCOUNT, huge);
+        ca.front()
+            .set_rule(move |call| if call.is(NEW_ACCOUNT) { huge() } else { Action::Forward });
         site.reload(&rules(&acme, REDIRECT));
         site.wait_for_error(0, "a.test", "exceeds 256 KiB");
     });

@@ -42,6 +42,7 @@ fn name_and_wildcard_take_turns_at_the_target_of_their_alias() {
         site.start(&rules(&ca.section(&["a.test", "*.a.test"], DNS), &hooks));
         site.wait_for_certificate(&ca, "a.test");
         site.wait_for_certificate(&ca, "www.a.test");
+        wait_for("the last cleanup", || calls().get(3).cloned());
         assert_eq!(calls(), ["present b.test.", "cleanup b.test."].repeat(2));
         assert_eq!(ca.counts(), [1, 2, 2]);
     });

@@ -53,7 +53,7 @@ pub(super) fn all_backends_stop() -> Replay {
         for address in [tcp, http] {
             send_failing_requests(address, "/");
         }
-        wait_until_idle(&node);
+        node.wait_idle();
     })
 }
 
@@ -87,7 +87,7 @@ pub(super) fn grpc_calls_fail() -> Replay {
             let response = run(curl.arg(format!("http://{grpc}/echo.Echo/Say")), DEFAULT_TIMEOUT);
             assert!(response.starts_with("HTTP/2 200"), "{response}");
         }
-        wait_until_idle(&node);
+        node.wait_idle();
     })
 }
 
@@ -135,7 +135,7 @@ fn run_out_of_ports(protocol: &str) -> Replay {
         std::iter::from_fn(|| TcpStream::connect(backend_addr).ok()).collect();
     timeline.finish_repeating(&[&node], || {
         send_request(listen, "/").unwrap_err();
-        wait_until_idle(&node);
+        node.wait_idle();
     })
 }
 
@@ -170,10 +170,4 @@ fn send_failing_requests(address: SocketAddr, path: &str) {
     for _ in 0..REQUESTS_PER_MINUTE {
         send_request(address, path).unwrap_err();
     }
-}
-
-/// Waits until the node has no open connections. The metrics count a session only when it ends,
-/// which may be after its client has seen the result.
-fn wait_until_idle(node: &Node) {
-    wait_for_metric(node, "tidegate_connections_active", &[], |active| active == 0.0);
 }

@@ -26,11 +26,8 @@ fn killed_holder_is_replaced_and_does_not_take_the_address_back() {
 
     site.nodes[0].kill();
     let holder = wait_failover(&site, 0);
-    let events = site.cli(holder, "events").1;
-    assert!(
-        events.contains(&format!("acquired {V4}: the previous holder's process exited")),
-        "{events}"
-    );
+    let event = format!("acquired {V4}: the previous holder's process exited");
+    site.wait(&event, || site.cli(holder, "events").1.contains(&event));
 
     site.nodes[0].relaunch();
     site.wait_settled();
@@ -58,8 +55,8 @@ fn unplugged_holder_releases_the_address_and_reports_why() {
     disable_neighbor_expiry(&site);
     site.switch.run("ip link set port0 down");
     wait_failover(&site, 0);
-    let table = site.cli(0, "ips").1;
-    assert!(table.contains("interface eth0 is down or has no carrier"), "{table}");
+    let cause = "interface eth0 is down or has no carrier";
+    site.wait(cause, || site.cli(0, "ips").1.contains(cause));
     assert_eq!(site.nodes[0].metric("tidegate_floating_ip_ok", &[V4]), Some(0.0));
     site.switch.run("ip link set port0 up");
     site.wait_settled();
@@ -95,8 +92,8 @@ fn stopping_holder_hands_over_before_it_drains_and_the_last_node_cleans_up() {
     assert!(site.cli(0, "reload").0);
     site.nodes[0].signal(libc::SIGTERM);
     wait_failover(&site, 0);
-    assert_eq!(site.request("10.0.0.1").as_deref(), Some("n0"), "the node is still draining");
-    assert!(site.nodes[1].log().contains("the previous holder handed it over"));
+    site.wait("the draining node serves", || site.request("10.0.0.1").as_deref() == Some("n0"));
+    site.nodes[1].wait_for_log("the previous holder handed it over");
 
     site.nodes[1].signal(libc::SIGTERM);
     assert!(site.nodes[1].wait_exit(TIMEOUT).0.success());

@@ -109,7 +109,7 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
     let mut site = Site::new(2);
     let old = start_with_hook(&mut site);
     let new = 1 - old;
-    assert!(site.cli(0, &format!("ips move {V4} n{new}")).0);
+    site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{new}")).0);
     let call = |action, node| format!("{action} {V4} eth0 n{node} CapEff: 0000000000000000");
     let expected = [call("acquire", old), call("acquire", new), call("release", old)];
     site.wait("both hooks have run", || {
@@ -117,7 +117,7 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
     });
 
     install_script(&site, "hook", "exit 3");
-    assert!(site.cli(0, &format!("ips move {V4} n{old}")).0);
+    site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{old}")).0);
     site.wait("the failure is reported", || site.cli(old, "ips").1.contains("exit status: 3"));
     assert!(site.nodes[old].metric("tidegate_floating_ip_hook_failures_total", &[]) >= Some(1.0));
     install_script(&site, "hook", "exit 0");

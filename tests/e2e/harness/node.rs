@@ -134,6 +134,37 @@ impl Node {
             .1
     }
 
+    /// Waits until the log contains `text`.
+    #[track_caller]
+    pub(crate) fn wait_for_log(&self, text: &str) {
+        wait_until(&format!("{} logs `{text}`", self.name), DEFAULT_TIMEOUT, || {
+            self.log().find(text)
+        });
+    }
+
+    /// Waits until the node has accepted `count` connections since it started.
+    #[track_caller]
+    pub(crate) fn wait_for_connections(&self, count: u64) {
+        let description = format!("{} has accepted {count} connections", self.name);
+        wait_until(&description, DEFAULT_TIMEOUT, || {
+            (self.connection_count()? >= count).then_some(())
+        });
+    }
+
+    /// The number of connections that the node has accepted.
+    pub(crate) fn connection_count(&self) -> Option<u64> {
+        Some(self.metric("tidegate_connections_total", &[])? as u64)
+    }
+
+    /// Waits until the node has no open connections. The metrics count a session only when it ends,
+    /// which may be after its client has seen the result.
+    #[track_caller]
+    pub(crate) fn wait_idle(&self) {
+        wait_until(&format!("{} is idle", self.name), DEFAULT_TIMEOUT, || {
+            (self.metric("tidegate_connections_active", &[])? == 0.0).then_some(())
+        });
+    }
+
     /// Returns the status and body from the admin listener, or `None` if it does not respond.
     pub(crate) fn get(&self, path: &str) -> Option<(u16, String)> {
         self.host.run_inside(|| http_get(self.admin, path))

@@ -163,6 +163,16 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
         (shop.backend_for("ann", 2) != ann).then_some(())
     });
     shop.run_admin_command(&["undrain", &draining]);
+    for node in &shop.nodes {
+        wait_until("the undrain reaches the node", DEFAULT_TIMEOUT, || {
+            let view = node.api_view("backends");
+            view["backends"]
+                .as_array()?
+                .iter()
+                .all(|backend| backend["state"] == "up")
+                .then_some(())
+        });
+    }
 
     shop.backend(&bob).kill();
     let fallback = shop.backend_for("bob", 1);

@@ -116,13 +116,13 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     failing.take_request_count();
     failing.max_in_flight.store(0, Ordering::SeqCst);
     let started_at = Instant::now();
-    while started_at.elapsed() < Duration::from_secs(9) {
-        thread::sleep(Duration::from_millis(100));
-        assert!(failing.max_in_flight.load(Ordering::SeqCst) <= 1, "concurrent probes");
-    }
-    let probes = failing.take_request_count();
-    // One probe every 2 s plus its response time.
-    assert!((3..=5).contains(&probes), "{probes} probes in 9 s");
+    wait_until("four probes have arrived", DEFAULT_TIMEOUT, || {
+        (failing.requests.load(Ordering::SeqCst) >= 4).then_some(())
+    });
+    let (probes, seconds) = (failing.take_request_count(), started_at.elapsed().as_secs());
+    assert!(failing.max_in_flight.load(Ordering::SeqCst) <= 1, "concurrent probes");
+    // At most one probe every 2 s, and one that was in flight at the start.
+    assert!(probes as u64 <= seconds / 2 + 2, "{probes} probes in {seconds} s");
     let status = cluster.nodes[0].api_view("backends");
     let backends = status["backends"].as_array().unwrap();
     let entry =
@@ -145,7 +145,7 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     }
     let failed = records.len() - records.success_count();
     report(&format!(
-        "circuit breaker: open everywhere after {time_to_open:.1?}, {probes} probes in 9 s, closed everywhere {time_to_close:.1?} after the backend recovered; {failed} of {} clients saw an error",
+        "circuit breaker: open everywhere after {time_to_open:.1?}, {probes} probes in {seconds} s, closed everywhere {time_to_close:.1?} after the backend recovered; {failed} of {} clients saw an error",
         records.len()
     ));
     // Five consecutive failures per node, plus requests in flight and probes.

@@ -12,9 +12,9 @@ use super::start_node;
 use super::zero_downtime::load_duration;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::Node;
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{NGINX, Server, free_loopback_addr, path_string, temp_dir};
-use crate::harness::{Requirement, acquire_permit, report, run};
+use crate::harness::{Requirement, acquire_permit, report, run, wait_until};
 use crate::pages::example_with;
 use crate::tls::{curl, rule_yaml};
 
@@ -157,10 +157,14 @@ fn retry_example_hides_a_backend_that_returns_503() {
             );
         }
     }
+    node.wait_idle();
     let requests = unavailable.request_count();
     assert!(requests > 0, "the first backend got no request: the result is meaningless");
     let retried = node.metric("tidegate_retries_total", &["result=\"ok\""]);
-    assert_eq!(retried, Some(requests as f64));
+    // nginx logs a request after its response.
+    wait_until(&format!("nginx has logged {retried:?} requests"), DEFAULT_TIMEOUT, || {
+        (retried == Some(unavailable.request_count() as f64)).then_some(())
+    });
     let admitted = node.metric("tidegate_limit_admitted_total", &[]);
     assert_eq!(admitted, Some(8.0), "a request is charged once, however often it is tried");
 }

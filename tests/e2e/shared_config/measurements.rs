@@ -34,7 +34,9 @@ fn apply_under_load() {
     timed_apply(&site.nodes[0], "blue.yaml");
     let targets: Vec<_> =
         site.nodes.iter().map(|n| (n.host(), ([127, 0, 0, 1], 8080).into())).collect();
-    let (started, load) = (Instant::now(), Load::start(&targets, 1, Duration::from_millis(200)));
+    // The default run lasts only about 2 s, and needs enough requests even if a client stalls.
+    let interval = Duration::from_millis(if size <= 2 { 20 } else { 200 });
+    let (started, load) = (Instant::now(), Load::start(&targets, 1, interval));
     for file in ["green.yaml", "blue.yaml"].iter().cycle().take(size_from_env("APPLY_ROUNDS", 1)) {
         report(&format!("{size} nodes: {}", timed_apply(&site.nodes[0], file)));
     }

@@ -153,7 +153,7 @@ fn unverified_backend_gets_no_requests() {
         let (node, web) =
             start_node(&[server.address], &["backend_tls: { insecure_skip_verify: true }"]);
         curl(&[&url(web)]);
-        assert!(node.log().contains("insecure_skip_verify"), "{}", node.log());
+        node.wait_for_log("insecure_skip_verify");
     }
     // The TLS handshake with a plaintext backend fails.
     let plain = crate::harness::backend::Backend::http("plain");

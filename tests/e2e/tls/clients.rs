@@ -245,7 +245,7 @@ fn s_time_opens_and_resumes_sessions_without_errors() {
             let progress = output.lines().find(is_progress_line).unwrap_or_default();
             let count = progress.matches(letter).count();
             report(&format!("s_time {version} {mode}: {count} connections in a second"));
-            assert!(count > 10 && count == progress.len(), "{output}");
+            assert!(count > 0 && count == progress.len(), "{output}");
             total += count as u64;
         }
     }

@@ -67,6 +67,7 @@ fn handshake_timeout_closes_silent_partial_and_slow_clients() {
         &[&termination_setting(&certs, ", handshake_timeout: 2s")],
     );
     let client = TlsClient::new(&certs);
+    let start = Instant::now();
     // One client sends nothing, one sends a partial ClientHello, and one sends a byte per second.
     let mut streams = [0, PARTIAL_CLIENT_HELLO.len(), 1].map(|length| {
         let mut stream = TcpStream::connect(web).unwrap();
@@ -74,7 +75,6 @@ fn handshake_timeout_closes_silent_partial_and_slow_clients() {
         stream.write_all(&PARTIAL_CLIENT_HELLO[..length]).unwrap();
         stream
     });
-    let start = Instant::now();
     thread::scope(|scope| {
         let slow = &streams[2];
         let slow_sender = scope.spawn(move || {

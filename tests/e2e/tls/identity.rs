@@ -52,7 +52,7 @@ fn client_reaches_only_backends_its_identity_allows() {
         let arguments = curl_args("client.c");
         curl_expect_failure(&arguments.each_ref().map(|text| &text[..]));
         wait_for_sessions(&node, "not_authorized", 1);
-        assert!(node.log().contains("client.c"), "the denied identity is logged");
+        node.wait_for_log("client.c");
         curl_expect_failure(&["--cacert", &certs.path("ca.crt"), "--ipv4", &url]);
         wait_for_sessions(&node, "tls_no_certificate", 1);
     }

@@ -39,8 +39,10 @@ fn session_resumes_on_any_node_even_after_issuer_dies() {
         resumed
     };
     for version in VERSIONS {
-        let description = format!("{version}: a session of node 1 resumes on node 2");
-        wait_until(&description, DEFAULT_TIMEOUT, || resumes(1, version).then_some(()));
+        let description = format!("{version}: a session of node 1 resumes on the other nodes");
+        wait_until(&description, DEFAULT_TIMEOUT, || {
+            (resumes(1, version) && resumes(2, version)).then_some(())
+        });
     }
     let node = &cluster.nodes[1];
     assert_eq!(node.metric("tidegate_tickets_shared", &[]), Some(1.0));

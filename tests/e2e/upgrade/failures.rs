@@ -57,11 +57,15 @@ fn node_keeps_running_if_the_new_binary_fails() {
         &format!("rules: [{{ name: b, listen: '{in_use}', backends: ['{web}'] }}, "),
     ));
     assert_fails(&node, "upgrade", &format!("cannot listen on {in_use}"));
-    assert!(node.api_view("events").to_string().contains("upgrade_failed"));
+    wait_until("the event is listed", TIMEOUT, || {
+        node.api_view("events").to_string().find("upgrade_failed")
+    });
 
     node.replace_config(&config);
     wait_for_exit(node.upgrade());
-    assert!(node.api_view("events").to_string().contains("node_upgraded"));
+    wait_until("the event is listed", TIMEOUT, || {
+        node.api_view("events").to_string().find("node_upgraded")
+    });
 }
 
 #[test]

@@ -42,8 +42,10 @@ fn commands_and_metrics_include_the_connections_of_old_processes() {
     for gauge in ["live_connections", "connections_active", "backend_connections_active"] {
         node.wait_for_metric(&format!("tidegate_{gauge}"), &[], 3.0);
     }
-    let list = node.api_view("connections?sort=oldest&limit=2");
-    assert_eq!((&list["total"], &list["more"]), (&3.into(), &true.into()), "{list}");
+    let (list, _) = wait_until("all processes list their connections", TIMEOUT, || {
+        Some(node.api_view("connections?sort=oldest&limit=2")).filter(|list| list["total"] == 3)
+    });
+    assert_eq!(list["more"], true, "{list}");
 
     fs::rename(node.path("access.log"), node.path("rotated.log")).unwrap();
     node.command("reload").unwrap();

@@ -82,8 +82,9 @@ fn metrics_of_idle_routes_and_backends_carry_over() {
         node.wait_for_old_processes(&[]);
     }
     let names = ["requests_total", "route_seconds_count", "backend_seconds_count"];
-    let values = names.map(|name| node.metric(&format!("tidegate_{name}"), &[]));
-    assert_eq!(values, [2.0, 2.0, 1.0].map(Some));
+    for (name, value) in names.into_iter().zip([2.0, 2.0, 1.0]) {
+        node.wait_for_metric(&format!("tidegate_{name}"), &[], value);
+    }
 }
 
 #[test]

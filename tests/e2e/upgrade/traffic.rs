@@ -217,6 +217,8 @@ fn hundreds_of_sockets_move_without_leaking_descriptors() {
     wait_until("only the link to the old process is added", TIMEOUT, || {
         (descriptors(current) <= initial + 1).then_some(())
     });
-    assert!(descriptors(old[0]) < 100, "the old process must close its listeners");
+    wait_until("the old process closes its listeners", TIMEOUT, || {
+        (descriptors(old[0]) < 100).then_some(())
+    });
     assert_eq!(held.check_alive(), Ok(()));
 }
