@@ -67,7 +67,8 @@ fn frozen_node_is_detected_and_rejoins_when_resumed() {
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
 fn short_freeze_does_not_mark_node_failed() {
-    let Some(_permit) = acquire_permit(&[]) else { return };
+    // A stall would extend the freeze beyond the suspicion timeout.
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let cluster = TestCluster::start(&[]);
     cluster.nodes[2].signal(libc::SIGSTOP);
     std::thread::sleep(Duration::from_millis(400));

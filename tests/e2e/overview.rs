@@ -14,7 +14,9 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{acquire_permit, binary, cpu_time, free_port, report, run, wait_until};
+use crate::harness::{
+    Requirement, acquire_permit, binary, cpu_time, free_port, report, run, wait_until,
+};
 
 /// Maximum time until all nodes agree.
 const MAX_AGREEMENT_TIME: Duration = Duration::from_secs(2);
@@ -50,7 +52,7 @@ fn wait_for_overviews(
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn all_nodes_agree_within_two_seconds() {
-    let Some(_permit) = acquire_permit(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let mut cluster = TestCluster::start(&[]);
     let count = |overview: &Value, list: &str, state: &str| {
         let rows = overview[list].as_array().into_iter().flatten();

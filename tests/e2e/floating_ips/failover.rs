@@ -1,7 +1,7 @@
 //! Failures of the holder and of the network.
 
 use super::site::{Site, TIMEOUT, V4, V6};
-use super::{REQUIREMENTS, disable_neighbor_expiry, start_site};
+use super::{REAL_TIME, REQUIREMENTS, disable_neighbor_expiry, start_site};
 use crate::harness::acquire_permit;
 
 /// Waits until both addresses have left `failed`, and the client follows them.
@@ -14,7 +14,8 @@ fn wait_failover(site: &Site, failed: usize) -> usize {
 #[test]
 #[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
 fn killed_holder_is_replaced_and_does_not_take_the_address_back() {
-    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    // The successor must notice the exit before the heartbeats time out.
+    let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     let mut site = start_site(3);
     disable_neighbor_expiry(&site);
     let addresses = site.hosts[0].run("ip -oneline address");

@@ -11,6 +11,8 @@ use self::site::{Site, V4, V6};
 use crate::harness::Requirement;
 
 const REQUIREMENTS: [Requirement; 2] = [Requirement::Root, Requirement::Tool("ip", "iproute2")];
+/// For tests whose outcome depends on a deadline of the election.
+const REAL_TIME: [Requirement; 3] = [REQUIREMENTS[0], REQUIREMENTS[1], Requirement::IdleHost];
 
 /// Starts a cluster whose node 0 holds both addresses.
 fn start_site(count: usize) -> Site {

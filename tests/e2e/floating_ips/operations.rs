@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::client::Client;
 use super::site::{Site, TIMEOUT, V4, V6};
-use super::{REQUIREMENTS, disable_neighbor_expiry, start_site};
+use super::{REAL_TIME, REQUIREMENTS, disable_neighbor_expiry, start_site};
 use crate::harness::{acquire_permit, binary, run, signal};
 
 /// Installs an executable shell script, and returns its path.
@@ -133,7 +133,8 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
 #[test]
 #[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
 fn upgrades_keep_the_address_under_a_connecting_client() {
-    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    // The standby takes over if the handover lasts 2 s.
+    let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     let mut site = Site::new(2);
     let holder = start_with_hook(&mut site);
     let (term, calls) = (site.term(holder), hook_calls(&site));
@@ -160,7 +161,8 @@ fn upgrades_keep_the_address_under_a_connecting_client() {
 #[test]
 #[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
 fn failed_upgrade_keeps_the_address() {
-    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    // The standby takes over if the handover lasts 2 s.
+    let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     let mut site = Site::new(2);
     let path = site.dir.path().join("tidegate");
     std::os::unix::fs::symlink(binary(), &path).unwrap();

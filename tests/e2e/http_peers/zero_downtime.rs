@@ -118,7 +118,8 @@ fn killing_one_node_fails_no_requests_on_the_others() {
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn shutdown_completes_in_flight_requests_and_clients_fail_over() {
-    let Some(_permit) = acquire_permit(&[]) else { return };
+    // A stopping node closes the connection of a client that stalls between two requests.
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let backend = Backend::http("b");
     let (mut stopping_node, web) = start_node(&[backend.address()], &[]);
     let (_other, fallback_addr) = start_node(&[backend.address()], &[]);
