@@ -98,7 +98,11 @@ fn stopped_backend_gets_no_connections_once_marked_down() {
     });
     cluster.backends[1].kill();
     let (_, took) = wait_until("every node sees the backend down", DEFAULT_TIMEOUT, || {
-        let down = |node: &Node| matches!(&*backend_state(node, &stopped_addr), "down" | "ejected");
+        let down = |node: &Node| {
+            let backends = node.api_view("backends");
+            let entry = find_backend(&backends, &stopped_addr);
+            entry["state"] != "up" && entry["votes"][&node.name] == "down"
+        };
         cluster.nodes.iter().all(down).then_some(())
     });
     // No node sends traffic to the backend any more, so none counts a failed connect.

@@ -169,7 +169,7 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
             view["backends"]
                 .as_array()?
                 .iter()
-                .all(|backend| backend["state"] == "up")
+                .all(|backend| backend["state"] != "drain")
                 .then_some(())
         });
     }

@@ -121,8 +121,8 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     });
     let (probes, seconds) = (failing.take_request_count(), started_at.elapsed().as_secs());
     assert!(failing.max_in_flight.load(Ordering::SeqCst) <= 1, "concurrent probes");
-    // At most one probe every 2 s, and one that was in flight at the start.
-    assert!(probes as u64 <= seconds / 2 + 2, "{probes} probes in {seconds} s");
+    // At most one probe every 2 s.
+    assert!(probes as u64 <= seconds / 2 + 1, "{probes} probes in {seconds} s");
     let status = cluster.nodes[0].api_view("backends");
     let backends = status["backends"].as_array().unwrap();
     let entry =
