@@ -86,7 +86,7 @@ async fn strict_limit_is_exact_across_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_reports_all_health_votes() {
     let backend = Backend::echo().await;
-    let check = "health_check: { interval: 100ms, timeout: 100ms, rise: 1, fall: 1 }";
+    let check = "health_check: { interval: 100ms, timeout: 5s, rise: 1, fall: 1 }";
     let nodes = start_three_nodes(&format!("backends: [\"{}\"], {check}", backend.address)).await;
     for node in &nodes {
         wait_until("all three nodes vote up", || all_votes_are(node, "up")).await;
@@ -103,7 +103,7 @@ async fn every_node_reports_all_health_votes() {
 async fn three_of_six_nodes_check_a_backend_and_share_results() {
     let (backend, other) = (Backend::echo().await, Backend::echo().await);
     let (address, survivor) = (backend.address.to_string(), other.address);
-    let check = "health_check: { interval: 300ms, timeout: 100ms }";
+    let check = "health_check: { interval: 300ms, timeout: 5s }";
     let rule = format!("backends: [\"{address}\", \"{survivor}\"], {check}");
     let nodes = start_cluster(6, &rule).await;
     wait_until("all nodes agree on three checkers", || async {

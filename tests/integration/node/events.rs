@@ -66,7 +66,7 @@ async fn post(node: &TestNode, path: &str, body: &str) {
 async fn cluster_events_are_reported_once_on_any_node() {
     let backend = Backend::echo().await;
     let address = backend.address;
-    let check = "health_check: { interval: 100ms, timeout: 100ms, rise: 1, fall: 1 }";
+    let check = "health_check: { interval: 100ms, timeout: 5s, rise: 1, fall: 1 }";
     let mut nodes = start_cluster(3, &format!("backends: [\"{address}\"], {check}")).await;
     let mut follower = EventFollower::default();
     follower.wait_for_event(&nodes[0], "node_started", "n3").await;

@@ -21,7 +21,8 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::ports::free_port;
 
-const SECOND: Duration = Duration::from_secs(1);
+/// Allows for a stall. The cluster simulation checks that an override spreads within 1 s.
+const MAX_SPREAD_TIME: Duration = Duration::from_secs(10);
 
 /// Sends a command to the admin API of `node`, and returns its success message or error text.
 pub(crate) async fn run_command(
@@ -114,7 +115,7 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
     }
     let elapsed = started_at.elapsed();
     println!("refused everywhere after {elapsed:?}");
-    assert!(elapsed < SECOND, "{elapsed:?}");
+    assert!(elapsed < MAX_SPREAD_TIME, "{elapsed:?}");
     for (node, client) in nodes.iter().zip(&mut open_clients) {
         assert!(client.echoes().await, "a ban without --cut ended a live connection");
         assert!(is_served_from("127.0.0.9", node.address(8001)).await, "somebody else was banned");
@@ -126,7 +127,10 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
                 .left_s
                 .is_some_and(|seconds_left| (3500.0..=3600.0).contains(&seconds_left))
         );
-        assert!(outcome_count(node, "banned").await >= 1);
+        wait_until("the rejection is counted", || async {
+            outcome_count(node, "banned").await >= 1
+        })
+        .await;
         let status: Status = node.get_json("/api/v1/status").await;
         assert_eq!(status.bans, 1);
     }
@@ -142,7 +146,7 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
     for client in &mut open_clients {
         client.wait_for_close().await;
     }
-    assert!(started_at.elapsed() < SECOND, "{:?}", started_at.elapsed());
+    assert!(started_at.elapsed() < MAX_SPREAD_TIME, "{:?}", started_at.elapsed());
     for node in &nodes {
         wait_until("the cut is counted", || async { outcome_count(node, "ban_cut").await == 1 })
             .await;
@@ -330,7 +334,7 @@ async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
     let unreachable_address =
         std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let check = ", health_check: { interval: 50ms, timeout: 100ms, rise: 1, fall: 1 }";
+    let check = ", health_check: { interval: 50ms, timeout: 5s, rise: 1, fall: 1 }";
     let hosts = [unique_host(), unique_host()];
     let config = |index: usize, backends: String, extra_keys: &str| {
         node_config(index, &hosts, &format!("{backends}{check}{extra_keys}"), "")

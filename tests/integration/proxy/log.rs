@@ -17,6 +17,7 @@ use crate::proxy::limits::set_rate_limit;
 use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
 use crate::support::tls::{TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
+use crate::support::wait_until;
 
 fn open_log(dir: &Path) -> Arc<AccessLog> {
     let output = AccessLogOutput::File(dir.join("access.log"));
@@ -138,6 +139,7 @@ async fn logs_handshake_time_separately_from_wait_time() {
     let rule = RulePlan { tls: Some(tls), ..plan(&[backend.address]) };
     let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(open_log(dir.path()))).await;
     let client = proxy.connect().await;
+    wait_until("the connection is accepted", || proxy.counts().connections == 1).await;
     // The client delays its ClientHello, which counts as handshake time.
     tokio::time::sleep(Duration::from_millis(80)).await;
     let config = Arc::new(ca.client_config(TLS13, None));

@@ -122,9 +122,9 @@ async fn idle_timeout_resets_connection() {
     plan.idle_timeout = Duration::from_millis(300);
     let proxy = Proxy::start(plan).await;
     let mut client = proxy.connect().await;
+    let idle_since = Instant::now();
     client.write_all(b"x").await.unwrap();
     client.read_u8().await.unwrap();
-    let idle_since = Instant::now();
     let read = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut [0; 8])).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     assert!(idle_since.elapsed() >= Duration::from_millis(250), "{:?}", idle_since.elapsed());

@@ -2,13 +2,18 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate::admin::purge::PurgeRequest;
 use tidegate::cli::keys;
+use tidegate_test_support::wait::wait_within_async;
 
 use super::*;
 use crate::node::purges::purge;
+
+/// The limit for a round without a fallback. Each round contains several waits of its own.
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(180);
 
 struct CacheCluster {
     nodes: Vec<TestNode>,
@@ -98,7 +103,7 @@ async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
     let path = cluster.fetch_through_owner(1, "a", FRESH).await;
     // On a busy host, an owner can miss its 250 ms. Such a round proves nothing, and is repeated.
     let version = AtomicU32::new(0);
-    wait_until("one origin request serves all nodes", || async {
+    wait_within_async(ROUNDS_TIMEOUT, "one origin request serves all nodes", || async {
         cluster.purge(&path).await;
         let body = format!("version {}", version.fetch_add(1, Relaxed));
         let fallbacks = cluster.fallbacks().await;
@@ -238,7 +243,7 @@ async fn long_uncacheable_response_is_relayed_by_the_owner() {
     let (cluster, body) = (CacheCluster::start(&["", ""]).await, "x".repeat(1_100_000));
     let round = AtomicU32::new(0);
     // On a busy host, an owner can miss its 250 ms. Such a round is repeated.
-    wait_until("the request is not repeated", || async {
+    wait_within_async(ROUNDS_TIMEOUT, "the request is not repeated", || async {
         let prefix = format!("{}-", round.fetch_add(1, Relaxed));
         let path = cluster.fetch_through_owner(0, &prefix, FRESH).await;
         cluster.purge(&path).await;

@@ -366,8 +366,9 @@ async fn request_timeout_covers_all_attempts() {
     assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     assert!(response.contains("connect_failed"), "{response}");
     let elapsed = started_at.elapsed();
-    // Ten attempts would take at least four seconds.
-    assert!((3 * SHORT_TIMEOUT..20 * SHORT_TIMEOUT).contains(&elapsed), "{elapsed:?}");
+    assert!(elapsed >= 3 * SHORT_TIMEOUT, "{elapsed:?}");
+    let attempts = proxy.snapshot.current().rules[0].pool.snapshot().backends[0].connect_failures;
+    assert!(attempts < 10, "the timeout did not end the retries");
 }
 
 #[tokio::test]
