@@ -5,7 +5,6 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use tokio::sync::Notify;
 
 use crate::acme::AcmePlan;
@@ -24,7 +23,7 @@ use crate::internal::upstream::{
     CheckSlots, Pool, PoolDeps, PoolPlan, PoolSettings, SharedCarryover,
 };
 use crate::net::tls::{ManagedCertificates, TicketKeys};
-use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
+use crate::net::tls::{SetupError, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
 use crate::traffic::{
     Access, Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
@@ -33,6 +32,7 @@ use crate::traffic::{
 
 mod auth;
 mod http;
+mod tickets;
 
 /// The settings of each pool that has any, by pool name.
 type SettingsByPool = HashMap<RuleName, PoolSettings>;
@@ -155,7 +155,8 @@ fn build_rule_tls(
     if let Some(old) = old.filter(is_reusable) {
         return Ok(old.tls.clone());
     }
-    let tickets = deps.tickets.ticketer(&ticket_context(plan, tls));
+    let tickets =
+        deps.tickets.ticketer(&tickets::context(&plan.name, plan.authorization.as_ref(), tls));
     let rule_tls = RuleTls::new(tls, tickets);
     let mut rule_tls =
         rule_tls.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
@@ -185,19 +186,6 @@ pub(super) fn apply_strict_sni(plan: &Plan, next: &Snapshot) {
             terminator.set_strict_sni(plan.strict_sni.contains(&rule.plan.name));
         }
     }
-}
-
-/// Hashes every setting that affects whether a session may be resumed. A ticket is valid only in
-/// the context that issued it.
-fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
-    let mut context = format!("{}\n{:?}\n", plan.name, plan.authorization).into_bytes();
-    if let TlsMode::Terminate(TerminatePlan { clients: Some(clients), .. }) = &tls.mode {
-        context.extend_from_slice(format!("clients {}\n", clients.required).as_bytes());
-        for certificate in clients.ca.der().chain(clients.crl.iter().flat_map(|crl| crl.der())) {
-            context.extend_from_slice(digest(&SHA256, certificate).as_ref());
-        }
-    }
-    digest(&SHA256, &context).as_ref().to_vec()
 }
 
 /// Builds a rule, reusing each component of its previous version (pool, limits, counters) whose
