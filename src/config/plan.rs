@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use ipnet::IpNet;
 use super::max_memory::MaxMemory;
 use super::written::PlanSource;
 use crate::acme::AcmePlan;
+pub use crate::base::source_path::SourcePath;
 use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
@@ -105,18 +105,6 @@ pub enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
-}
-
-/// The file that a value was read from.
-///
-/// All instances compare equal, so that the path does not affect plan comparison.
-#[derive(Clone, Debug, Default)]
-pub struct SourcePath(pub Option<PathBuf>);
-
-impl PartialEq for SourcePath {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 /// The `admin:` settings.

@@ -25,6 +25,8 @@ pub mod ratio;
 pub mod redact;
 mod renamed;
 pub mod secrecy;
+#[doc(hidden)]
+pub mod source_path;
 pub mod tasks;
 pub mod text;
 pub mod time;

@@ -1,11 +1,12 @@
 //! Custom error pages with placeholders.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::accept::{Accept, Format};
 use super::encode;
+use crate::base::source_path::SourcePath;
 
 /// Error pages by status. If a status has several pages, the client's `Accept` selects one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,18 +35,11 @@ impl ErrorPages {
 ///
 /// `{status}`, `{reason}` and `{request_id}` are substituted. Other braces are left unchanged,
 /// because styles and scripts use them.
-#[derive(Clone, Debug, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorPage {
     format: Format,
     parts: Vec<Part>,
-    file: Option<PathBuf>,
-}
-
-/// Ignores the file, so that a saved or bundled copy of a page is not a change.
-impl PartialEq for ErrorPage {
-    fn eq(&self, other: &Self) -> bool {
-        self.format == other.format && self.parts == other.parts
-    }
+    file: SourcePath,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,17 +72,17 @@ impl ErrorPage {
             rest = &rest[offset + length..];
         }
         parts.push(Part::Text(rest.to_owned()));
-        Self { format, parts, file: None }
+        Self { format, parts, file: SourcePath(None) }
     }
 
     /// Records the file that the page was read from.
     pub fn with_file(self, file: &Path) -> Self {
-        Self { file: Some(file.to_owned()), ..self }
+        Self { file: SourcePath(Some(file.to_owned())), ..self }
     }
 
     /// The file that the page was read from.
     pub fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
+        self.file.0.as_deref()
     }
 
     /// The format of the page.
