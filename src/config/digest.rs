@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::file::{File, Http, INHERITED, Route, Rule, to_json};
 use super::plan::Plan;
+use super::schema::{Key, Kind};
 use crate::base::hex;
 use crate::internal::proxy::http::filter::RuleFilterSettings;
 use crate::internal::proxy::http_plan::HttpOptions;
@@ -17,11 +18,8 @@ use crate::traffic::request_limits::OverridePlan;
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
 /// canonical form.
 ///
-/// Node-specific settings are excluded: workers, the memory limit, logs, admin, and the cluster's
-/// addresses, node name, state directory, key file path (key IDs are shown next to the digest) and
-/// peers (each node lists the others). Listeners contribute their ports but not their addresses. TLS
-/// files contribute their presence but not their path, because each node may have its own
-/// certificate.
+/// Keys that are declared as node-specific are excluded. Listeners contribute their ports but not
+/// their addresses.
 pub(super) fn digest(file: File) -> String {
     let canonical = canonical(file);
     let hash = sha256(&SHA256, canonical.as_bytes());
@@ -70,19 +68,7 @@ fn count_keys(plan: &OverridePlan) -> Vec<(String, usize)> {
 fn canonical(mut file: File) -> String {
     let rules = std::mem::take(&mut file.rules).into_iter().flatten().map(canonical_rule);
     let mut json = to_json(&file);
-    remove_keys(&mut json, &["workers", "max_memory", "log", "access_log", "admin", "state_dir"]);
-    remove_keys(&mut json, &["dns_hooks"]);
-    // Released versions lack this key, and must compute the same digest.
-    remove_keys(&mut json, &["upgrade_timeout"]);
-    if let Some(cluster) = json.get_mut("cluster") {
-        let addresses = ["bind_addr", "sync_addr", "cache_addr", "advertise_addr", "peers"];
-        remove_keys(cluster, &addresses);
-        remove_keys(cluster, &["node_name", "state_dir", "keys_file"]);
-    }
-    for ip in json.get_mut("floating_ips").and_then(Value::as_array_mut).into_iter().flatten() {
-        remove_keys(ip, &["interface"]);
-        mask_values(ip, &["on_change"]);
-    }
+    hide_keys(&mut json, File::KEYS);
     encode(json, Some(("rules", rules.collect())))
 }
 
@@ -93,7 +79,9 @@ fn canonical_rule(mut rule: Rule) -> String {
     let routes = std::mem::take(&mut rule.routes);
     let mut json = to_json(&rule);
     json["listen"] = rule.listen.iter().flatten().map(|listen| listen.0.port()).collect();
-    normalize_shared_keys(&mut json);
+    fill_tls_defaults(&mut json);
+    normalize_panic_threshold(&mut json);
+    hide_keys(&mut json, Rule::KEYS);
     let mut http = json["http"].take();
     remove_keys(&mut json, &["http", "routes"]);
     let mut options = to_json(&Http::from(HttpOptions::default()));
@@ -113,8 +101,8 @@ fn canonical_rule(mut rule: Rule) -> String {
 /// with the `default` route.
 fn canonical_route(route: &Route, rule: &Value, options: &Value, default: &Value) -> String {
     let mut json = to_json(route);
-    normalize_shared_keys(&mut json);
-    json["groups"].as_array_mut().into_iter().flatten().for_each(hide_tls_paths);
+    normalize_panic_threshold(&mut json);
+    hide_keys(&mut json, Route::KEYS);
     remove_equal_keys(&mut json["http"], options);
     for key in INHERITED {
         if json[*key] == rule[*key] {
@@ -123,39 +111,6 @@ fn canonical_route(route: &Route, rule: &Value, options: &Value, default: &Value
     }
     remove_equal_keys(&mut json, default);
     encode(json, None)
-}
-
-/// Normalizes the keys that both a rule and a route can have.
-fn normalize_shared_keys(section: &mut Value) {
-    hide_tls_paths(section);
-    // Anyone who sees the digest could use it to test guesses of a password.
-    mask_values(&mut section["health_check"], &["password"]);
-    hide_auth_paths(section);
-    hide_overrides(section);
-    normalize_panic_threshold(section);
-}
-
-/// Removes auth file paths, which may differ between nodes.
-fn hide_auth_paths(section: &mut Value) {
-    if let Some(auth) = section.get_mut("auth").filter(|auth| auth.is_object()) {
-        mask_values(auth, &["basic"]);
-        mask_values(&mut auth["tls"], BACKEND_TLS_PATHS);
-    }
-}
-
-/// Removes the keys of rate limit overrides, which are credentials, and the paths of their files.
-fn hide_overrides(section: &mut Value) {
-    fn hide(limits: &mut Value) {
-        if let Some(list) = limits.as_array_mut() {
-            return list.iter_mut().for_each(hide);
-        }
-        mask_values(limits, &["overrides_file"]);
-        let overrides = limits.get_mut("overrides").and_then(Value::as_array_mut);
-        overrides.into_iter().flatten().for_each(|item| mask_values(item, &["key"]));
-    }
-    section.get_mut("rate_limit").into_iter().for_each(hide);
-    let shared = section.get_mut("shared_limits").and_then(Value::as_object_mut);
-    shared.into_iter().flat_map(|limits| limits.values_mut()).for_each(hide);
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
@@ -177,47 +132,47 @@ fn remove_equal_keys(section: &mut Value, other: &Value) {
     }
 }
 
-/// Removes TLS file paths, and fills in TLS defaults that depend on other keys of the section.
-fn hide_tls_paths(rule: &mut Value) {
-    if let Some(tls) = rule.get_mut("tls").filter(|tls| tls.is_object()) {
-        if tls["mode"] == "terminate" && tls["min_version"].is_null() {
-            tls["min_version"] = "1.2".into();
-        }
-        if !tls["client_ca"].is_null() && tls["client_auth"].is_null() {
-            tls["client_auth"] = "required".into();
-        }
-        mask_values(tls, &["cert", "key", "ocsp", "client_ca", "client_crl"]);
-        if let Some(acme) = tls.get_mut("acme") {
-            mask_values(acme, &["ca"]);
-            // Like passwords, these keys could be guessed from the digest.
-            mask_values(&mut acme["eab"], &["key"]);
-            mask_values(&mut acme["dns"], &["key"]);
-        }
-        for certificate in tls["certificates"].as_array_mut().into_iter().flatten() {
-            mask_values(certificate, &["cert", "key", "ocsp"]);
-        }
+/// Fills in TLS defaults that depend on other keys of the section.
+fn fill_tls_defaults(rule: &mut Value) {
+    let Some(tls) = rule.get_mut("tls").filter(|tls| tls.is_object()) else { return };
+    if tls["mode"] == "terminate" && tls["min_version"].is_null() {
+        tls["min_version"] = "1.2".into();
     }
-    if let Some(tls) = rule.get_mut("backend_tls") {
-        mask_values(tls, BACKEND_TLS_PATHS);
+    if !tls["client_ca"].is_null() && tls["client_auth"].is_null() {
+        tls["client_auth"] = "required".into();
     }
-    if let Some(tls) = rule.pointer_mut("/health_check/tls") {
-        mask_values(tls, BACKEND_TLS_PATHS);
-    }
-    for backend in rule["backends"].as_array_mut().into_iter().flatten() {
-        if let Some(tls) = backend.get_mut("tls") {
-            mask_values(tls, BACKEND_TLS_PATHS);
+}
+
+/// Removes node-specific keys, and replaces each path and secret with whether it is set. Paths may
+/// differ between nodes, and anyone who sees the digest could use it to test guesses of a secret.
+fn hide_keys(section: &mut Value, keys: &[Key]) {
+    for key in keys {
+        match (section.get_mut(key.name), key.kind()) {
+            _ if key.node_specific => remove_keys(section, &[key.name]),
+            (Some(value), Some(Kind::Path | Kind::Secret(_))) => *value = value.is_string().into(),
+            (Some(value), Some(kind)) => hide_nested_keys(value, kind),
+            _ => {}
         }
     }
 }
 
-const BACKEND_TLS_PATHS: &[&str] = &["ca", "pinned_cert", "cert", "key"];
-
-/// Replaces the value of each key with a boolean that says whether it is set.
-fn mask_values(section: &mut Value, keys: &[&str]) {
-    for key in keys {
-        if let Some(path) = section.get_mut(*key) {
-            *path = path.is_string().into();
+fn hide_nested_keys(value: &mut Value, kind: &Kind) {
+    match (kind, value) {
+        (_, Value::Array(items)) => items.iter_mut().for_each(|item| hide_nested_keys(item, kind)),
+        (Kind::List(kind) | Kind::NonEmptyList(kind) | Kind::OneOrMore(kind), item) => {
+            hide_nested_keys(item, kind)
         }
+        (Kind::Map(_, kind), Value::Object(map)) => {
+            map.values_mut().for_each(|item| hide_nested_keys(item, kind))
+        }
+        (
+            Kind::Section(keys)
+            | Kind::AnyOf(_, keys)
+            | Kind::Shorthand(keys)
+            | Kind::TextOr(_, keys),
+            section,
+        ) => hide_keys(section, keys),
+        _ => {}
     }
 }
 

@@ -145,22 +145,24 @@ type Reserved = ();
 section! {
     /// The whole file.
     struct File {
-        workers: Option<u64> => optional(Int(1, 1024));
+        workers: Option<u64> => optional(Int(1, 1024)).node_specific();
         shutdown_timeout: Scalar<Duration> = seconds(30) => optional(DURATION);
         drain_delay: Scalar<Duration> = seconds(0) => optional(DURATION);
-        upgrade_timeout: Scalar<Duration> = seconds(3600) => optional(DURATION);
-        max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto) => optional(Text(any::<MaxMemory>));
+        upgrade_timeout: Scalar<Duration> = seconds(3600) => optional(DURATION).node_specific();
+        max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto)
+            => optional(Text(any::<MaxMemory>)).node_specific();
         state_dir: Option<PathBuf>
-            => guard(PATH, "no state persists across restarts"), omit_if "Option::is_none";
-        log: Log => optional(Section(Log::KEYS));
-        access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS));
-        admin: Admin => optional(Section(Admin::KEYS));
+            => guard(PATH, "no state persists across restarts").node_specific(),
+            omit_if "Option::is_none";
+        log: Log => optional(Section(Log::KEYS)).node_specific();
+        access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS)).node_specific();
+        admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
         floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
-        dns_hooks: DnsHooks => optional(DNS_HOOKS), omit_if "DnsHooks::is_empty";
+        dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
     }

@@ -20,16 +20,33 @@ pub(super) struct Key {
     pub(super) presence: Presence,
     /// Whether a TCP rule rejects the key.
     pub(super) http_only: bool,
+    /// Whether the digest omits the key, because nodes may differ in it.
+    pub(super) node_specific: bool,
 }
 
 impl Key {
     /// A key without a name. `section!` adds the name of the field.
     const fn new(presence: Presence) -> Key {
-        Key { name: "", presence, http_only: false }
+        Key { name: "", presence, http_only: false, node_specific: false }
     }
 
     pub(super) const fn http_only(self) -> Key {
         Key { http_only: true, ..self }
+    }
+
+    pub(super) const fn node_specific(self) -> Key {
+        Key { node_specific: true, ..self }
+    }
+
+    /// The kind of the value, or `None` for a reserved key.
+    pub(super) fn kind(&self) -> Option<&Kind> {
+        match &self.presence {
+            Presence::Optional(kind)
+            | Presence::Guard(kind, _)
+            | Presence::Required(kind)
+            | Presence::RequiredUnless(kind, _) => Some(kind),
+            Presence::Reserved => None,
+        }
     }
 }
 
@@ -73,7 +90,7 @@ pub(super) enum Kind {
     Text(fn(&str) -> Result<(), Problem>),
     /// A string that this function checks without trimming.
     Verbatim(fn(&str) -> Result<(), Problem>),
-    /// Like [`Kind::Verbatim`], but never displayed.
+    /// Like [`Kind::Verbatim`], but never displayed or hashed.
     Secret(fn(&str) -> Result<(), Problem>),
     /// A file or directory path, relative to the configuration's directory.
     Path,

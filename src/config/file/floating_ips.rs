@@ -8,7 +8,7 @@ use crate::config::error::{Problem, quote};
 section! {
     struct FloatingIp {
         address: Option<Scalar<IpAddr>> => required(Text(any::<IpAddr>));
-        interface: Option<String> => optional(Text(interface_name));
+        interface: Option<String> => optional(Text(interface_name)).node_specific();
         nodes: Items<String> => optional(OneOrMore(&NAME));
         preempt: bool => optional(Bool);
         on_change: Option<PathBuf> => optional(PATH);

@@ -18,6 +18,8 @@
 ///   a required key must be an `Option` or a list.
 /// - `omit_if` leaves the key out of the digest if the function returns true. A key that is added
 ///   to a released section needs it, so that existing files keep their digest.
+/// - `.node_specific()` on the schema entry always leaves the key out of the digest. For a path or a
+///   secret, the digest records only whether it is set.
 ///
 /// The order of the keys is their order in `config show` and in error messages.
 macro_rules! section {

@@ -1,6 +1,6 @@
 //! Visits the text values of a checked configuration together with their schema types.
 
-use super::{Key, Kind, Presence};
+use super::{Key, Kind};
 use crate::config::file::{File, Yaml};
 
 /// One text value.
@@ -27,13 +27,7 @@ impl Walker<'_> {
     /// Visits the text values under each of the schema's `keys` that is set in `section`.
     fn section(&mut self, keys: &'static [Key], section: &Yaml, field: &str) {
         for key in keys {
-            let (Presence::Optional(kind)
-            | Presence::Guard(kind, _)
-            | Presence::Required(kind)
-            | Presence::RequiredUnless(kind, _)) = &key.presence
-            else {
-                continue;
-            };
+            let Some(kind) = key.kind() else { continue };
             if let Some(value) = section.get(key.name) {
                 self.keys.push(key.name);
                 self.value(kind, value, &join(field, key.name));
