@@ -5,14 +5,15 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::error::{ConfigError, quote};
+use super::error::{ConfigError, file_error, quote};
 use super::file_watch::config_files_in;
 use super::yaml::{self, MAX_BYTES, SpannedNode, Value};
-use super::{OpenFn, file_error};
 use crate::base::text::{self, TextError};
 
 /// The name and text of each file. The name is empty for a single-file configuration.
 pub(super) type FileTexts = Vec<(String, String)>;
+
+pub(super) type OpenFn = fn(&Path) -> std::io::Result<std::fs::File>;
 
 /// Reads the file at `path` and subtracts its size from `remaining_bytes`.
 pub(super) fn read(

@@ -169,6 +169,18 @@ pub(super) fn quote(text: &str) -> String {
     format!("`{escaped}`")
 }
 
+/// An error about the file as a whole, without a position.
+pub(super) fn file_error(message: impl Into<String>, hint: &str) -> ConfigError {
+    ConfigError {
+        file: None,
+        line: None,
+        column: None,
+        field: String::new(),
+        message: message.into(),
+        hint: hint.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,16 +6,16 @@ mod redaction;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::documents::FileTexts;
+use super::documents::{self, FileTexts};
+use super::error::ConfigError;
 use super::shared_rules::{SharedRules, is_shared_key};
 use super::variables::{self, Environment};
 use super::yaml::{SpannedNode, Value};
-use super::{ConfigError, ConfigErrors, Draft, Loaded, documents, parse_texts};
 
 pub(super) use redaction::Redactor;
 
@@ -36,13 +36,13 @@ pub struct Source {
 impl Source {
     /// Parses `texts` with `read`, and records the variables that it looks up. Their values are needed
     /// to mask secrets in the errors of the draft, and in errors that are found later.
-    pub(super) fn record(
+    pub(super) fn record<T>(
         texts: FileTexts,
         environment: Environment<'_>,
-        read: impl FnOnce(&FileTexts, Environment<'_>) -> Result<Draft, ConfigErrors>,
-    ) -> (Source, Result<Draft, ConfigErrors>) {
+        read: impl FnOnce(&FileTexts, Environment<'_>) -> T,
+    ) -> (Source, T) {
         let variables = RefCell::new(BTreeMap::new());
-        let mut draft = read(&texts, &|name| {
+        let draft = read(&texts, &|name| {
             let value = environment(name);
             // A value that is not UTF-8 is reported as an error during substitution.
             if let Some(text) = value.as_ref().and_then(|value| value.to_str()) {
@@ -52,20 +52,7 @@ impl Source {
         });
         let source =
             Source { texts: texts.into(), variables: variables.into_inner().into(), shared: None };
-        source.redact(&mut draft);
         (source, draft)
-    }
-
-    /// Masks this configuration's secrets in the present and future errors of `draft`.
-    pub(super) fn redact(&self, draft: &mut Result<Draft, ConfigErrors>) {
-        let redactor = Redactor::new(self.clone());
-        match draft {
-            Ok(draft) => {
-                draft.errors.iter_mut().for_each(|error| redactor.mask_error(error));
-                draft.positions.redactor = redactor;
-            }
-            Err(errors) => errors.for_each_mut(|error| redactor.mask_error(error)),
-        }
     }
 
     /// This source with its `rules` and `trusted_proxies` replaced by `rules`.
@@ -110,22 +97,6 @@ impl Source {
         Ok((tree, names))
     }
 
-    /// Loads the configuration again with the recorded variables. `name` and `dir` are as for
-    /// [`parse`](super::parse). Files listed in `copies` are read from their copy. Shared rules
-    /// are not included.
-    ///
-    /// # Errors
-    ///
-    /// Returns all errors together. A referenced file may have changed since the first load.
-    pub fn load(
-        &self,
-        name: &str,
-        dir: &Path,
-        copies: &FileCopies,
-    ) -> Result<Loaded, ConfigErrors> {
-        parse_texts(self.texts().clone(), name, dir, &|name| self.variable(name), copies)
-    }
-
     /// The files' names and texts.
     pub(super) fn texts(&self) -> &FileTexts {
         &self.texts
@@ -159,7 +130,7 @@ fn shift_file_indexes(node: &mut SpannedNode, offset: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse_with_env;
+    use super::super::load::parse_with_env;
     use super::*;
 
     #[test]

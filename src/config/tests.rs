@@ -24,6 +24,8 @@ mod tls;
 use std::path::Path;
 use std::time::Duration;
 
+use super::file::File;
+use super::load::parse_with_env;
 use super::*;
 use crate::balance::Policy;
 use crate::health::{CheckKind, CheckPlan, OutlierPlan};

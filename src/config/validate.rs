@@ -31,7 +31,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
 use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};

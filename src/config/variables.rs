@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use super::error::Problem;
-use super::validate::nginx_equivalent;
+use super::placeholders::nginx_equivalent;
 use super::yaml::{MAX_BYTES, SpannedNode, Value};
 
 /// Returns the value of a variable, or `None` if it is not set.

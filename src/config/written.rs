@@ -9,9 +9,10 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::file_set::FileFingerprints;
+use super::file_watch::FileWatcher;
 use super::shared_rules::{SharedRules, is_shared_field};
-use super::source::{FileCopies, Source};
-use super::{ConfigErrors, FileFingerprints, FileWatcher, Loaded, Plan};
+use super::source::Source;
 
 /// The SHA-256 hash of a referenced file.
 pub(super) type ContentHash = Vec<u8>;
@@ -35,25 +36,10 @@ pub struct PlanSource {
 /// The source of a plan, in a form from which another process on this host can load it.
 #[derive(Serialize, Deserialize)]
 pub struct ExportedSource {
-    source: Source,
-    name: String,
-    dir: PathBuf,
-    shared: Option<SharedRules>,
-}
-
-impl ExportedSource {
-    /// Loads the plan with the current contents of the referenced files.
-    ///
-    /// # Errors
-    ///
-    /// Returns all errors together.
-    pub fn load(self) -> Result<Plan, ConfigErrors> {
-        let plan = self.source.load(&self.name, &self.dir, &FileCopies::new())?.plan;
-        match self.shared {
-            Some(rules) => Ok(plan.with_shared_rules(&Arc::new(rules))?.0),
-            None => Ok(plan),
-        }
-    }
+    pub(super) source: Source,
+    pub(super) name: String,
+    pub(super) dir: PathBuf,
+    pub(super) shared: Option<SharedRules>,
 }
 
 impl PartialEq for PlanSource {
@@ -134,15 +120,6 @@ impl PlanSource {
     /// Watches a referenced file for changes since it was loaded.
     pub fn watch(&self, file: &Path) -> FileWatcher {
         self.fingerprints.watch(file)
-    }
-
-    /// Loads the same text again with the current contents of the referenced files.
-    ///
-    /// # Errors
-    ///
-    /// Returns all errors together.
-    pub fn load(&self) -> Result<Loaded, ConfigErrors> {
-        self.source.load(&self.name, &self.dir, &FileCopies::new())
     }
 }
 

@@ -6,16 +6,15 @@ use std::path::Path;
 
 use super::compose::node_setting_errors;
 use super::{Bundle, Contents, FORMAT_VERSION};
-use crate::config::documents::FileTexts;
+use crate::config::documents::{self, FileTexts};
+use crate::config::error::{ConfigError, ConfigErrors, file_error};
 use crate::config::file::{Cluster, Scalar};
+use crate::config::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use crate::config::schema::Kind;
 use crate::config::schema::walk::for_each_text;
+use crate::config::source::FileCopies;
 use crate::config::validate::resolve;
 use crate::config::variables::Environment;
-use crate::config::{
-    ConfigError, ConfigErrors, Draft, FileCopies, Source, base_dir, display_name, documents,
-    file_error, open_argument, process_env, read_texts,
-};
 
 impl Bundle {
     /// Reads and validates the rules at `path`, which is a file, a directory or `-`. Returns the
@@ -40,9 +39,7 @@ impl Bundle {
         if !errors.is_empty() {
             return Err(ConfigErrors::new(name, errors));
         }
-        let (source, draft) = Source::record(texts, environment, |texts, environment| {
-            Draft::read(texts, name, environment)
-        });
+        let (source, draft) = Draft::record(texts, name, environment);
         let mut draft = draft?;
         // The rules will run in a cluster. Each node checks them against its own ports and state
         // directory.

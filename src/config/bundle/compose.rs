@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::config::error::quote;
+use crate::config::error::{file_error, quote};
+use crate::config::load::Draft;
 use crate::config::shared_rules::{SharedRules, is_shared_field, is_shared_key};
 use crate::config::yaml::{self, SpannedNode, Value};
 use crate::config::{
-    ConfigError, ConfigErrors, Draft, FileCopies, Plan, PlanSource, documents, file_error,
+    ConfigError, ConfigErrors, ExportedSource, FileCopies, Plan, PlanSource, documents,
 };
 
 impl Plan {
@@ -65,6 +66,21 @@ impl Plan {
             ..self.clone()
         };
         Ok((plan, loaded.warnings))
+    }
+}
+
+impl ExportedSource {
+    /// Loads the plan with the current contents of the referenced files.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors together.
+    pub fn load(self) -> Result<Plan, ConfigErrors> {
+        let plan = self.source.load(&self.name, &self.dir, &FileCopies::new())?.plan;
+        match self.shared {
+            Some(rules) => Ok(plan.with_shared_rules(&Arc::new(rules))?.0),
+            None => Ok(plan),
+        }
     }
 }
 

@@ -34,7 +34,8 @@ impl TestNode {
         let text = "admin: { listen: \"127.0.0.1:${PORT}\", token_file: token }
 cluster: { keys_file: cluster.keys, state_dir: state, shared_config: true }";
         let environment = |name: &str| (name == "PORT").then(|| "9901".into());
-        let plan = config::parse_with_env(text, "lb.yaml", dir.path(), &environment).unwrap().plan;
+        let plan =
+            config::load::parse_with_env(text, "lb.yaml", dir.path(), &environment).unwrap().plan;
         TestNode { dir, plan }
     }
 

@@ -1,7 +1,8 @@
 use std::path::Path;
 
 use super::*;
-use crate::config::{Loaded, parse, parse_with_env};
+use crate::config::load::parse_with_env;
+use crate::config::{Loaded, parse};
 
 /// Asserts that the effective configuration of `loaded` loads as an equivalent configuration.
 #[track_caller]

@@ -69,9 +69,7 @@ fn with_required_keys(mut text: String) -> String {
 
 /// Parses a file that need not be complete.
 fn parse_partial(text: String) -> ParsedConfig {
-    let (source, _) = Source::record(vec![(String::new(), text)], &|_| None, |_, _| {
-        Err(ConfigErrors::new("lb.yaml", Vec::new()))
-    });
+    let (source, _) = Source::record(vec![(String::new(), text)], &|_| None, |_, _| ());
     let mut written = PlanSource::default();
     written.source = source;
     ParsedConfig::from_source(&written).unwrap()

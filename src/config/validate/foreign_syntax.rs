@@ -1,17 +1,14 @@
 //! Warnings about other proxies' syntax in values that tidegate accepts and uses literally.
 
 mod log_output;
-mod placeholders;
 
 use super::Diagnostics;
 use crate::config::error::{Problem, quote};
 use crate::config::file::Yaml;
+use crate::config::placeholders::{self, Context, Placeholder, Syntax};
 use crate::config::schema::Kind;
 use crate::config::schema::walk::{TextValue, for_each_text};
 use crate::http::template::Template;
-
-pub(in crate::config) use placeholders::nginx_equivalent;
-use placeholders::{Context, Placeholder, Syntax};
 
 /// Maximum number of placeholders that one hint lists.
 const MAX_LISTED: usize = 8;

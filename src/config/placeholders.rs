@@ -123,7 +123,7 @@ pub(super) fn find(text: &str, context: Context) -> Vec<Placeholder> {
 }
 
 /// The placeholder that corresponds to the nginx variable `name`.
-pub(in crate::config) fn nginx_equivalent(name: &str) -> Option<&'static str> {
+pub(super) fn nginx_equivalent(name: &str) -> Option<&'static str> {
     is_lowercase(name).then(|| equivalent(&format!("${name}")))?
 }
 
