@@ -40,11 +40,13 @@ pub use tidegate_cluster::{cluster, crdt};
 #[doc(hidden)]
 pub use tidegate_core::{auth, cache, http};
 #[doc(inline)]
-pub use tidegate_core::{balance, base, health, net, traffic};
+pub use tidegate_core::{balance, health, net, traffic};
 #[doc(inline)]
-pub use tidegate_proxy::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
+pub use tidegate_proxy::compat::proxy::{
+    BalanceError, Balancer, BalancerBuilder, Served, StartError,
+};
 #[doc(inline)]
-pub use tidegate_proxy::{proxy, upstream};
+pub use tidegate_proxy::compat::{base, proxy, upstream};
 
 /// The data plane as the node uses it. Unlike the released modules of the same names, it can change.
 #[doc(hidden)]

@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("cluster", 3),
     ("acme", 3),
     ("proxy", 4),
+    ("compat", 5),
     ("config", 5),
     ("admin", 5),
     ("node", 6),

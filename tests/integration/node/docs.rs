@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use tidegate::proxy::Reason;
+use tidegate::internal::proxy::Reason;
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_within_async};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

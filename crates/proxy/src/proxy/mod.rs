@@ -8,11 +8,10 @@
 //! ```
 //!
 //! `connection` runs the steps of a connection, which are implemented in `listener`, `tcp` and
-//! `http`. `balancer` offers the same to programs that accept connections themselves.
+//! `http`.
 
 pub mod access_log;
 pub mod auth_plan;
-pub mod balancer;
 mod connection;
 #[doc(hidden)]
 pub mod http;
@@ -30,7 +29,6 @@ mod outcome;
 mod pending_close;
 pub mod plan;
 mod registry;
-mod renamed;
 mod retry_counts;
 mod rule;
 mod session_record;
@@ -46,7 +44,7 @@ use listener::admission;
 pub use crate::base::PhaseHistogram;
 pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};
 pub use access_log::AccessLog;
-pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
+pub(crate) use admission::check_rate_limit;
 pub use http::{
     Authenticator, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts, ShadowedRoute,
 };
@@ -59,10 +57,11 @@ pub use memory_control::{MemoryControl, MemoryHolder};
 #[doc(hidden)]
 pub use memory_pressure::MemoryPressure;
 pub use outcome::{Level, Outcome, Reason, Side};
+pub(crate) use pending_close::PendingClose;
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
-#[expect(deprecated, reason = "released names")]
-pub use renamed::{Hidden, HttpFault};
 pub use rule::{Rule, RuleTls, Snapshot};
+pub(crate) use rule::{SnapshotSource, SnapshotView};
 pub use stats::{Phase, RuleCounts, RuleStats};
 pub use survey::{ConnectionFilter, ConnectionOrder, MOST_ROWS, SurveyAim, Surveyed};
+pub(crate) use tcp::is_early_backend_close;
 pub use workers::Workers;

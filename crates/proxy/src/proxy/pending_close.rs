@@ -28,7 +28,7 @@ const MAX_LINGERING: u32 = 256;
 
 /// A client connection that still has to be closed or reset, because the client was rejected or has
 /// been sent its last HTTP response.
-pub(super) struct PendingClose {
+pub(crate) struct PendingClose {
     stream: MaybeTlsStream,
     mode: CloseMode,
     pub(super) outcome: Outcome,
@@ -54,7 +54,7 @@ impl PendingClose {
         PendingClose { stream: stream.into(), mode, outcome }
     }
 
-    pub(super) fn graceful(stream: impl Into<MaybeTlsStream>, outcome: Outcome) -> Self {
+    pub(crate) fn graceful(stream: impl Into<MaybeTlsStream>, outcome: Outcome) -> Self {
         PendingClose::new(stream, CloseMode::Graceful, outcome)
     }
 
@@ -70,7 +70,7 @@ impl PendingClose {
     ///
     /// Closing a socket that has or later receives unread data causes a reset. A graceful close
     /// therefore sends FIN first and then briefly discards what the client has already sent.
-    pub(super) async fn close_connection(self, lingering: &AtomicU32) {
+    pub(crate) async fn close_connection(self, lingering: &AtomicU32) {
         match self.mode {
             CloseMode::Reset => {
                 reset_on_close(self.stream.socket());

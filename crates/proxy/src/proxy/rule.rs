@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustls::server::ProducesTickets;
 
+use crate::base::cell::ViewGuard;
 use crate::base::{ListenAddr, View};
 use crate::net::TcpOptions;
 use crate::net::tls::{
@@ -56,6 +57,16 @@ impl Rule {
     pub(super) fn has_same_transport(&self, other: &Rule) -> bool {
         self.plan.tls.is_some() == other.plan.tls.is_some()
             && self.plan.proxy_from.is_some() == other.plan.proxy_from.is_some()
+    }
+
+    /// Whether this rule can serve the HTTP connections that `previous` accepted.
+    pub(crate) fn can_succeed(&self, previous: &Rule) -> bool {
+        Arc::ptr_eq(&self.stats, &previous.stats)
+            && self.plan.name == previous.plan.name
+            && self.http.is_some()
+            && self.has_same_transport(previous)
+            && (previous.forwards_client_cert() || !self.forwards_client_cert())
+            && client_requirements(&self.plan) == client_requirements(&previous.plan)
     }
 
     /// Whether backends receive the client's certificate in a header.
@@ -146,14 +157,7 @@ impl Snapshot {
             return Some(current);
         }
         let current = self.by_listener.get(&address)?;
-        let is_compatible = Arc::ptr_eq(current, rule)
-            || (Arc::ptr_eq(&current.stats, &rule.stats)
-                && current.plan.name == rule.plan.name
-                && current.http.is_some()
-                && current.has_same_transport(rule)
-                && (rule.forwards_client_cert() || !current.forwards_client_cert())
-                && client_requirements(&current.plan) == client_requirements(&rule.plan));
-        is_compatible.then_some(current)
+        (Arc::ptr_eq(current, rule) || current.can_succeed(rule)).then_some(current)
     }
 
     /// Whether reloading to `next` forces connected HTTP clients to reconnect, because their rule was
@@ -169,6 +173,41 @@ impl Snapshot {
     /// The rule called `name`.
     pub fn rule(&self, name: &crate::base::RuleName) -> Option<&Arc<Rule>> {
         self.rules.iter().find(|rule| rule.plan.name == *name)
+    }
+}
+
+/// The workers' access to the current snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotView {
+    pub(crate) view: View<Snapshot>,
+    /// Set if the snapshot is derived from a value that a library user publishes.
+    pub(crate) source: Option<Arc<dyn SnapshotSource>>,
+}
+
+/// The origin of a derived snapshot.
+pub(crate) trait SnapshotSource: fmt::Debug + Send + Sync {
+    /// Publishes a new snapshot if the current one is outdated.
+    fn refresh(&self);
+}
+
+impl SnapshotView {
+    #[inline]
+    pub(super) fn load(&self) -> ViewGuard<Snapshot> {
+        self.refresh();
+        self.view.load()
+    }
+
+    #[inline]
+    pub(super) fn refresh(&self) {
+        if let Some(source) = &self.source {
+            source.refresh();
+        }
+    }
+}
+
+impl From<View<Snapshot>> for SnapshotView {
+    fn from(view: View<Snapshot>) -> Self {
+        SnapshotView { view, source: None }
     }
 }
 

@@ -6,20 +6,19 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::View;
 use crate::net::Pauses;
 
 use super::http::HttpWorker;
 use super::memory_pressure::WorkerMemory;
 use super::offenses::OffenseQueue;
 use super::registry::ConnectionRegistry;
-use super::rule::Snapshot;
+use super::rule::SnapshotView;
 
 /// The state that the listeners and connections of one worker share.
 #[derive(Debug)]
 pub(super) struct WorkerContext {
     pub(super) index: usize,
-    pub(super) snapshot: View<Snapshot>,
+    pub(super) snapshot: SnapshotView,
     /// Notified when a new snapshot is published, for connections delayed by a limit.
     pub(super) reloaded: Notify,
     /// Notified when the connections to a backend must close, for fetches without a client connection.
@@ -49,10 +48,10 @@ pub(super) struct ConnectionCount {
 }
 
 impl WorkerContext {
-    pub(super) fn new(index: usize, snapshot: View<Snapshot>) -> Self {
+    pub(super) fn new(index: usize, snapshot: impl Into<SnapshotView>) -> Self {
         WorkerContext {
             index,
-            snapshot,
+            snapshot: snapshot.into(),
             reloaded: Notify::new(),
             cuts_changed: Notify::new(),
             registry: Arc::default(),

@@ -17,7 +17,7 @@ use crate::traffic::Bans;
 
 use super::memory_control::MemoryControl;
 use super::offenses::OffenseQueue;
-use super::rule::Snapshot;
+use super::rule::{Snapshot, SnapshotView};
 use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use super::worker::{Command, run};
 use super::worker_context::WorkerContext;
@@ -46,6 +46,14 @@ impl Workers {
     /// # Errors
     /// A thread or its runtime cannot be created.
     pub fn start(n: usize, snapshot: View<Snapshot>, drain: DrainWatch) -> io::Result<Workers> {
+        Workers::with_view(n, snapshot.into(), drain)
+    }
+
+    pub(crate) fn with_view(
+        n: usize,
+        snapshot: SnapshotView,
+        drain: DrainWatch,
+    ) -> io::Result<Workers> {
         (0..n.max(1))
             .map(|index| WorkerHandle::start(index, snapshot.clone(), drain.clone()))
             .collect::<io::Result<_>>()
@@ -227,15 +235,13 @@ async fn prune_idle_connections(worker: Arc<WorkerContext>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         worker.http.lock().prune(time::now());
+        // Without traffic, nothing else would release the pools of an outdated snapshot.
+        worker.snapshot.refresh();
     }
 }
 
 impl WorkerHandle {
-    fn start(
-        index: usize,
-        snapshot: View<Snapshot>,
-        drain: DrainWatch,
-    ) -> io::Result<WorkerHandle> {
+    fn start(index: usize, snapshot: SnapshotView, drain: DrainWatch) -> io::Result<WorkerHandle> {
         let worker = Arc::new(WorkerContext::new(index, snapshot));
         let (commands, receiver) = mpsc::unbounded_channel();
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;

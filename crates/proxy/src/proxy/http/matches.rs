@@ -123,7 +123,6 @@ mod tests {
     use std::slice;
 
     use super::*;
-    use crate::proxy::HttpRule;
 
     fn route_match(hosts: &[&str], prefixes: &[&str]) -> RouteMatch {
         RouteMatch {
@@ -137,7 +136,7 @@ mod tests {
     fn detects_fully_and_partly_shadowed_routes() {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
         let shadowed_after = |others: &[RouteMatch]| {
-            HttpRule::shadowed_routes(&[others, slice::from_ref(&target)].concat())
+            find_shadowed(&[others, slice::from_ref(&target)].concat(), &[])
         };
         let shadowed = |behind, route, part: Option<&str>| {
             vec![ShadowedRoute { route, behind, part: part.map(str::to_owned) }]
@@ -155,11 +154,8 @@ mod tests {
         ];
         assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
         let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
-        assert_eq!(HttpRule::shadowed_routes(slice::from_ref(&duplicate_host)), []);
-        assert_eq!(
-            HttpRule::shadowed_routes(&[target.clone(), duplicate_host]),
-            shadowed(0, 1, None)
-        );
+        assert_eq!(find_shadowed(slice::from_ref(&duplicate_host), &[]), []);
+        assert_eq!(find_shadowed(&[target.clone(), duplicate_host], &[]), shadowed(0, 1, None));
     }
 
     #[test]

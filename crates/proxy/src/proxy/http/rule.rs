@@ -19,7 +19,7 @@ use crate::traffic::request_limits::RequestLimit;
 
 use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
-use super::matches::{ShadowedRoute, capture_patterns, find_shadowed, match_plans};
+use super::matches::{capture_patterns, match_plans};
 use super::plan_error::HttpPlanError;
 use super::route::{Route, RouteEdits, RouteParts, RuleCache};
 
@@ -187,11 +187,6 @@ impl HttpRule {
     /// A header cannot be edited, or a value is invalid.
     pub fn validate_edits(edits: &HeaderEdits) -> Result<(), HttpPlanError> {
         RouteEdits::new(edits).map(drop)
-    }
-
-    /// The routes, or parts of routes, that are unreachable because another route shadows them.
-    pub fn shadowed_routes(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
-        find_shadowed(matches, &[])
     }
 
     /// The rate limits of all routes, each once, although the rule's limits apply to every route.

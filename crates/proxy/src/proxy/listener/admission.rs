@@ -30,10 +30,7 @@ pub(in crate::proxy) const CLIENT_DISCONNECTED: Outcome =
 
 /// Returns the limiter's decision. A strict limiter may first query another node, which takes
 /// milliseconds.
-pub(in crate::proxy) async fn check_rate_limit(
-    limiter: &Limiter,
-    client: LimitSubject<'_>,
-) -> Decision {
+pub(crate) async fn check_rate_limit(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
     match limiter.admit(client, time::now()) {
         Decision::Ask(query) => {
             let reply = limiter.asker().ask(query).await;

@@ -9,7 +9,7 @@ mod dial;
 mod relay;
 mod session_watch;
 
-pub(super) use session_watch::is_early_backend_close;
+pub(crate) use session_watch::is_early_backend_close;
 
 /// A client connected to its backend. It no longer holds a handshake slot.
 pub(super) struct Connected {

@@ -63,7 +63,7 @@ impl ByteCounter for SessionWatch<'_> {
 
 /// Whether the backend closed a session immediately and before `client` did, as a backend does when
 /// it cannot serve anyone. The caller checks that no data was received.
-pub(in crate::proxy) fn is_early_backend_close(
+pub(crate) fn is_early_backend_close(
     end: &RelayEnd,
     client: &MaybeTlsStream,
     duration: Duration,

@@ -1,7 +1,8 @@
 //! Deprecated aliases for the names in version 0.2.0.
 
-use super::http::{HttpPlanError, HttpRule, ShadowedRoute};
+use super::http::HttpRule;
 use super::http_plan::{HeaderEdits, RouteMatch, RoutePlan};
+use crate::proxy::{HttpPlanError, ShadowedRoute};
 
 /// [`ShadowedRoute`].
 #[deprecated(note = "renamed to `ShadowedRoute`")]

@@ -3,8 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::upstream::DialError;
+use crate::compat::proxy::outcome::{Outcome, Reason};
+use crate::compat::upstream::DialError;
+use crate::proxy::Side;
 
 /// Why a client was not served.
 #[derive(Debug, thiserror::Error)]

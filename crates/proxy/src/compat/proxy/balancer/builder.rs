@@ -11,13 +11,14 @@ use super::Balancer;
 use crate::balance::Policy;
 use crate::base::events::EventSink;
 use crate::base::{Endpoint, LimitId, Ratio, RuleName, time};
+use crate::compat::upstream::BackendPlan;
 use crate::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
 use crate::net::{Resolver, resolver::ResolveError};
 use crate::traffic::{
     Action, Algorithm, ClientPacers, IPV6_PREFIX, LimitKey, LimitPlan, LimitScope, Limiter,
     MAX_KEYS, Quota, Rates, Sharing,
 };
-use crate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan, QueuePlan};
+use crate::upstream::{Pool, PoolDeps, PoolPlan, QueuePlan};
 
 /// Configures a [`Balancer`].
 #[derive(Clone, Debug)]
@@ -84,13 +85,13 @@ impl BalancerBuilder {
     /// Adds a backend: an address, an [`Endpoint`] whose name is resolved periodically, or a
     /// [`BackendPlan`] with its own weight, connection limit or TLS.
     pub fn backend(mut self, backend: impl Into<BackendPlan>) -> Self {
-        self.pool.backends.push(backend.into());
+        self.pool.backends.push(backend.into().to_internal());
         self
     }
 
     /// Adds several backends.
     pub fn backends<B: Into<BackendPlan>>(mut self, backends: impl IntoIterator<Item = B>) -> Self {
-        self.pool.backends.extend(backends.into_iter().map(Into::into));
+        self.pool.backends.extend(backends.into_iter().map(|backend| backend.into().to_internal()));
         self
     }
 

@@ -21,16 +21,13 @@ pub use builder::{BalancerBuilder, StartError};
 pub use error::BalanceError;
 
 use crate::base::{ClientAddr, Endpoint, time};
+use crate::compat::upstream::{BackendPlan, BackendStatus, DialError};
 use crate::net::{self, ByteCounter, MaybeTlsStream, RelayOptions};
+use crate::proxy::{PendingClose, check_rate_limit, is_early_backend_close};
 use crate::traffic::{ClientPacers, Decision, LimitSubject, Limiter};
-use crate::upstream::{
-    BackendPlan, BackendStatus, Dialed, Lease, Pool, Preamble, WaitContext, WaitingDialError,
-};
+use crate::upstream::{Dialed, Lease, Pool, Preamble, WaitContext, WaitingDialError};
 
-use super::admission::check_rate_limit;
 use super::outcome::Outcome;
-use super::pending_close::PendingClose;
-use super::tcp::is_early_backend_close;
 
 /// Distributes connections over backends, without a configuration file, listener or cluster.
 ///
@@ -45,7 +42,7 @@ use super::tcp::is_early_backend_close;
 /// ```
 /// use std::sync::Arc;
 ///
-/// # use tidegate_proxy::proxy as tidegate;
+/// # use tidegate_proxy::compat::proxy as tidegate;
 /// use tidegate::Balancer;
 /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// use tokio::net::{TcpListener, TcpStream};
@@ -183,7 +180,7 @@ impl Balancer {
 
     /// The current state of each backend, in the order in which they were given.
     pub fn backends(&self) -> Vec<BackendStatus> {
-        self.pool.snapshot().backends
+        self.pool.snapshot().backends.into_iter().map(BackendStatus::from_internal).collect()
     }
 
     /// Connects `client` to a backend and relays until the connection ends. If no backend is reached,
@@ -204,7 +201,8 @@ impl Balancer {
         match dialed {
             Ok(dialed) => Ok(self.relay(client, client_id, dialed).await),
             Err(error) => {
-                let pending_close = PendingClose::graceful(client, Outcome::from(&error));
+                let pending_close =
+                    PendingClose::graceful(client, Outcome::from(&error).to_internal());
                 pending_close.close_connection(&self.lingering).await;
                 Err(error)
             }
@@ -239,7 +237,7 @@ impl Balancer {
             }
         };
         dialed.map_err(|error| match error {
-            WaitingDialError::Failed(error) => error.into(),
+            WaitingDialError::Failed(error) => DialError::from_internal(error).into(),
             // This pool is never replaced.
             WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_) => {
                 BalanceError::ClientGone(io::ErrorKind::ConnectionAborted.into())

@@ -1,0 +1,64 @@
+//! The validated configuration of a rule and of the access log.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use super::http_plan::HttpPlan;
+use crate::base::RuleName;
+use crate::compat::upstream::PoolPlan;
+use crate::net::tls::TlsPlan;
+use crate::proxy::plan as internal;
+use crate::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+
+pub use crate::proxy::plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan};
+
+/// The configuration of one rule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RulePlan {
+    /// A unique name.
+    pub name: RuleName,
+    /// At least one listen address.
+    pub listen: Vec<SocketAddr>,
+    /// Backends.
+    pub pool: PoolPlan,
+    /// Closes connections that transfer nothing in either direction for this long. Zero disables
+    /// it.
+    pub idle_timeout: Duration,
+    /// The limit on new connections per second.
+    pub rate_limit: Option<LimitPlan>,
+    /// The limits on concurrent connections.
+    pub caps: CapsPlan,
+    /// The bandwidth limits.
+    pub bandwidth: BandwidthPlan,
+    /// The IP allow and deny lists.
+    pub access: AccessPlan,
+    /// If set, only these peers may connect, and they must send a PROXY header.
+    pub proxy_from: Option<Vec<IpNet>>,
+    /// TLS toward clients; `None` means plaintext.
+    pub tls: Option<TlsPlan>,
+    /// Authorization by client identity; `None` allows every client to use every backend.
+    pub authorization: Option<AuthorizationPlan>,
+    /// The routes and options of an HTTP rule; `None` for a TCP rule.
+    pub http: Option<HttpPlan>,
+}
+
+impl RulePlan {
+    pub(in crate::compat) fn to_internal(&self) -> internal::RulePlan {
+        internal::RulePlan {
+            name: self.name.clone(),
+            listen: self.listen.clone(),
+            pool: self.pool.to_internal(),
+            idle_timeout: self.idle_timeout,
+            rate_limit: self.rate_limit.clone(),
+            caps: self.caps,
+            bandwidth: self.bandwidth,
+            access: self.access.clone(),
+            proxy_from: self.proxy_from.clone(),
+            tls: self.tls.clone(),
+            authorization: self.authorization.clone(),
+            http: self.http.as_ref().map(HttpPlan::to_internal),
+        }
+    }
+}
