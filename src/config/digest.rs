@@ -11,8 +11,7 @@ use super::file::{File, Http, INHERITED, Route, Rule, to_json};
 use super::plan::Plan;
 use super::schema::{Key, Kind};
 use crate::base::hex;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
-use crate::internal::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http_plan::{HttpOptions, HttpPlan};
 use crate::traffic::request_limits::OverridePlan;
 
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
@@ -29,7 +28,8 @@ pub(super) fn digest(file: File) -> String {
 /// Extends the `settings_digest` of `plan` with the number of keys that each overrides file has for
 /// each quota. The keys are left out, because they are credentials.
 pub(super) fn with_overrides_files(plan: &Plan) -> String {
-    let mut rules: Vec<_> = plan.filters.values().map(count_keys_of_rule).collect();
+    let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+    let mut rules: Vec<_> = rules.map(count_keys_of_rule).collect();
     rules.retain(|files| !files.is_empty());
     if rules.is_empty() {
         return plan.settings_digest.clone();
@@ -40,9 +40,9 @@ pub(super) fn with_overrides_files(plan: &Plan) -> String {
 }
 
 /// The key counts of each overrides file in `rule`.
-fn count_keys_of_rule(rule: &RuleFilterSettings) -> Vec<Vec<(String, usize)>> {
-    let settings = iter::once(&rule.rule).chain(&rule.routes);
-    let overrides = settings.flat_map(|settings| &settings.quotas.overrides);
+fn count_keys_of_rule(rule: &HttpPlan) -> Vec<Vec<(String, usize)>> {
+    let quotas = iter::once(&rule.quotas).chain(rule.routes.iter().map(|route| &route.quotas));
+    let overrides = quotas.flat_map(|quotas| &quotas.overrides);
     let shared = rule.shared_limits.iter().map(|limit| &limit.overrides);
     let with_file = overrides.chain(shared).flatten().filter(|plan| plan.file.is_some());
     with_file.map(|plan| count_keys(plan)).collect()

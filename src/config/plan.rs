@@ -1,28 +1,58 @@
 //! The plan: the validated configuration, expressed in the types of the runtime modules.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::IpNet;
-
 use super::max_memory::MaxMemory;
+use super::rule_set::RuleSet;
 use super::written::PlanSource;
 use crate::acme::AcmePlan;
 pub use crate::base::source_path::SourcePath;
-use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
-use crate::internal::proxy::{AccessLogPlan, RulePlan};
-use crate::internal::upstream::PoolSettings;
+use crate::internal::proxy::AccessLogPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
 
-/// A valid configuration.
+/// A valid configuration. It dereferences to its node settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
+    /// The settings that always come from the node's own file.
+    pub node: NodeSettings,
+    /// The settings that `tidegate apply` replaces.
+    pub rules: RuleSet,
+    /// The certificates to obtain automatically, and the node's state directory.
+    pub acme: AcmePlan,
+    /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
+    /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
+    pub digest: String,
+    /// The digest without the contents of overrides files, which can change without a reload.
+    pub settings_digest: String,
+    /// The source of the plan, for [`show`](super::effective::show).
+    pub written: PlanSource,
+}
+
+impl Deref for Plan {
+    type Target = NodeSettings;
+
+    fn deref(&self) -> &NodeSettings {
+        &self.node
+    }
+}
+
+impl Plan {
+    /// Removes the rules, and with them the names that need certificates.
+    pub(crate) fn without_rules(self) -> Plan {
+        let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
+        Plan { rules: RuleSet::new(Vec::new(), self.rules.trusted_proxies), acme, ..self }
+    }
+}
+
+/// The settings that belong to no rule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NodeSettings {
     /// Worker threads, at least 1.
     pub workers: usize,
     /// The memory limit.
@@ -39,54 +69,14 @@ pub struct Plan {
     pub access_log: Option<AccessLogPlan>,
     /// The admin listener.
     pub admin: AdminPlan,
-    /// Networks from which PROXY protocol headers are trusted.
-    pub trusted_proxies: Vec<IpNet>,
     /// Socket options.
     pub tcp: TcpOptions,
-    /// The rules, in file order.
-    pub rules: Vec<RulePlan>,
-    /// The filter settings of each HTTP rule.
-    pub filters: HashMap<RuleName, RuleFilterSettings>,
-    /// The certificates to obtain automatically, and the node's state directory.
-    pub acme: AcmePlan,
     /// The key that sets the state directory, for messages: `state_dir` or `cluster.state_dir`.
     pub state_dir_key: &'static str,
-    /// The settings that a `PoolPlan` has no field for, by pool name. Defaults are omitted.
-    pub pools: HashMap<RuleName, PoolSettings>,
-    /// The rules with `tls.strict_sni`.
-    pub strict_sni: HashSet<RuleName>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The floating IPs, in file order.
     pub floating_ips: Vec<FloatingIpPlan>,
-    /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
-    /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
-    pub digest: String,
-    /// The digest without the contents of overrides files, which can change without a reload.
-    pub settings_digest: String,
-    /// The source of the plan, for [`show`](super::effective::show).
-    pub written: PlanSource,
-    /// The rate limits as they were written, for display.
-    pub rates: WrittenRates,
-}
-
-impl Plan {
-    /// Removes the rules, and with them the names that need certificates.
-    pub(crate) fn without_rules(self) -> Plan {
-        let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
-        Plan { rules: Vec::new(), filters: HashMap::new(), pools: HashMap::new(), acme, ..self }
-    }
-}
-
-/// The text of each rate limit, such as "10 per day".
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WrittenRates(pub(super) BTreeMap<LimitId, String>);
-
-impl WrittenRates {
-    /// The text of `limit`; empty if there is no such limit.
-    pub fn text(&self, limit: LimitId) -> &str {
-        self.0.get(&limit).map_or("", String::as_str)
-    }
 }
 
 /// The `log:` settings.

@@ -17,6 +17,7 @@ use super::file_set::FileFingerprints;
 use super::plan::Plan;
 use super::{overrides, user_file};
 use crate::http::error_page::ErrorPage;
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::auth_plan::UserFile;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
@@ -76,19 +77,32 @@ impl Plan {
     /// The TLS files, user files, overrides files and error pages in use, without duplicates.
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
-        for_each_material(&mut self.clone(), |material| match material {
-            Material::Certificate(current) => {
-                files.extend(current.files.paths().map(Path::to_path_buf))
-            }
-            Material::Roots(current) | Material::Pinned(current) => {
-                files.insert(current.file.clone());
-            }
-            Material::Crl(current) => drop(files.insert(current.file.clone())),
-            Material::Users(current) => drop(files.insert(current.path.clone())),
-            Material::Overrides(current) => files.extend(current.file.clone()),
-            Material::Page(current) => files.extend(current.file().map(Path::to_path_buf)),
-        });
+        for_each_material(&mut self.clone(), |material| files.extend(material.files()));
         files.into_iter().collect()
+    }
+
+    /// Shares each unchanged rule with `previous`. The running rule keeps its specification across a
+    /// reload, so it would otherwise be in memory twice.
+    pub fn share_unchanged_rules(&mut self, previous: &Plan) {
+        // Equal rules can still have different files, which must be watched.
+        let files = |rule: &RuleSpec| {
+            let mut files = Vec::new();
+            for_each_rule_material(&mut rule.clone(), &mut |material| {
+                files.extend(material.files())
+            });
+            files
+        };
+        let previous: HashMap<_, _> =
+            previous.rules.specs.iter().map(|rule| (&rule.name, rule)).collect();
+        for rule in &mut self.rules.specs {
+            if let Some(&old) = previous.get(&rule.name)
+                && !Arc::ptr_eq(old, rule)
+                && **old == **rule
+                && files(old) == files(rule)
+            {
+                *rule = Arc::clone(old);
+            }
+        }
     }
 
     /// The certificates and CRLs in use that have an expiry date, without duplicates.
@@ -127,9 +141,8 @@ impl Plan {
     /// The names of the rules that use each certificate or CA file.
     pub fn rules_by_certificate_file(&self) -> HashMap<PathBuf, BTreeSet<String>> {
         let mut rules: HashMap<PathBuf, BTreeSet<String>> = HashMap::new();
-        let mut pools = self.pools.clone();
         for rule in &self.rules {
-            for_each_rule_material(&mut rule.clone(), &mut pools, &mut |material| {
+            for_each_rule_material(&mut rule.clone(), &mut |material| {
                 let file = match material {
                     Material::Certificate(current) => current.files.cert.clone(),
                     Material::Roots(current) => current.file.clone(),
@@ -137,12 +150,10 @@ impl Plan {
                 };
                 rules.entry(file).or_default().insert(rule.name.to_string());
             });
-        }
-        for (rule, names) in &self.acme.rules {
             // All names of a rule have the same issuer.
-            let issuer = names.first().and_then(|name| self.acme.names.get(name));
+            let issuer = rule.acme_names.first().and_then(|name| self.acme.names.get(name));
             if let Some(ca) = issuer.and_then(|issuer| issuer.ca.as_ref()) {
-                rules.entry(ca.file.clone()).or_default().insert(rule.to_string());
+                rules.entry(ca.file.clone()).or_default().insert(rule.name.to_string());
             }
         }
         rules
@@ -207,7 +218,7 @@ impl Plan {
             };
             errors.extend(result.err().filter(|error| !errors.contains(error)));
         });
-        errors.extend(plan.admin.reload_token().err().map(file_error));
+        errors.extend(plan.node.admin.reload_token().err().map(file_error));
         (plan, errors)
     }
 }

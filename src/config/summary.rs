@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use super::Loaded;
-use super::plan::WrittenRates;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::{HttpPlan, StickyPlan};
+use crate::internal::proxy::plan::WrittenRates;
 use crate::internal::upstream::BackendPlan;
 use crate::net::HeaderVersion;
 use crate::net::tls::{TlsMode, TlsPlan, Trust};
@@ -26,18 +26,15 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let name = &rule.name;
         let _ =
             write!(out, "rule {name}: {} → {}", listen.join(", "), pluralize(backends, "backend"));
-        let cache_size = plan.filters.get(name).and_then(|filters| filters.cache_size);
+        let cache_size = rule.http.as_ref().and_then(|http| http.cache_size);
         let cache = cache_size.map(|size| format!("cache ({} MiB)", size >> 20));
-        let shared = plan.filters.get(name).into_iter().flat_map(|filters| &filters.shared_limits);
+        let shared = rule.http.iter().flat_map(|http| &http.shared_limits);
         let shared = shared.map(|shared| {
             let limit = &shared.plan;
-            let text = rate_limit_text(&limit.limit, &plan.rates, "request", limit.value_name());
+            let text = rate_limit_text(&limit.limit, &rule.rates, "request", limit.value_name());
             format!("{text} shared as {}", limit.name)
         });
-        let acme_names = plan.acme.rules.get(name).map_or(0, Vec::len);
-        for feature in
-            features(rule, acme_names, &plan.rates).into_iter().chain(shared).chain(cache)
-        {
+        for feature in features(rule).into_iter().chain(shared).chain(cache) {
             let _ = write!(out, "; {feature}");
         }
         out.push('\n');
@@ -70,7 +67,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
 }
 
 /// The rule's own backends and those of its routes.
-fn backends(rule: &RulePlan) -> impl Iterator<Item = &BackendPlan> {
+fn backends(rule: &RuleSpec) -> impl Iterator<Item = &BackendPlan> {
     let pools = rule.http.iter().flat_map(HttpPlan::pools);
     std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
 }
@@ -81,7 +78,7 @@ fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize 
 }
 
 /// Features of a rule beyond its listeners and backends.
-fn features(rule: &RulePlan, acme_names: usize, rates: &WrittenRates) -> Vec<String> {
+fn features(rule: &RuleSpec) -> Vec<String> {
     let mut features = Vec::new();
     features.extend(rule.http.as_ref().map(|http| match http.routes.len() {
         0 => "HTTP".to_owned(),
@@ -94,11 +91,11 @@ fn features(rule: &RulePlan, acme_names: usize, rates: &WrittenRates) -> Vec<Str
         let codings: Vec<_> = plan.encodings.iter().map(|coding| coding.name()).collect();
         format!("compression ({})", codings.join(", "))
     }));
-    features.extend(rate_limit_texts(rule, rates));
+    features.extend(rate_limit_texts(rule, &rule.rates));
     if rule.proxy_from.is_some() {
         features.push("accepts PROXY headers".to_owned());
     }
-    features.extend(rule.tls.as_ref().map(|tls| client_tls_text(tls, acme_names)));
+    features.extend(rule.tls.as_ref().map(|tls| client_tls_text(tls, rule.acme_names.len())));
     features.extend(rule.authorization.as_ref().map(authorization_text));
     features.extend(backend_tls_text(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
@@ -117,7 +114,7 @@ fn sticky_text(plan: &StickyPlan) -> String {
 }
 
 /// Describes what each rate limit counts and the rate that it allows.
-fn rate_limit_texts(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
+fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
     let connection_limits =
         rule.rate_limit.iter().map(|limit| rate_limit_text(limit, rates, "connection", None));
     let mut texts: Vec<String> = connection_limits.collect();
@@ -191,7 +188,7 @@ fn authorization_text(authorization: &AuthorizationPlan) -> String {
 
 /// Describes how many of the rule's backends use TLS and how many are not verified. Returns
 /// `None` if none use TLS.
-fn backend_tls_text(rule: &RulePlan) -> Option<String> {
+fn backend_tls_text(rule: &RuleSpec) -> Option<String> {
     let total = count_distinct(backends(rule));
     // A shared backend counts as encrypted or verified only if it is on every route.
     let encrypted = total - count_distinct(backends(rule).filter(|backend| backend.tls.is_none()));

@@ -124,7 +124,7 @@ fn basic_example_loads() {
     let tls = rule.tls.as_ref().unwrap();
     assert!(matches!(&tls.mode, crate::net::tls::TlsMode::Terminate(plan)
         if plan.certificates[0].certificate.files.cert == dir.path().join("certs/server.crt")));
-    let cluster = plan.cluster.unwrap();
+    let cluster = plan.node.cluster.unwrap();
     assert_eq!(cluster.peers, ["10.0.0.2:9090".parse().unwrap()]);
     assert!(cluster.node_name.0.ends_with(":9090"), "{}", cluster.node_name);
 }
@@ -136,11 +136,11 @@ fn omitted_keys_use_documented_defaults() {
     assert_eq!(plan.workers, std::thread::available_parallelism().unwrap().get());
     assert_eq!(plan.shutdown_timeout, Duration::from_secs(30));
     assert_eq!(plan.drain_delay, Duration::ZERO);
-    assert_eq!(plan.log, LogPlan { level: "info".into(), format: LogFormat::Text });
-    assert_eq!(plan.access_log, None);
-    assert_eq!(plan.admin.listen.to_string(), "127.0.0.1:9900");
+    assert_eq!(plan.node.log, LogPlan { level: "info".into(), format: LogFormat::Text });
+    assert_eq!(plan.node.access_log, None);
+    assert_eq!(plan.node.admin.listen.to_string(), "127.0.0.1:9900");
     assert_eq!(plan.tcp, TcpOptions::default());
-    assert_eq!(plan.cluster, None);
+    assert_eq!(plan.node.cluster, None);
     let rule = &plan.rules[0];
     assert_eq!(rule.idle_timeout, Duration::from_secs(600));
     assert_eq!(rule.rate_limit, None);
@@ -305,7 +305,7 @@ fn cluster_profile_defaults_to_lan() {
     use crate::cluster::Profile;
     for (cluster, profile) in [("{}", Profile::Lan), ("{ profile: wan }", Profile::Wan)] {
         let plan = load_valid(&format!("{}cluster: {cluster}\n", rule(""))).plan;
-        assert_eq!(plan.cluster.unwrap().profile, profile);
+        assert_eq!(plan.node.cluster.unwrap().profile, profile);
     }
 }
 
@@ -386,7 +386,10 @@ fn rates_are_displayed_in_configured_units() {
         ("connections_per_second: 0.00001", "0.00001 per second"),
     ] {
         let plan = load_valid(&rule(&format!("rate_limit: {{ {settings} }}"))).plan;
-        assert_eq!(plan.rates.text(plan.rules[0].rate_limit.as_ref().unwrap().id), expected);
+        assert_eq!(
+            plan.rules[0].rates.text(plan.rules[0].rate_limit.as_ref().unwrap().id),
+            expected
+        );
     }
     let limits =
         "rate_limit: [{ enabled: false }, { limit: 1, window: 1h }, { limit: 2, window: 1d }]";

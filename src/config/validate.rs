@@ -35,9 +35,10 @@ pub(crate) use self::listeners::is_loop;
 use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};
 use super::file_set::FileFingerprints;
-use super::plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
+use super::plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
 use super::positions::Positions;
 use super::referenced_files::FileCache;
+use super::rule_set::RuleSet;
 use super::scalars::{matches_keyword, parse_bool};
 use super::shared_rules::SharedRules;
 use super::source::FileCopies;
@@ -45,8 +46,7 @@ use super::url::Url;
 use super::written::PlanSource;
 use crate::base::file::{open, read_text};
 use crate::cluster::ClusterPlan;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
-use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
+use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RuleSpec};
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
 
@@ -149,11 +149,10 @@ pub(super) fn plan(
     });
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
-    let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
-    let mut filters = filters::plans(file, &rules, &mut diagnostics);
-    filters.values_mut().for_each(drop_inherited_settings);
-    let acme = acme::plan(file, &rules, state_dir, &mut diagnostics);
-    let pools = pool_settings::plans(file, &rules, &mut diagnostics);
+    let mut rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
+    filters::apply(file, &mut rules, &mut diagnostics);
+    let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
+    pool_settings::apply(file, &mut rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -174,13 +173,13 @@ pub(super) fn plan(
         .chain(cache)
         .collect();
     listeners::check(&rules, &internal_listeners, &mut diagnostics);
-    let uses_trusted_proxies = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
+    let uses_trusted_proxies = |rule: &RuleSpec| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {
         let message = "has no effect, because no rule uses HTTP or accepts PROXY headers";
         let hint = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
         diagnostics.warn("trusted_proxies", message, hint);
     }
-    let plan = Plan {
+    let node = NodeSettings {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
         max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
@@ -195,17 +194,16 @@ pub(super) fn plan(
         },
         access_log: file.access_log.as_ref().and_then(|log| access_log(log, dir, &mut diagnostics)),
         admin,
-        trusted_proxies: trusted,
         tcp,
-        rates: rates::collect(file, &rules),
-        strict_sni: tls::strict_sni_rules(file, &rules),
-        rules: rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect(),
-        filters,
-        acme,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
-        pools,
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
+    };
+    let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
+    let plan = Plan {
+        node,
+        rules: RuleSet::new(rules, trusted),
+        acme,
         digest: String::new(),
         settings_digest: String::new(),
         written: PlanSource::default(),
@@ -214,16 +212,8 @@ pub(super) fn plan(
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
 }
 
-/// Frees the settings of the routes if they only repeat the rule's, which apply in their absence.
-/// Overrides stay, because the digest counts each use of a file.
-fn drop_inherited_settings(RuleFilterSettings { rule, routes, .. }: &mut RuleFilterSettings) {
-    if rule.quotas.overrides.is_empty() && routes.iter().all(|route| *route == *rule) {
-        *routes = Vec::new();
-    }
-}
-
 /// Sorts IPv4 listeners first, because they cannot be bound after a dual-stack `[::]` listener.
-fn sort_listeners(mut rule: RulePlan) -> RulePlan {
+fn sort_listeners(mut rule: RuleSpec) -> RuleSpec {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
     rule
 }

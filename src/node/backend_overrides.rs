@@ -17,8 +17,8 @@ use std::time::Instant;
 use crate::base::{Endpoint, RuleName, stable_hash};
 use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
-use crate::internal::proxy::RulePlan;
-use crate::internal::proxy::http_plan::{HttpPlan, RouteAction};
+use crate::internal::proxy::RuleSpec;
+use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::net::tls::OriginatePlan;
 
@@ -44,18 +44,8 @@ pub(super) fn fingerprint(configured: Option<&BackendPlan>) -> u64 {
 }
 
 /// Iterates over the pool of the rule's own backends, and then over the pools of its routes.
-pub(super) fn pools(rule: &RulePlan) -> impl Iterator<Item = &PoolPlan> {
+pub(super) fn pools(rule: &RuleSpec) -> impl Iterator<Item = &PoolPlan> {
     iter::once(&rule.pool).chain(rule.http.iter().flat_map(HttpPlan::pools))
-}
-
-/// The mutable version of [`pools`].
-pub(super) fn pools_mut(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPlan> {
-    let routes = rule.http.iter_mut().flat_map(|http| &mut http.routes);
-    let groups = routes.flat_map(|route| match &mut route.action {
-        RouteAction::Forward(groups) => &mut groups[..],
-        RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
-    });
-    iter::once(&mut rule.pool).chain(groups.map(|group| &mut group.pool))
 }
 
 /// All pools, by the names that overrides use.
@@ -69,7 +59,7 @@ pub(super) fn find_pool<'a>(plan: &'a Plan, name: &RuleName) -> Option<&'a PoolP
 }
 
 /// Whether both plans have the same backends, in the rule and in each route.
-pub(super) fn same_backends(left: &RulePlan, right: &RulePlan) -> bool {
+pub(super) fn same_backends(left: &RuleSpec, right: &RuleSpec) -> bool {
     pools(left).map(|pool| &pool.backends).eq(pools(right).map(|pool| &pool.backends))
 }
 
@@ -126,7 +116,7 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
         }
     }
     let mut plan = plan.clone();
-    for pool in plan.rules.iter_mut().flat_map(pools_mut) {
+    for pool in plan.rules.iter_mut().flat_map(RuleSpec::pools_mut) {
         if let Some(changes) = changes.get(&pool.rule) {
             apply_to_pool(pool, changes);
         }
@@ -148,7 +138,7 @@ pub(super) fn plan_for_build<'a>(
     }
     let added = added_backends(file_plan, store, now);
     let mut plan = apply(file_plan, store, now);
-    for pool in plan.rules.iter_mut().flat_map(pools_mut) {
+    for pool in plan.rules.iter_mut().flat_map(RuleSpec::pools_mut) {
         if let Some(added) = added.get(&pool.rule)
             && pool.backends.len() > added.len()
         {

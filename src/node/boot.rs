@@ -23,10 +23,10 @@ use super::tickets::rotate_tickets;
 use super::upgrade::Takeover;
 use super::{backend_overrides, build, state_owner};
 use crate::admin::{self, ServerPlan};
-use crate::base::events::EventKind;
 use crate::base::{Draining, spawn_supervised, time};
 use crate::config::{AdminPlan, Plan};
-use crate::upstream::Carryover;
+use crate::internal::events::EventKind;
+use crate::internal::upstream::Carryover;
 
 impl Node {
     /// Starts a node and returns once the initial health checks are done and the listeners are
@@ -180,7 +180,7 @@ impl Node {
     /// Does the work of [`Node::apply_plan`], except for accepting from the new listeners.
     async fn publish_plan(
         &self,
-        plan: Plan,
+        mut plan: Plan,
         listeners: &mut Listeners,
     ) -> Result<PendingListeners, BootError> {
         self.services.prepare(self, &plan, Prepare::Validate)?;
@@ -190,6 +190,7 @@ impl Node {
             listeners.bind(&self.sockets, addresses, self.boot_plan.workers, &plan.tcp)?
         };
         self.services.prepare(self, &plan, Prepare::Reserve)?;
+        plan.share_unchanged_rules(&self.plan());
         let running_plan = self
             .overrides
             .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use crate::acme::AcmePlan;
 use crate::balance::LoadTable;
 use crate::base::{RuleName, time};
 use crate::cache::Caches;
@@ -15,13 +14,10 @@ use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
 use crate::internal::proxy::{
-    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
+    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
-use crate::internal::upstream::{
-    CheckSlots, Pool, PoolDeps, PoolPlan, PoolSettings, SharedCarryover,
-};
+use crate::internal::upstream::{CheckSlots, Pool, PoolDeps, PoolPlan, SharedCarryover};
 use crate::net::tls::{ManagedCertificates, TicketKeys};
 use crate::net::tls::{SetupError, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
@@ -33,9 +29,6 @@ use crate::traffic::{
 mod auth;
 mod http;
 mod tickets;
-
-/// The settings of each pool that has any, by pool name.
-type SettingsByPool = HashMap<RuleName, PoolSettings>;
 
 /// Node-wide services that rules are built from. They persist across reloads.
 pub(super) struct RuleDeps {
@@ -82,7 +75,7 @@ pub(super) fn build_snapshot(
     deps: &RuleDeps,
 ) -> Result<Snapshot, BuildError> {
     let old_rules = rules_by_name(previous);
-    let old = |rule: &RulePlan| old_rules.get(&rule.name).copied();
+    let old = |rule: &RuleSpec| old_rules.get(&rule.name).copied();
     // Do everything that can fail before any pool starts its health checks.
     let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, old(rule), deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
@@ -94,12 +87,8 @@ pub(super) fn build_snapshot(
             .map_or(Ok(()), http::validate)
             .map_err(|error| http_error(rule, error))?;
     }
-    let rules = plan.rules.iter().zip(tls);
-    let no_filters = RuleFilterSettings::default();
-    let rules = rules.map(|(rule, tls)| {
-        let filters = plan.filters.get(&rule.name).unwrap_or(&no_filters);
-        build_rule(rule, filters, &plan.pools, tls, old(rule), deps)
-    });
+    let rules = plan.rules.specs.iter().zip(tls);
+    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), deps));
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
 }
@@ -135,14 +124,14 @@ pub enum BuildError {
     },
 }
 
-fn http_error(rule: &RulePlan, error: HttpPlanError) -> BuildError {
+fn http_error(rule: &RuleSpec, error: HttpPlanError) -> BuildError {
     BuildError::Http { rule: rule.name.clone(), error }
 }
 
 /// Builds the rule's TLS state, or returns `None` if it has no TLS. The previous state is reused if
 /// nothing but the certificates has changed.
 fn build_rule_tls(
-    plan: &RulePlan,
+    plan: &RuleSpec,
     old: Option<&Arc<Rule>>,
     deps: &RuleDeps,
 ) -> Result<Option<Arc<RuleTls>>, BuildError> {
@@ -166,24 +155,15 @@ fn build_rule_tls(
     Ok(Some(Arc::new(rule_tls)))
 }
 
-/// Puts each rule's certificates into its terminator. A terminator may be shared with the running
-/// snapshot, so call this only when `next` is about to be published.
-pub(super) fn install_certificates(next: &Snapshot, acme: &AcmePlan) {
+/// Puts each rule's certificates and `strict_sni` into its terminator. A terminator may be shared with
+/// the running snapshot, so call this only when `next` is about to be published.
+pub(super) fn install_certificates(next: &Snapshot) {
     for rule in &next.rules {
         if let Some(TlsPlan { mode: TlsMode::Terminate(plan), .. }) = &rule.plan.tls
             && let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref())
         {
-            let names = acme.rules.get(&rule.plan.name).map_or(&[][..], Vec::as_slice);
-            terminator.replace_all_certificates(&plan.certificates, names);
-        }
-    }
-}
-
-/// Applies `tls.strict_sni` to the terminators, which the running snapshot may share.
-pub(super) fn apply_strict_sni(plan: &Plan, next: &Snapshot) {
-    for rule in &next.rules {
-        if let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref()) {
-            terminator.set_strict_sni(plan.strict_sni.contains(&rule.plan.name));
+            terminator.replace_all_certificates(&plan.certificates, &rule.plan.acme_names);
+            terminator.set_strict_sni(rule.plan.strict_sni);
         }
     }
 }
@@ -191,29 +171,24 @@ pub(super) fn apply_strict_sni(plan: &Plan, next: &Snapshot) {
 /// Builds a rule, reusing each component of its previous version (pool, limits, counters) whose
 /// settings are unchanged, so that its state persists across the reload.
 fn build_rule(
-    plan: &RulePlan,
-    filters: &RuleFilterSettings,
-    pools: &SettingsByPool,
+    plan: &Arc<RuleSpec>,
     tls: Option<Arc<RuleTls>>,
     old: Option<&Arc<Rule>>,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
-    let same_filters =
-        |old: &Rule| old.http.as_ref().is_none_or(|http| http.filter_settings() == filters);
-    let same_pools = |old: &Rule| old.pools().all(|pool| has_settings(pool, pools));
-    if let Some(old) = old.filter(|old| old.plan == *plan && same_filters(old) && same_pools(old)) {
+    if let Some(old) = old.filter(|old| old.plan == *plan) {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
     let if_unchanged =
-        |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
+        |part: fn(&RuleSpec, &RuleSpec) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let pool = match if_unchanged(|old, new| old.pool == new.pool && can_keep_queue(old, new)) {
-        Some(old) if has_settings(&old.pool, pools) => Arc::clone(&old.pool),
-        _ => start_pool(&plan.pool, pools, old.map(|old| &*old.pool), deps),
+        Some(old) => Arc::clone(&old.pool),
+        None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
     };
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, filters, pools, &pool, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, &pool, old.map(|old| &**old), deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
@@ -250,7 +225,7 @@ fn build_rule(
         tls,
         authorization: plan.authorization.as_ref().map(|plan| Arc::new(Authorization::new(plan))),
         stats: old.map(|old| Arc::clone(&old.stats)).unwrap_or_default(),
-        plan: plan.clone(),
+        plan: Arc::clone(plan),
     }))
 }
 
@@ -260,28 +235,18 @@ fn clock_origin() -> ClockOrigin {
 }
 
 /// The prefix length by which the rule's limits group IPv6 addresses into one client.
-fn ipv6_prefix(plan: &RulePlan) -> u8 {
+fn ipv6_prefix(plan: &RuleSpec) -> u8 {
     plan.rate_limit.as_ref().map_or(IPV6_PREFIX, |limit| limit.ipv6_prefix)
 }
 
 /// Whether both plans group addresses into clients in the same way.
-fn same_client_grouping(old: &RulePlan, new: &RulePlan) -> bool {
+fn same_client_grouping(old: &RuleSpec, new: &RuleSpec) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
-}
-
-/// Whether `pool` already runs with the settings that `pools` has for it.
-fn has_settings(pool: &Pool, pools: &SettingsByPool) -> bool {
-    pool.settings() == pools.get(&pool.plan().rule).unwrap_or(&PoolSettings::default())
 }
 
 /// Starts a backend pool and its health checks. `previous` is the pool that it replaces. The seed
 /// has the round robin start index in its high 32 bits, and random low bits.
-fn start_pool(
-    plan: &PoolPlan,
-    pools: &SettingsByPool,
-    previous: Option<&Pool>,
-    deps: &RuleDeps,
-) -> Arc<Pool> {
+fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
     let pool_deps = PoolDeps {
         resolver: deps.resolver.clone(),
         verdicts: Arc::clone(&deps.verdicts),
@@ -293,17 +258,8 @@ fn start_pool(
         events: deps.events.clone(),
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
-    let settings = pools.get(&plan.rule).cloned().unwrap_or_default();
     let (carryover, slots) = (Arc::clone(&deps.carryover), deps.check_slots.clone());
-    let pool = Pool::start_with_settings(
-        plan.clone(),
-        settings,
-        carryover,
-        slots,
-        pool_deps,
-        previous,
-        seed,
-    );
+    let pool = Pool::start_in_node(plan.clone(), carryover, slots, pool_deps, previous, seed);
     pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }
@@ -357,8 +313,8 @@ fn open_access_log(
 /// Whether queued connections can stay queued across a reload. Their allowed backends are
 /// recomputed only when the pool is replaced, so a change to authorization or to TLS routes
 /// requires a new pool.
-fn can_keep_queue(old: &RulePlan, new: &RulePlan) -> bool {
-    let routes = |plan: &RulePlan| plan.tls.as_ref().map(|tls| tls.routes.clone());
+fn can_keep_queue(old: &RuleSpec, new: &RuleSpec) -> bool {
+    let routes = |plan: &RuleSpec| plan.tls.as_ref().map(|tls| tls.routes.clone());
     old.pool.queue.size == 0 || old.authorization == new.authorization && routes(old) == routes(new)
 }
 
@@ -469,10 +425,25 @@ mod tests {
             &first.rules[0],
             &build_snapshot(&plan, &first, &deps).unwrap().rules[0]
         ));
-        plan.filters.values_mut().for_each(|filters| filters.routes.push(Default::default()));
+        plan.rules[0].http.as_mut().unwrap().update_options(|options| options.request_buffer = 1);
         let next = build_snapshot(&plan, &first, &deps).unwrap();
         assert!(!Arc::ptr_eq(&first.rules[0], &next.rules[0]));
         assert!(Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool));
+    }
+
+    #[tokio::test]
+    async fn running_rule_shares_its_spec_with_the_plan_across_reloads() {
+        let text = "rules: [{ listen: \"127.0.0.1:8001\", protocol: http, \
+                    routes: [{ respond: 200 }] }]";
+        let load = || config::parse(text, "lb.yaml", Path::new("")).unwrap().plan;
+        let (plan, mut reloaded) = (load(), load());
+        let running = build_snapshot(&plan, &Snapshot::empty(), &rule_deps()).unwrap();
+        reloaded.share_unchanged_rules(&plan);
+        assert!(Arc::ptr_eq(&running.rules[0].plan, &reloaded.rules.specs[0]));
+        for plan in [plan.reload_material().0, plan] {
+            let http = plan.rules[0].http.as_ref().unwrap();
+            assert!(Arc::ptr_eq(&http.options, &http.routes[0].options));
+        }
     }
 
     #[tokio::test]
@@ -500,7 +471,7 @@ mod tests {
 
         let terminator = running.terminator.as_ref().unwrap();
         assert_eq!(presented_certificate(terminator, "a.test").await, old);
-        install_certificates(&next, &AcmePlan::default());
+        install_certificates(&next);
         assert_eq!(presented_certificate(terminator, "a.test").await, new);
 
         let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &deps).unwrap();

@@ -68,7 +68,7 @@ pub(super) fn install_keys(caches: &Caches, keyring: &Keyring, label: &str) {
 pub(super) fn resize_stores(snapshot: &Snapshot, memory_limit: Option<u64>) {
     let stores = snapshot.rules.iter().filter_map(|rule| {
         let http = rule.http.as_ref()?;
-        Some((&rule.plan.name, http.cache_store()?, http.filter_settings().cache_size?))
+        Some((&rule.plan.name, http.cache_store()?, rule.plan.http.as_ref()?.cache_size?))
     });
     let total: u128 = stores.clone().map(|(_, _, size)| u128::from(size)).sum();
     let allowed = memory_limit.map_or(total, |limit| total.min(u128::from(limit / 2)));

@@ -194,11 +194,10 @@ impl Node {
             [build::limiters(&next), self.services.auto_bans.configure(self, &plan)].concat();
         self.rule_deps.limiters.replace(limiters);
         self.sync_pool_overrides(&plan, &next);
-        build::install_certificates(&next, &plan.acme);
+        build::install_certificates(&next);
         if !self.is_superseded() {
             super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         }
-        build::apply_strict_sni(&plan, &next);
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
         build::close_replaced_pools(&next, previous);

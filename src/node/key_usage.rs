@@ -12,6 +12,7 @@ use crate::admin::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsage};
 use crate::admin::limited_clients::is_limit_of;
 use crate::base::{KeyHash, LimitId, time};
 use crate::cluster::MemberState;
+use crate::internal::proxy::plan::WrittenRates;
 use crate::traffic::request_limits::KeyBucket;
 use crate::traffic::{LevelSink as _, LimitScope, Limiter};
 
@@ -130,26 +131,37 @@ impl Node {
 
     /// The buckets that `request` names. There is at least one.
     fn find_buckets(&self, request: &KeyRequest) -> Result<Vec<NamedBucket>, CommandError> {
-        let (plan, snapshot) = (self.plan(), self.snapshot.current());
+        let snapshot = self.snapshot.current();
         let (mut found, mut has_limit) = (Vec::new(), false);
-        let mut add = |name: &str, limiter: &Limiter, buckets: Vec<KeyBucket>| {
-            if request.rule.as_deref().is_some_and(|rule| !is_limit_of(name, rule)) {
-                return;
-            }
-            has_limit = true;
-            found.extend(buckets.into_iter().map(|bucket| NamedBucket {
-                id: BucketId { limit: limiter.plan().id, key: bucket.key },
-                limit_name: name.to_owned(),
-                rate_text: plan.rates.text(limiter.configured_id()).to_owned(),
-                bucket,
-            }));
-        };
+        let mut add =
+            |rates: &WrittenRates, name: &str, limiter: &Limiter, buckets: Vec<KeyBucket>| {
+                if request.rule.as_deref().is_some_and(|rule| !is_limit_of(name, rule)) {
+                    return;
+                }
+                has_limit = true;
+                found.extend(buckets.into_iter().map(|bucket| NamedBucket {
+                    id: BucketId { limit: limiter.plan().id, key: bucket.key },
+                    limit_name: name.to_owned(),
+                    rate_text: rates.text(limiter.configured_id()).to_owned(),
+                    bucket,
+                }));
+            };
         for rule in &snapshot.rules {
             if let Some(limiter) = &rule.limiter {
-                add(&rule.plan.name.0, limiter, KeyBucket::find(limiter, &request.key));
+                add(
+                    &rule.plan.rates,
+                    &rule.plan.name.0,
+                    limiter,
+                    KeyBucket::find(limiter, &request.key),
+                );
             }
             for limit in rule.http.iter().flat_map(|http| http.limits()) {
-                add(limit.name(), limit.limiter(), limit.buckets_named(&request.key));
+                add(
+                    &rule.plan.rates,
+                    limit.name(),
+                    limit.limiter(),
+                    limit.buckets_named(&request.key),
+                );
             }
         }
         // Neither argument is quoted, because they may have been swapped by mistake.

@@ -149,7 +149,7 @@ impl LastGoodStore {
 /// plan.
 fn equals_ignoring_keys(running: &Plan, plan: &Plan) -> bool {
     let mut running = running.clone();
-    if let (Some(cluster), Some(new)) = (&mut running.cluster, &plan.cluster) {
+    if let (Some(cluster), Some(new)) = (&mut running.node.cluster, &plan.cluster) {
         cluster.keys.clone_from(&new.keys);
     }
     running == *plan

@@ -10,7 +10,6 @@ use crate::admin::limited_clients::{
 };
 use crate::base::time;
 use crate::cluster::MemberState;
-use crate::config::plan::WrittenRates;
 use crate::internal::proxy::Rule;
 use crate::traffic::refusals::RefusedClients;
 use crate::traffic::{
@@ -75,10 +74,9 @@ impl Node {
 
     /// The limited clients of `rule`, or of all rules. Beyond 1,000, clients are only counted.
     pub(super) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
-        let plan = self.plan();
-        let (node, rates) = (self.name.to_string(), &plan.rates);
+        let node = self.name.to_string();
         let mut collector =
-            Collector { node, rates, rule_filter: rule, result: LimitedClients::default() };
+            Collector { node, rule_filter: rule, result: LimitedClients::default() };
         for rule in &self.snapshot.current().rules {
             collector.add_rule(rule);
         }
@@ -90,7 +88,6 @@ impl Node {
 /// Collects limited clients.
 struct Collector<'a> {
     node: String,
-    rates: &'a WrittenRates,
     rule_filter: Option<&'a str>,
     result: LimitedClients,
 }
@@ -99,8 +96,9 @@ impl Collector<'_> {
     /// Adds the clients that any limit of `rule` or of its routes has rejected or throttled.
     fn add_rule(&mut self, rule: &Rule) {
         let name = &*rule.plan.name.0;
+        let rate = |limiter: &Limiter| rule.plan.rates.text(limiter.configured_id());
         if let Some(limiter) = &rule.limiter {
-            self.add_limiter(name, "connections", limiter, None);
+            self.add_limiter(name, "connections", limiter, rate(limiter));
         }
         if let Some(caps) = &rule.caps {
             self.add_concurrency_limits(name, "connections at once", caps);
@@ -110,9 +108,9 @@ impl Collector<'_> {
         }
         let Some(http) = &rule.http else { return };
         for limit in http.limits() {
-            self.add_limiter(limit.name(), "requests", limit.limiter(), None);
+            self.add_limiter(limit.name(), "requests", limit.limiter(), rate(limit.limiter()));
             for (limiter, quota) in limit.tiers() {
-                self.add_limiter(limit.name(), "requests", limiter, Some(&quota.text));
+                self.add_limiter(limit.name(), "requests", limiter, &quota.text);
             }
         }
         for route in http.routes().filter(|route| !route.name.is_empty()) {
@@ -127,14 +125,8 @@ impl Collector<'_> {
     }
 
     /// Adds the clients that the rate limit `name` has rejected. `unit` is what the limit counts.
-    /// `override_text` is the rate if `limiter` counts the keys of an override.
-    fn add_limiter(
-        &mut self,
-        name: &str,
-        unit: &str,
-        limiter: &Limiter,
-        override_text: Option<&str>,
-    ) {
+    /// `rate` is the rate as it was written.
+    fn add_limiter(&mut self, name: &str, unit: &str, limiter: &Limiter, rate: &str) {
         let plan = limiter.plan();
         let template = LimitedClient {
             limit: name.to_owned(),
@@ -145,9 +137,7 @@ impl Collector<'_> {
                     f64::from(limit.get()) / window.as_secs_f64()
                 }
             },
-            allowed_text: override_text
-                .unwrap_or(self.rates.text(limiter.configured_id()))
-                .to_owned(),
+            allowed_text: rate.to_owned(),
             scope: scope_label(plan.scope == LimitScope::Cluster),
             shared: plan.key == LimitKey::Rule,
             shadow: plan.shadow,

@@ -45,15 +45,18 @@ impl AutoBans {
     /// Switches to the `auto_ban` entries of `plan`, and returns their limiters for the registry.
     /// An entry keeps its counts while it keeps its ID.
     pub(super) fn configure(&self, node: &Node, plan: &Plan) -> Vec<Arc<Limiter>> {
-        let settings =
-            plan.filters.values().flat_map(|rule| rule.routes.iter().chain([&rule.rule]));
-        let entries = settings.flat_map(|settings| &settings.auto_bans);
+        let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+        let entries =
+            rules.flat_map(|http| http.all_options()).flat_map(|options| &options.auto_bans);
         let entries: HashMap<_, _> = entries.map(|entry| (entry.id, entry)).collect();
         if let Some(entry) = entries.values().next() {
             end_exempt_bans(node, &entry.exemptions);
-        } else if !plan.trusted_proxies.is_empty() {
+        } else if !plan.rules.trusted_proxies.is_empty() {
             // A ban persists after its entry is removed.
-            end_exempt_bans(node, &Exemptions::from_iter(plan.trusted_proxies.iter().copied()));
+            end_exempt_bans(
+                node,
+                &Exemptions::from_iter(plan.rules.trusted_proxies.iter().copied()),
+            );
         }
         let mut counters = self.counters.lock();
         counters.retain(|id, _| entries.contains_key(id));

@@ -98,7 +98,7 @@ impl Node {
     /// Applies the valid `plan` that was read from `path`, if it has changed.
     async fn apply_loaded(
         &self,
-        plan: config::Plan,
+        mut plan: config::Plan,
         warnings: &[config::ConfigError],
         path: &Path,
     ) -> ReloadOutcome {
@@ -121,6 +121,7 @@ impl Node {
             }
             self.reload_status.record_applied(&plan.digest, changes);
             // The plan is equivalent, but its source text may differ.
+            plan.share_unchanged_rules(&self.plan());
             self.plan.store(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }

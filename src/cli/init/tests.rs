@@ -69,7 +69,7 @@ fn every_generated_file_and_commented_setting_is_valid() {
         );
         let plan = config::load(&options.file).unwrap().plan;
         assert_eq!(plan.rules[0].pool.backends.len(), options.backends.len());
-        let cluster = plan.cluster.as_ref();
+        let cluster = plan.node.cluster.as_ref();
         assert_eq!(cluster.is_some(), options.cluster);
         assert_eq!(cluster.map_or(&[][..], |cluster| &cluster.peers), options.join);
 
@@ -165,7 +165,7 @@ fn keys_are_copied_and_readable_by_the_service_user() {
     );
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().mode() & 0o777;
     assert_eq!((mode("lb.yaml"), mode(KEYS_FILE_NAME)), (0o644, 0o600));
-    let cluster = config::load(&first.file).unwrap().plan.cluster.unwrap();
+    let cluster = config::load(&first.file).unwrap().plan.node.cluster.unwrap();
     assert_eq!(cluster.state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
     assert_eq!(cluster.node_name.to_string(), "a ${HOME} \"b\"");
     let ring = keys_file::read(&source_keys).unwrap();
@@ -174,7 +174,7 @@ fn keys_are_copied_and_readable_by_the_service_user() {
     // An existing key file is used without `--keys`.
     let again = InitOptions { keys: None, force: true, ..first };
     assert!(!write_config(&again, &location).unwrap().contains("copied the keys"));
-    assert!(config::load(&again.file).unwrap().plan.cluster.unwrap().keys.is_some());
+    assert!(config::load(&again.file).unwrap().plan.node.cluster.unwrap().keys.is_some());
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn domain_combines_with_cluster_options_and_the_package_layout() {
     let output = write_config(&options, &location).unwrap();
     assert!(output.contains("ports 80 and 443") && !output.contains("warning"), "{output}");
     let plan = config::load(&options.file).unwrap().plan;
-    assert_eq!(plan.cluster.unwrap().state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
+    assert_eq!(plan.node.cluster.unwrap().state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
     assert_eq!(plan.acme.names["203.0.113.7"].profile.as_deref(), Some("shortlived"));
     assert_eq!(plan.rules[1].listen, ["[::]:80".parse().unwrap()]);
     let text = fs::read_to_string(&options.file).unwrap();
@@ -262,7 +262,7 @@ fn shared_config_node_gets_a_private_token_and_keeps_it() {
     assert!(output.contains("created the admin token") && !output.contains("warning"), "{output}");
     let token_file = dir.path().join(token::FILE_NAME);
     assert_eq!(fs::metadata(&token_file).unwrap().mode() & 0o777, 0o600);
-    let load_token = || config::load(&options.file).unwrap().plan.admin.token.unwrap();
+    let load_token = || config::load(&options.file).unwrap().plan.node.admin.token.unwrap();
     let first_token = load_token();
     assert!(first_token.len() == 64 && !output.contains(&first_token), "{output}");
 
@@ -289,7 +289,7 @@ fn floating_ips_require_keys_and_combine_with_every_kind_of_node() {
         let output = init(&InitOptions { contents, ..options.clone() }).unwrap();
         assert!(output.contains("floating-ips.conf"), "{output}");
         let plan = config::load(&options.file).unwrap().plan;
-        let addresses: Vec<_> = plan.floating_ips.iter().map(|ip| ip.address).collect();
+        let addresses: Vec<_> = plan.node.floating_ips.iter().map(|ip| ip.address).collect();
         assert_eq!(addresses, options.floating_ips);
     }
 }

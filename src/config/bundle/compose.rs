@@ -39,32 +39,8 @@ impl Plan {
         }
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
         rules.refer_to_originals(&mut loaded.warnings);
-        let Plan {
-            rules,
-            filters,
-            pools,
-            strict_sni,
-            acme,
-            trusted_proxies,
-            rates,
-            digest,
-            settings_digest,
-            ..
-        } = loaded.plan;
         let written = PlanSource::new(source, name, dir, loaded.fingerprints);
-        let plan = Plan {
-            rules,
-            filters,
-            pools,
-            strict_sni,
-            acme,
-            trusted_proxies,
-            rates,
-            digest,
-            settings_digest,
-            written,
-            ..self.clone()
-        };
+        let plan = Plan { node: self.node.clone(), written, ..loaded.plan };
         Ok((plan, loaded.warnings))
     }
 }

@@ -77,7 +77,7 @@ fn strict_sni_is_applied_with_its_rule() {
     let texts = vec![(String::new(), text.to_owned())];
     let (bundle, _) = Bundle::from_texts(texts, "rules.yaml", dir.path(), &|_: &str| None).unwrap();
     let plan = TestNode::new().load(&bundle).unwrap();
-    assert!(plan.strict_sni.contains(&plan.rules[0].name));
+    assert!(plan.rules[0].strict_sni);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn node_loads_the_files_and_variables_of_the_bundle() {
     let node = TestNode::new();
     assert!(node.plan.rules.is_empty());
     let plan = node.load(&build(PAGE_RULES, "busy", &[("PORT", "8002")]).unwrap()).unwrap();
-    assert_eq!((plan.rules[0].listen[0].port(), plan.admin.listen.port()), (8002, 9901));
+    assert_eq!((plan.rules[0].listen[0].port(), plan.node.admin.listen.port()), (8002, 9901));
     let files: Vec<_> = fs::read_dir(node.dir.path().join("state/files")).unwrap().collect();
     let [Ok(page)] = &files[..] else { panic!("{files:?}") };
     assert_eq!(page.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -169,7 +169,7 @@ fn unreadable_token_file_does_not_block_an_apply() {
     let node = TestNode::new();
     fs::remove_file(node.dir.path().join("token")).unwrap();
     let plan = node.load(&build(PAGE_RULES, "", &[]).unwrap()).unwrap();
-    assert_eq!(plan.admin.token.as_deref(), Some("node-secret"));
+    assert_eq!(plan.node.admin.token.as_deref(), Some("node-secret"));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn directory_with_bom_and_crlf_files_is_bundled() {
     let (bundle, _) = Bundle::build(dir.path()).unwrap();
     drop(dir);
     let plan = TestNode::new().load(&bundle).unwrap();
-    assert_eq!((plan.rules.len(), plan.trusted_proxies.len()), (2, 1));
+    assert_eq!((plan.rules.len(), plan.rules.trusted_proxies.len()), (2, 1));
 }
 
 #[test]

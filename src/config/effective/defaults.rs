@@ -3,7 +3,7 @@
 
 use crate::config::file::{File, Mapping, Retries, Yaml};
 use crate::config::plan::Plan;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 
 /// The value to show for a key that is not set.
 pub(super) enum ShownDefault {
@@ -82,7 +82,7 @@ pub(super) fn shown_default(
 }
 
 /// The default to show for the rule-level `key`. `written` has the rule's explicit settings.
-fn rule_default(key: &str, written: &Mapping, rule: &RulePlan) -> ShownDefault {
+fn rule_default(key: &str, written: &Mapping, rule: &RuleSpec) -> ShownDefault {
     match key {
         "name" => ShownDefault::Derived((&*rule.name.0).into()),
         "http" if rule.http.is_some() => {
@@ -106,7 +106,7 @@ fn rule_default(key: &str, written: &Mapping, rule: &RulePlan) -> ShownDefault {
 }
 
 /// The rule that contains `field`.
-pub(super) fn rule_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p RulePlan> {
+pub(super) fn rule_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p RuleSpec> {
     let index = field.strip_prefix("rules[")?.split(']').next()?;
     plan.rules.get(index.parse::<usize>().ok()?)
 }

@@ -2,16 +2,15 @@
 
 use std::collections::HashMap;
 use std::iter;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::acme::IssuerPlan;
-use crate::base::RuleName;
 use crate::config::plan::Plan;
 use crate::http::error_page::{ErrorPage, ErrorPages};
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
-use crate::internal::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction};
-use crate::internal::upstream::{CheckTls, PoolPlan, PoolSettings};
+use crate::internal::upstream::CheckTls;
 use crate::net::tls::{Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, Trust};
 use crate::traffic::request_limits::OverridePlan;
 
@@ -27,9 +26,25 @@ pub(super) enum Material<'a> {
     Page(&'a mut Arc<ErrorPage>),
 }
 
+impl Material<'_> {
+    /// The files that the value was read from.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        match self {
+            Material::Certificate(current) => {
+                current.files.paths().map(Path::to_path_buf).collect()
+            }
+            Material::Roots(current) | Material::Pinned(current) => vec![current.file.clone()],
+            Material::Crl(current) => vec![current.file.clone()],
+            Material::Users(current) => vec![current.path.clone()],
+            Material::Overrides(current) => Vec::from_iter(current.file.clone()),
+            Material::Page(current) => Vec::from_iter(current.file().map(Path::to_path_buf)),
+        }
+    }
+}
+
 /// Visits all file-backed values in a plan. Shared values remain shared.
 pub(super) fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
-    if let Some(certificate) = &mut plan.admin.tls {
+    if let Some(certificate) = &mut plan.node.admin.tls {
         visit(Material::Certificate(certificate));
     }
     let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
@@ -41,22 +56,12 @@ pub(super) fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<
         });
         *issuer = Arc::clone(updated);
     }
-    for rule in plan.filters.values_mut() {
-        let settings = iter::once(&mut rule.rule).chain(&mut rule.routes);
-        let overrides = settings.flat_map(|settings| &mut settings.quotas.overrides);
-        let shared = rule.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
-        overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
-    }
-    for rule in &mut plan.rules {
-        for_each_rule_material(rule, &mut plan.pools, &mut visit);
+    for rule in plan.rules.iter_mut() {
+        for_each_rule_material(rule, &mut visit);
     }
 }
 
-pub(super) fn for_each_rule_material(
-    rule: &mut RulePlan,
-    pool_settings: &mut HashMap<RuleName, PoolSettings>,
-    visit: &mut impl FnMut(Material<'_>),
-) {
+pub(super) fn for_each_rule_material(rule: &mut RuleSpec, visit: &mut impl FnMut(Material<'_>)) {
     if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
         for served in &mut tls.certificates {
             visit(Material::Certificate(&mut served.certificate));
@@ -67,25 +72,32 @@ pub(super) fn for_each_rule_material(
         }
     }
     let mut visited_tls = VisitedTlsPlans::new();
-    for pool in pools(rule) {
+    for pool in rule.pools_mut() {
         let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
-        let check_tls = pool_settings.get_mut(&pool.rule).and_then(check_tls);
+        let check_tls = check_tls(&mut pool.check_tls);
         for tls in backend_tls.chain(pool.tls.as_mut()).chain(check_tls) {
             visit_backend_tls(tls, &mut visited_tls, visit);
         }
     }
     let Some(http) = &mut rule.http else { return };
+    let quotas =
+        iter::once(&mut http.quotas).chain(http.routes.iter_mut().map(|route| &mut route.quotas));
+    let overrides = quotas.flat_map(|quotas| &mut quotas.overrides);
+    let shared = http.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
+    overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
     let mut visited_pages: HashMap<*const ErrorPages, Arc<ErrorPages>> = HashMap::new();
-    for pages in all_options(http).map(|options| &mut options.error_pages) {
+    http.update_options(|options| {
+        let pages = &mut options.error_pages;
         let updated = visited_pages.entry(Arc::as_ptr(pages)).or_insert_with(|| {
             let mut pages = ErrorPages::clone(pages);
             pages.pages_mut().for_each(|page| visit(Material::Page(page)));
             Arc::new(pages)
         });
         *pages = Arc::clone(updated);
-    }
+    });
     let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
-    for auth in all_options(http).filter_map(|options| options.auth.as_mut()) {
+    http.update_options(|options| {
+        let Some(auth) = &mut options.auth else { return };
         let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
             let mut plan = AuthPlan::clone(auth);
             match &mut plan.by {
@@ -99,7 +111,7 @@ pub(super) fn for_each_rule_material(
             Arc::new(plan)
         });
         *auth = Arc::clone(new);
-    }
+    });
 }
 
 /// Plans that were already visited, keyed by their original address.
@@ -125,23 +137,8 @@ fn visit_backend_tls(
     *tls = Arc::clone(updated);
 }
 
-/// The pools of a rule and of its routes.
-fn pools(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPlan> {
-    let routes = rule.http.iter_mut().flat_map(|http| &mut http.routes);
-    let groups = routes.flat_map(|route| match &mut route.action {
-        RouteAction::Forward(groups) => &mut groups[..],
-        RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
-    });
-    iter::once(&mut rule.pool).chain(groups.map(|group| &mut group.pool))
-}
-
-/// The HTTP options of a rule and of its routes.
-fn all_options(http: &mut HttpPlan) -> impl Iterator<Item = &mut HttpOptions> {
-    iter::once(&mut http.options).chain(http.routes.iter_mut().map(|route| &mut route.options))
-}
-
-fn check_tls(settings: &mut PoolSettings) -> Option<&mut Arc<OriginatePlan>> {
-    match &mut settings.check_tls {
+fn check_tls(setting: &mut CheckTls) -> Option<&mut Arc<OriginatePlan>> {
+    match setting {
         CheckTls::Enabled(tls) => Some(tls),
         CheckTls::Inherited | CheckTls::Disabled => None,
     }

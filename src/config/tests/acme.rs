@@ -213,7 +213,7 @@ fn top_level_state_dir_is_node_local_and_serves_the_cluster() {
     ] {
         let plan = load(keys);
         assert_eq!(plan.acme.state_dir.as_deref(), Some(Path::new("/nowhere/a")), "{keys}");
-        assert_eq!(plan.cluster.unwrap().state_dir, plan.acme.state_dir);
+        assert_eq!(plan.node.cluster.unwrap().state_dir, plan.acme.state_dir);
         assert_eq!(plan.digest, digest);
     }
     let text = rule("") + "state_dir: a\ncluster: { state_dir: b }";

@@ -82,14 +82,21 @@ fn routes_inherit_or_replace_pool_settings() {
         { name: a, match: { path: /a }, groups: [
             { backends: [a:1] }, { backends: [{ address: a:1, check_port: 9, backup: true }] }] },
         { name: b, match: { path: /b }, backends: [a:1], backup_policy: all, health_check: {} }]";
-    let pools = load_valid(&config(keys)).plan.pools;
+    let plan = load_valid(&config(keys)).plan;
+    let http = plan.rules[0].http.as_ref().unwrap();
+    let pool = |name: &str| http.pools().find(|pool| pool.rule == RuleName::from(name)).unwrap();
     for (name, ports) in [("web/a", vec![]), ("web/a#2", vec![9])] {
-        let settings = &pools[&RuleName::from(name)];
+        let settings = pool(name);
         assert_eq!(settings.backup_policy, BackupPolicy::First);
         assert_eq!(settings.check_tls, CheckTls::Disabled);
         assert_eq!(settings.check_ports.values().copied().collect::<Vec<_>>(), ports);
     }
-    assert!(!pools.contains_key(&RuleName::from("web/b")), "it has the defaults");
+    let defaults = pool("web/b");
+    assert_eq!(
+        (defaults.backup_policy, &defaults.check_tls),
+        (BackupPolicy::All, &CheckTls::Inherited)
+    );
+    assert!(defaults.check_ports.is_empty());
 }
 
 #[test]

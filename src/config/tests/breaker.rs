@@ -16,7 +16,7 @@ fn rule(keys: &str) -> String {
 
 /// The breakers of the rule and of its routes.
 fn breakers(keys: &str) -> Vec<Option<BreakerPlan>> {
-    let rule = load_valid(&rule(keys)).plan.rules.remove(0);
+    let rule = load_valid(&rule(keys)).plan.rules[0].clone();
     let routes = rule.http.iter().flat_map(|http| http.pools());
     std::iter::once(&rule.pool).chain(routes).map(|pool: &PoolPlan| pool.breaker).collect()
 }

@@ -40,7 +40,7 @@ fn merges_rules_in_file_name_order() {
     let plan = dir.load().unwrap().plan;
     let rules: Vec<_> = plan.rules.iter().map(|rule| rule.name.to_string()).collect();
     assert_eq!(rules, ["web", "db"]);
-    assert_eq!(plan.admin.token.as_deref(), Some("secret"));
+    assert_eq!(plan.node.admin.token.as_deref(), Some("secret"));
 
     let single_file_dir = tempfile::tempdir().unwrap();
     let file = single_file_dir.path().join("lb.yaml");

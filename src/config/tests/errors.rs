@@ -187,7 +187,7 @@ fn sync_listener_conflict_names_both_listeners() {
     let found = error_lines(&cluster("sync_addr: \"0.0.0.0:9911\""));
     assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
     let loaded = load_valid(&cluster("bind_addr: \"0.0.0.0:9911\", sync_addr: \"0.0.0.0:9912\""));
-    let plan = loaded.plan.cluster.unwrap();
+    let plan = loaded.plan.node.cluster.unwrap();
     assert_eq!((plan.bind.port(), plan.sync_bind.port()), (9911, 9912));
     let admin = format!("{}admin: {{ listen: \"127.0.0.1:9090\" }}\n", cluster("node_name: n"));
     let found = error_lines(&admin);
@@ -211,7 +211,7 @@ fn public_plaintext_gossip_requires_insecure() {
         let reported = error_lines(&cluster(text));
         assert!(reported[0].contains(&format!("cluster.{field}: ")), "{reported:?}");
         let loaded = load_valid(&cluster(&format!("{text}, insecure: true")));
-        assert!(loaded.plan.cluster.unwrap().insecure);
+        assert!(loaded.plan.node.cluster.unwrap().insecure);
         assert_eq!(loaded.warnings[0].field, "cluster.insecure");
     }
 }
@@ -221,7 +221,7 @@ fn non_loopback_admin_listener_requires_token() {
     let dir = tempfile::tempdir().unwrap();
     let admin = |text: &str| {
         let text = format!("{}admin: {text}\n", rule(""));
-        parse(&text, "lb.yaml", dir.path()).map(|loaded| loaded.plan.admin.token)
+        parse(&text, "lb.yaml", dir.path()).map(|loaded| loaded.plan.node.admin.token)
     };
     let reported = admin("{ listen: \"0.0.0.0:9900\" }").unwrap_err().to_string();
     assert!(reported.contains("lb.yaml:5:") && reported.contains("token_file"), "{reported}");
@@ -264,7 +264,7 @@ fn keys_file_is_validated_and_allows_public_addresses() {
     std::fs::set_permissions(&path, mode(0o600)).unwrap();
     let loaded = cluster(settings).unwrap();
     assert!(loaded.warnings.is_empty());
-    let keys = loaded.plan.cluster.unwrap().keys.unwrap();
+    let keys = loaded.plan.node.cluster.unwrap().keys.unwrap();
     assert_eq!((keys.keyring.ids(), keys.file), (vec![1], path));
 
     let first_warning = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
@@ -273,7 +273,7 @@ fn keys_file_is_validated_and_allows_public_addresses() {
     let future = "keys_file: k, accept_plaintext_until: 2126-01-01T00:00:00Z";
     assert!(first_warning(future).contains("anyone"), "{}", first_warning(future));
     assert!(first_warning("keys_file: k, insecure: true").contains("encrypted"));
-    let until = cluster(future).unwrap().plan.cluster.unwrap().plaintext_until;
+    let until = cluster(future).unwrap().plan.node.cluster.unwrap().plaintext_until;
     assert_eq!(until, Some(4_922_899_200_000));
     assert!(error_text("accept_plaintext_until: 2126-01-01T00:00:00Z").contains("keys_file"));
     assert!(error_text("keys_file: k, accept_plaintext_until: tomorrow").contains("is not a time"));

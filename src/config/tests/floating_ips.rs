@@ -48,7 +48,7 @@ fn invalid_entries_are_rejected() {
 fn missing_hook_is_a_warning_and_its_path_is_absolute() {
     let loaded = load_with_keys("{ address: 10.0.0.9, on_change: move }").unwrap();
     assert!(loaded.warnings.iter().any(|w| w.message.ends_with("move is not an executable file")));
-    assert!(loaded.plan.floating_ips[0].on_change.as_ref().unwrap().is_absolute());
+    assert!(loaded.plan.node.floating_ips[0].on_change.as_ref().unwrap().is_absolute());
 }
 
 #[test]

@@ -159,9 +159,9 @@ fn design_example_loads_without_its_conflicting_keys() {
     let retries = http.options.retries.as_deref().expect("it has retries");
     let per_try_timeout = Duration::from_secs(5);
     assert_eq!(*retries, RetryPlan { per_try_timeout, ..RetryPlan::default() });
-    let sticky = plan("backends: [\"b:1\"]\nsticky: {}").options.sticky;
+    let sticky = plan("backends: [\"b:1\"]\nsticky: {}").options.sticky.clone();
     assert_eq!(http.options.compression.as_deref(), Some(&CompressionPlan::default()));
-    let options = HttpOptions { retries: None, compression: None, ..http.options.clone() };
+    let options = HttpOptions { retries: None, compression: None, ..(*http.options).clone() };
     let defaults = HttpOptions { sticky, ..HttpOptions::default() };
     assert_eq!(options, defaults, "the example shows the defaults");
     assert_eq!(http.routes[0].name, "api");
@@ -191,7 +191,7 @@ fn every_key_reaches_the_plan() {
         disclosure: ForwardedHeaders { forwarded_for: true, via: true, ..ForwardedHeaders::NONE },
         ..HttpOptions::default()
     };
-    assert_eq!(http.options, options);
+    assert_eq!(*http.options, options);
     let [api, exact, versions] = &http.routes[..] else { panic!("{:?}", http.routes) };
     assert_eq!([&*api.name, &*exact.name, &*versions.name], ["api", "exact", "GET-v-0-9"]);
     assert_eq!(
@@ -222,7 +222,7 @@ fn every_key_reaches_the_plan() {
         })),
         ..options
     };
-    assert_eq!(api.options, route_options);
+    assert_eq!(*api.options, route_options);
     assert_eq!(
         (api.strip_prefix.as_deref(), api.rewrite_prefix.as_deref()),
         (Some("/apiA"), Some("/"))
@@ -375,7 +375,7 @@ fn http_rule_uses_trusted_proxies_without_proxy_protocol() {
     let loaded = parse_http(&text, Path::new("")).unwrap();
     assert_eq!(loaded.warnings, []);
     let http = loaded.plan.rules[0].http.as_ref().unwrap();
-    assert_eq!(http.trusted_proxies, loaded.plan.trusted_proxies);
+    assert_eq!(http.trusted_proxies, loaded.plan.rules.trusted_proxies);
     let text = summary(&loaded, "lb.yaml");
     assert!(
         text.starts_with("rule web: 127.0.0.1:8080 → 2 backends; HTTP with 1 route\n"),

@@ -143,7 +143,7 @@ fn rejects_ambiguous_values_with_hints() {
 #[test]
 fn access_log_accepts_every_spelling_of_off() {
     let output =
-        |text: &str| load_valid(&format!("{}access_log: {text}\n", rule(""))).plan.access_log;
+        |text: &str| load_valid(&format!("{}access_log: {text}\n", rule(""))).plan.node.access_log;
     for off in ["off", "OFF", "{ output: none }", "{ output: \"no\" }"] {
         assert_eq!(output(off), None, "{off}");
     }

@@ -8,7 +8,7 @@ use rcgen::ExtendedKeyUsagePurpose;
 use super::certs::{self, CertificateSpec, OTHER_ALGORITHM};
 use super::*;
 use crate::base::Endpoint;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::net::HeaderVersion;
 use crate::net::tls::{TerminatePlan, TlsMode, TlsVersion, Trust};
 use crate::traffic::Permission;
@@ -37,8 +37,8 @@ impl Dir {
     }
 
     #[track_caller]
-    fn rule(&self, extra: &str) -> RulePlan {
-        self.load_rule(extra).plan.rules.remove(0)
+    fn rule(&self, extra: &str) -> RuleSpec {
+        self.load_rule(extra).plan.rules[0].clone()
     }
 
     /// Loads a rule with the lines in `extra`, and returns its TLS termination plan.

@@ -15,7 +15,7 @@ use crate::acme::{
 };
 use crate::config::error::quote;
 use crate::config::file::{self, File, Mode};
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 
 /// Top-level domains that do not exist in the public DNS.
 const PRIVATE_SUFFIXES: [&str; 8] =
@@ -24,7 +24,7 @@ const PRIVATE_SUFFIXES: [&str; 8] =
 /// Builds the ACME settings of `rules`, each of which is paired with its index in the file.
 pub(super) fn plan(
     file: &File,
-    rules: &[(usize, RulePlan)],
+    rules: &mut [(usize, RuleSpec)],
     state_dir: Option<PathBuf>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AcmePlan {
@@ -33,7 +33,7 @@ pub(super) fn plan(
     let listeners = Listeners::new(rules);
     let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
     let mut rule_by_name: HashMap<&str, usize> = HashMap::new();
-    for (index, rule) in rules {
+    for (index, rule) in &*rules {
         let tls = file.rules[*index].as_ref().and_then(|rule| rule.tls.as_ref());
         let tls = tls.filter(|tls| tls.mode == Mode::Terminate);
         let Some(acme) = tls.and_then(|tls| tls.acme.as_ref()) else { continue };
@@ -76,6 +76,9 @@ pub(super) fn plan(
         }
         listeners.check(&issuer, &names, &field, diagnostics);
         plan.rules.insert(rule.name.clone(), names);
+    }
+    for (_, rule) in rules {
+        rule.acme_names = plan.rules.get(&rule.name).cloned().unwrap_or_default();
     }
     plan
 }

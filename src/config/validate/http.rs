@@ -63,14 +63,14 @@ pub(super) fn plan(
     let response_headers =
         headers::plan(&rule.response_headers, "response_headers", context, diagnostics);
     let mut rule_plan = HttpPlan {
-        options,
+        options: Arc::new(options),
         rate_limits: Vec::new(),
         trusted_proxies: trusted.to_vec(),
         request_headers,
         response_headers,
         strip_prefix: rule.strip_prefix.clone(),
         rewrite_prefix: rule.rewrite_prefix.clone(),
-        routes: Vec::new(),
+        ..HttpPlan::default()
     };
     let pool_defaults = PoolPlan { backends: Vec::new(), ..pool.clone() };
     let names = name_routes(&rule.routes, context.path, diagnostics);
@@ -138,15 +138,22 @@ pub(super) fn plan(
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);
     }
-    let route_options = routes.iter().map(|route| &route.options);
-    let all_options = iter::once(&rule_plan.options).chain(route_options);
-    let auth = all_options.filter_map(|options| options.auth.as_ref());
+    rule_plan.routes = routes;
+    let auth = rule_plan.all_options().filter_map(|options| options.auth.as_ref());
     auth::check_headers(&rule.request_headers, auth, context, diagnostics);
-    let route_options = routes.iter_mut().map(|route| &mut route.options);
-    auth::reserve_headers(iter::once(&mut rule_plan.options).chain(route_options));
+    auth::reserve_headers(&mut rule_plan);
     rule_plan.rate_limits = limits::rate_limits(&rule.rate_limit, context, diagnostics);
     user_limits::check(context, diagnostics);
-    HttpPlan { routes, ..rule_plan }
+    rule_plan
+}
+
+/// Returns the `rule`'s options if a route's `options` only repeat them, because a rule can have
+/// thousands of routes.
+pub(super) fn share_options(options: HttpOptions, rule: &Arc<HttpOptions>) -> Arc<HttpOptions> {
+    // Equal pages or certificates can come from different files.
+    let has_same_files = Arc::ptr_eq(&options.error_pages, &rule.error_pages)
+        && options.auth.as_ref().map(Arc::as_ptr) == rule.auth.as_ref().map(Arc::as_ptr);
+    if has_same_files && options == **rule { Arc::clone(rule) } else { Arc::new(options) }
 }
 
 /// The name that identifies a route in limits, health state, metrics and commands.
@@ -192,7 +199,6 @@ fn merge_options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
             Some(methods) => methods.iter().flatten().cloned().collect(),
             None => base.allow_methods.clone(),
         },
-        error_pages: Arc::clone(&base.error_pages),
         disclosure: match &http.forwarded_headers {
             Some(names) => {
                 let mut disclosure = ForwardedHeaders::NONE;
@@ -201,10 +207,10 @@ fn merge_options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
             }
             None => base.disclosure,
         },
-        retries: base.retries.clone(),
-        compression: base.compression.clone(),
-        sticky: base.sticky.clone(),
-        auth: base.auth.clone(),
-        reserved_headers: Arc::clone(&base.reserved_headers),
+        request_buffer: http
+            .request_buffer
+            .as_ref()
+            .map_or(base.request_buffer, |size| size.0.0 as usize),
+        ..base.clone()
     }
 }

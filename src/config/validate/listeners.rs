@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 
 use super::Diagnostics;
 use crate::base::{Endpoint, ListenAddr};
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 
 /// Reports address conflicts and proxy loops. `rules` are paired with their index in the file.
 /// `node_listeners` lists the node's own listeners and the keys that set them. Port 0 conflicts
 /// only with an identical address, because the system chooses the port but a listener is identified
 /// by its configured address.
 pub(super) fn check(
-    rules: &[(usize, RulePlan)],
+    rules: &[(usize, RuleSpec)],
     node_listeners: &[(&'static str, SocketAddr)],
     diagnostics: &mut Diagnostics<'_>,
 ) {
@@ -51,7 +51,7 @@ pub(super) fn check(
 /// thousands.
 #[derive(Default)]
 struct ListenerIndex<'r> {
-    entries: Vec<(SocketAddr, String, &'r RulePlan)>,
+    entries: Vec<(SocketAddr, String, &'r RuleSpec)>,
     by_address: HashMap<SocketAddr, usize>,
     by_port: HashMap<u16, Vec<usize>>,
     /// Wildcard listeners, by port.
@@ -59,7 +59,7 @@ struct ListenerIndex<'r> {
 }
 
 impl<'r> ListenerIndex<'r> {
-    fn add(&mut self, entry: (SocketAddr, String, &'r RulePlan)) {
+    fn add(&mut self, entry: (SocketAddr, String, &'r RuleSpec)) {
         let (address, index) = (entry.0, self.entries.len());
         self.by_address.entry(address).or_insert(index);
         self.by_port.entry(address.port()).or_default().push(index);
@@ -73,7 +73,7 @@ impl<'r> ListenerIndex<'r> {
     fn conflict_candidates(
         &self,
         listen: SocketAddr,
-    ) -> impl Iterator<Item = &(SocketAddr, String, &'r RulePlan)> {
+    ) -> impl Iterator<Item = &(SocketAddr, String, &'r RuleSpec)> {
         let is_wildcard = listen.ip().is_unspecified();
         let others = if is_wildcard { &self.by_port } else { &self.unspecified };
         let exact = self.by_address.get(&listen).filter(|_| !is_wildcard);
@@ -94,7 +94,7 @@ fn overlap(first: SocketAddr, second: SocketAddr) -> bool {
 /// `rule`.
 fn check_overlap(
     listen: SocketAddr,
-    rule: &RulePlan,
+    rule: &RuleSpec,
     field: &str,
     listeners: &ListenerIndex<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -132,7 +132,7 @@ pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
 }
 
 /// Reports backends that would connect back to the rule's own listener.
-fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut Diagnostics<'_>) {
+fn check_loop(listen: SocketAddr, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
     for (backend_index, backend) in rule.pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
@@ -155,7 +155,7 @@ fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut D
 /// The field that names `backend` in the first route that uses it.
 fn routed_backend_field(
     backend: &Endpoint,
-    rule: &RulePlan,
+    rule: &RuleSpec,
     routes_path: &str,
     diagnostics: &Diagnostics<'_>,
 ) -> String {

@@ -1,41 +1,39 @@
-//! Builds the pool settings that are stored separately from the released plan types.
-
-use std::collections::HashMap;
+//! Adds the backup policy and the health check's ports and TLS to each pool, and validates them
+//! against its backends.
 
 use super::{Diagnostics, backends, originate};
-use crate::base::RuleName;
 use crate::config::file::{self, CheckType, File, HealthCheck, Items};
 use crate::health::{BackupPolicy, CheckKind};
-use crate::internal::proxy::RulePlan;
-use crate::internal::upstream::{CheckTls, PoolPlan, PoolSettings};
+use crate::internal::proxy::RuleSpec;
+use crate::internal::proxy::http_plan::RouteAction;
+use crate::internal::upstream::{CheckTls, PoolPlan};
 use crate::net::tls::TlsMode;
 
-/// The settings of each pool that has any, by pool name. `rules` has each rule's plan with its
-/// index in the file.
-pub(super) fn plans(
+/// Completes the pools of `rules`, each of which is paired with its index in the file.
+pub(super) fn apply(
     file: &File,
-    rules: &[(usize, RulePlan)],
+    rules: &mut [(usize, RuleSpec)],
     diagnostics: &mut Diagnostics<'_>,
-) -> HashMap<RuleName, PoolSettings> {
-    let mut plans = HashMap::new();
+) {
     for (i, plan) in rules {
         let Some(rule) = &file.rules[*i] else { continue };
         let path = format!("rules[{i}]");
-        let base = inherit(rule.into(), &PoolSettings::default(), &path, diagnostics);
-        let settings = for_pool(&plan.pool, rule.backends.as_ref(), &base, &path, diagnostics);
-        warn_about_plaintext_check(plan, &settings, &path, diagnostics);
-        plans.insert(plan.pool.rule.clone(), settings);
+        let base = inherit(rule.into(), &plan.pool, &path, diagnostics);
+        for_pool(&mut plan.pool, rule.backends.as_ref(), &base, &path, diagnostics);
+        warn_about_plaintext_check(plan, &path, diagnostics);
         // The plan also omits rejected routes and groups, so the orders agree.
         let routes = rule.routes.iter().enumerate();
         let routes = routes.filter_map(|(j, route)| Some((j, route.as_ref()?)));
-        for ((j, route), route_plan) in routes.zip(plan.http.iter().flat_map(|http| &http.routes)) {
+        for ((j, route), route_plan) in
+            routes.zip(plan.http.iter_mut().flat_map(|http| &mut http.routes))
+        {
             let path = format!("{path}.routes[{j}]");
-            let base = inherit(route.into(), &base, &path, diagnostics);
+            let base = inherit(route.into(), &plan.pool, &path, diagnostics);
+            let RouteAction::Forward(group_plans) = &mut route_plan.action else { continue };
             let groups = route.groups.iter().flatten().flatten();
             let lists = route.backends.iter().chain(groups.flat_map(|group| &group.backends));
-            for (list, group) in lists.zip(route_plan.action.groups()) {
-                let settings = for_pool(&group.pool, Some(list), &base, &path, diagnostics);
-                plans.insert(group.pool.rule.clone(), settings);
+            for (list, group) in lists.zip(group_plans) {
+                for_pool(&mut group.pool, Some(list), &base, &path, diagnostics);
             }
             let pools = route_plan.action.groups().iter().map(|group| &group.pool);
             check_backup_policy(route.backup_policy, pools, &path, diagnostics);
@@ -44,28 +42,23 @@ pub(super) fn plans(
         let pools = std::iter::once(&plan.pool).chain(route_pools);
         check_backup_policy(Some(rule.backup_policy), pools, &path, diagnostics);
     }
-    plans.retain(|_, settings| *settings != PoolSettings::default());
-    plans
 }
 
-/// Applies the keys that the rule or route at `path` sets to `base`.
+/// Applies the keys that the rule or route at `path` sets to the values of `base`.
 fn inherit(
     keys: file::InheritedSettings<'_>,
-    base: &PoolSettings,
+    base: &PoolPlan,
     path: &str,
     diagnostics: &mut Diagnostics<'_>,
-) -> PoolSettings {
-    let mut settings = base.clone();
-    if let Some(policy) = keys.backup_policy {
-        settings.backup_policy = match policy {
-            file::BackupPolicy::All => BackupPolicy::All,
-            file::BackupPolicy::First => BackupPolicy::First,
-        };
-    }
-    if let Some(check) = keys.health_check {
-        settings.check_tls = check_tls(check, &format!("{path}.health_check.tls"), diagnostics);
-    }
-    settings
+) -> (BackupPolicy, CheckTls) {
+    let policy = keys.backup_policy.map_or(base.backup_policy, |policy| match policy {
+        file::BackupPolicy::All => BackupPolicy::All,
+        file::BackupPolicy::First => BackupPolicy::First,
+    });
+    let tls = keys
+        .health_check
+        .map(|check| check_tls(check, &format!("{path}.health_check.tls"), diagnostics));
+    (policy, tls.unwrap_or_else(|| base.check_tls.clone()))
 }
 
 fn check_tls(check: &HealthCheck, field: &str, diagnostics: &mut Diagnostics<'_>) -> CheckTls {
@@ -86,22 +79,23 @@ fn check_tls(check: &HealthCheck, field: &str, diagnostics: &mut Diagnostics<'_>
     originate::plan(tls, field, diagnostics).map_or(CheckTls::Inherited, CheckTls::Enabled)
 }
 
-/// Completes `base` for one pool of the rule or route at `path`. `list` has its backends.
+/// Completes one pool of the rule or route at `path`. `list` has its backends.
 fn for_pool(
-    pool: &PoolPlan,
+    pool: &mut PoolPlan,
     list: Option<&Items<file::Backend>>,
-    base: &PoolSettings,
+    base: &(BackupPolicy, CheckTls),
     path: &str,
     diagnostics: &mut Diagnostics<'_>,
-) -> PoolSettings {
+) {
     let field = |key: &str| format!("{path}.health_check.{key}");
-    let check_ports = backends::check_ports(list);
-    if let CheckTls::Enabled(tls) = &base.check_tls {
+    (pool.backup_policy, pool.check_tls) = base.clone();
+    pool.check_ports = backends::check_ports(list);
+    if let CheckTls::Enabled(tls) = &pool.check_tls {
         for backend in &pool.backends {
             originate::check_setup(tls, &backend.address, &field("tls"), diagnostics);
         }
     }
-    if pool.check.kind.is_none() && !check_ports.is_empty() {
+    if pool.check.kind.is_none() && !pool.check_ports.is_empty() {
         let message = "health checks are disabled, so `check_port` has no effect";
         diagnostics.warn(&field("type"), message, "write another `type`, or remove `check_port`");
     }
@@ -111,16 +105,10 @@ fn for_pool(
         let hint = "remove it, and set `check_port` on the backends that have ports";
         diagnostics.warn(&field("port"), message, hint);
     }
-    PoolSettings { check_ports, ..base.clone() }
 }
 
 /// Warns if a check speaks plaintext to a port on which a passthrough rule's backend expects TLS.
-fn warn_about_plaintext_check(
-    rule: &RulePlan,
-    settings: &PoolSettings,
-    path: &str,
-    diagnostics: &mut Diagnostics<'_>,
-) {
+fn warn_about_plaintext_check(rule: &RuleSpec, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let check = &rule.pool.check;
     let sends_request = matches!(
         check.kind,
@@ -130,7 +118,7 @@ fn warn_about_plaintext_check(
         && rule.tls.as_ref().is_some_and(|tls| matches!(tls.mode, TlsMode::Passthrough))
         && !diagnostics.positions.has(&format!("{path}.health_check.tls"))
         && rule.pool.backends.iter().any(|backend| {
-            let port = settings.check_ports.get(&backend.address).copied().or(check.port);
+            let port = rule.pool.check_ports.get(&backend.address).copied().or(check.port);
             port.map_or(backend.tls.is_none(), |port| port == backend.address.port)
         })
     {

@@ -11,8 +11,7 @@ use crate::config::error::{Problem, quote};
 use crate::config::file::{self, Items, LimitKey, LimitKind, RateLimit};
 use crate::config::overrides::{self, OverrideReader};
 use crate::config::schema_check::nearest;
-use crate::internal::proxy::http::filter::{QuotaSettings, SharedLimit};
-use crate::internal::proxy::http_plan::RoutePlan;
+use crate::internal::proxy::http_plan::{QuotaSettings, RoutePlan, SharedLimit};
 use crate::traffic::Algorithm;
 use crate::traffic::request_limits::{
     MAX_REQUEST_LIMITS, OverridePlan, OverrideSyntax, RequestLimitPlan,

@@ -1,28 +1,31 @@
 //! Rate limits as they were written, for display. The plan stores a token bucket as tokens per
 //! second, which does not distinguish "60 per minute" from "1 per second".
 
-use crate::config::file::{File, Items, RateLimit};
-use crate::config::plan::WrittenRates;
+use super::context::RuleContext;
+use crate::config::file::{Items, RateLimit};
 use crate::config::scalars::format_window;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::http_plan::HttpPlan;
+use crate::internal::proxy::plan::WrittenRates;
 use crate::traffic::LimitPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
 
 /// Collects the display text of each rate limit, such as "60 per minute". The result is
 /// meaningful only for a valid file, whose routes and limits all have a plan.
-pub(super) fn collect(file: &File, rules: &[(usize, RulePlan)]) -> WrittenRates {
+pub(super) fn collect(
+    context: RuleContext<'_>,
+    connection_limit: Option<&LimitPlan>,
+    http: Option<&HttpPlan>,
+) -> WrittenRates {
     let mut rates = WrittenRates::default();
-    for (config, (_, rule)) in file.rules.iter().flatten().zip(rules) {
-        let Some(http) = &rule.http else {
-            add(&mut rates, &config.rate_limit, rule.rate_limit.iter());
-            continue;
-        };
+    let config = context.rule;
+    add(&mut rates, &config.rate_limit, connection_limit.into_iter());
+    if let Some(http) = http {
         add(&mut rates, &config.rate_limit, limits(&http.rate_limits));
         for (name, limit) in &config.shared_limits {
             let text = limit.as_ref().and_then(format_rate);
-            rates
-                .0
-                .extend(text.map(|text| (super::quotas::shared_limit_id(&rule.name, name), text)));
+            rates.0.extend(
+                text.map(|text| (super::quotas::shared_limit_id(context.name, name), text)),
+            );
         }
         for (config, route) in config.routes.iter().flatten().zip(&http.routes) {
             add(&mut rates, &config.rate_limit, limits(&route.rate_limits));

@@ -6,11 +6,11 @@ use std::iter;
 use ipnet::IpNet;
 
 use super::context::RuleContext;
-use super::{Diagnostics, authorization, backends, http, limits, pool, protocol, tls};
+use super::{Diagnostics, authorization, backends, http, limits, pool, protocol, rates, tls};
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, Items, Protocol, values};
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::upstream::{BackendPlan, BackendProtocol, PoolPlan};
 use crate::net::TcpOptions;
@@ -24,7 +24,7 @@ pub(super) fn plans(
     tcp: TcpOptions,
     trusted: &[IpNet],
     diagnostics: &mut Diagnostics<'_>,
-) -> Vec<(usize, RulePlan)> {
+) -> Vec<(usize, RuleSpec)> {
     let mut index_by_name: HashMap<RuleName, usize> = HashMap::new();
     let mut plans = Vec::with_capacity(rules.len());
     let is_unnamed = |i: usize| rules[i].as_ref().is_some_and(|rule| rule.name.is_none());
@@ -81,7 +81,7 @@ fn plan(
     tcp: TcpOptions,
     trusted: &[IpNet],
     diagnostics: &mut Diagnostics<'_>,
-) -> RulePlan {
+) -> RuleSpec {
     let rule = context.rule;
     protocol::check(context, diagnostics);
     let bandwidth = limits::bandwidth(rule.bandwidth_limit.as_ref(), context, diagnostics);
@@ -112,10 +112,13 @@ fn plan(
     let mut all_backends = pool.backends.clone();
     all_backends
         .extend(http.iter().flat_map(HttpPlan::pools).flat_map(|pool| pool.backends.clone()));
-    RulePlan {
+    RuleSpec {
         name: context.name.clone(),
         listen: values(&rule.listen),
         idle_timeout: rule.idle_timeout.0,
+        rates: rates::collect(context, rate_limit.as_ref(), http.as_ref()),
+        strict_sni: rule.tls.as_ref().is_some_and(|tls| tls.strict_sni),
+        acme_names: Vec::new(),
         rate_limit,
         caps: limits::connection_limits(&rule.connection_limit, context, diagnostics),
         bandwidth,
@@ -169,7 +172,7 @@ fn authorization(
 }
 
 /// Reports rule names that collide with the full name of a route.
-fn check_route_names(plans: &[(usize, RulePlan)], diagnostics: &mut Diagnostics<'_>) {
+fn check_route_names(plans: &[(usize, RuleSpec)], diagnostics: &mut Diagnostics<'_>) {
     let rules: HashMap<&RuleName, usize> = plans.iter().map(|(i, rule)| (&rule.name, *i)).collect();
     for (_, rule) in plans {
         for route in rule.http.iter().flat_map(|http| &http.routes) {

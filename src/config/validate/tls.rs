@@ -1,13 +1,11 @@
 //! Validation of `tls:`: termination, server and client certificates, and SNI routing.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Diagnostics;
-use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, ClientAuth, MinVersion, Mode, Protocol, values};
-use crate::internal::proxy::RulePlan;
 use crate::net::tls::{
     Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
     TlsRoute, TlsVersion,
@@ -32,16 +30,6 @@ pub(super) fn plan(
         handshake_timeout: tls.handshake_timeout.0,
         routes: routes(tls, field_path, diagnostics),
     }
-}
-
-/// The names of the rules with `tls.strict_sni`. `rules` has each plan with its index in `file`.
-pub(super) fn strict_sni_rules(
-    file: &file::File,
-    rules: &[(usize, RulePlan)],
-) -> HashSet<RuleName> {
-    let tls = |index: usize| file.rules[index].as_ref()?.tls.as_ref();
-    let strict = rules.iter().filter(|(index, _)| tls(*index).is_some_and(|tls| tls.strict_sni));
-    strict.map(|(_, rule)| rule.name.clone()).collect()
 }
 
 /// Reports keys that require TLS termination.

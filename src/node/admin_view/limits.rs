@@ -1,16 +1,15 @@
 //! Connection and request rate limits.
 
 use crate::admin::api_types;
-use crate::config::plan::WrittenRates;
 use crate::internal::proxy::Rule;
+use crate::internal::proxy::plan::WrittenRates;
 use crate::node::instance::Node;
 use crate::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
 
 /// Builds the response to `GET /api/v1/limits`.
 pub(in crate::node) fn view(node: &Node) -> api_types::Limits {
     let snapshot = node.snapshot.current();
-    let plan = node.plan();
-    let limits = snapshot.rules.iter().flat_map(|rule| rule_limits(rule, &plan.rates));
+    let limits = snapshot.rules.iter().flat_map(|rule| rule_limits(rule, &rule.plan.rates));
     api_types::Limits { node: node.name.to_string(), limits: limits.collect() }
 }
 

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::{Notify, watch};
 
-use crate::base::events::EventSink;
 use crate::base::{Actor, BootId, NodeId, drain_signal, publish_and_view, stable_hash, time};
 use crate::cluster::machine::MachineDeps;
 use crate::cluster::overrides::Overrides;
@@ -17,6 +16,9 @@ use crate::cluster::{Cluster, ClusterDeps, PeerRequest, PeerRequestSender};
 use crate::config::{AdminPlan, Plan};
 use crate::health::NoVotes;
 use crate::http::sticky_cookie::CookieKeys;
+use crate::internal::events::EventSink;
+use crate::internal::proxy::{Snapshot, Workers};
+use crate::internal::upstream::CheckSlots;
 use crate::net::Resolver;
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
@@ -34,9 +36,7 @@ use crate::node::round_robin::round_robin_start;
 use crate::node::services::Services;
 use crate::node::state_owner::{Predecessor, StateOwner};
 use crate::node::upgrade::{Takeover, UpgradeState};
-use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
-use crate::upstream::CheckSlots;
 
 /// The admin listener and the health endpoint.
 pub(super) type ControlListeners = (ControlListener, Option<ControlListener>);

@@ -10,7 +10,7 @@ use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan};
 use crate::internal::proxy::{Authenticator, HttpRule};
 use crate::internal::upstream::PoolPlan;
 
-use super::{RuleDeps, SettingsByPool, start_pool};
+use super::{RuleDeps, start_pool};
 
 /// One authenticator per distinct plan, shared by all routes that use it.
 pub(super) struct Authenticators<'a> {
@@ -53,7 +53,7 @@ impl<'a> Authenticators<'a> {
         let pool = |plan: &PoolPlan| {
             let existing =
                 related().filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
-            let start = || start_pool(plan, &SettingsByPool::new(), None, self.deps);
+            let start = || start_pool(plan, None, self.deps);
             existing.map_or_else(start, Arc::clone)
         };
         let auth = Authenticator::new(Arc::clone(plan), &self.deps.passwords, related(), pool);

@@ -5,9 +5,8 @@ use std::slice;
 use std::sync::Arc;
 
 use crate::internal::proxy::http::RuleCache;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
 use crate::internal::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
-use crate::internal::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
+use crate::internal::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
 use crate::internal::upstream::{Pool, PoolPlan};
 use crate::net::prefetch;
 use crate::net::tls::TlsMode;
@@ -17,31 +16,29 @@ use crate::traffic::request_limits::{
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 
 use super::auth::Authenticators;
-use super::{RuleDeps, SettingsByPool, clock_origin, has_settings, ipv6_prefix, start_pool};
+use super::{RuleDeps, clock_origin, ipv6_prefix, start_pool};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
-    HttpRule::new(plan, None, vec![RouteParts::default(); plan.routes.len()]).map(|_| ())
+    HttpRule::new(plan, None, vec![RouteParts::default(); plan.routes.len()], None).map(|_| ())
 }
 
 /// Builds the routes of `plan`. `pool` contains the rule's own backends. Cannot fail after
 /// [`validate`] has passed.
 pub(super) fn build(
-    plan: &RulePlan,
+    plan: &RuleSpec,
     http: &HttpPlan,
-    filters: &RuleFilterSettings,
-    pools: &SettingsByPool,
     pool: &Arc<Pool>,
     old: Option<&Rule>,
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpPlanError> {
     let previous = PreviousRule::new(old);
     let mut auth = Authenticators::new(previous.rule, deps);
-    let (rule_limits, route_limits) = previous.all_limits(http, filters, deps);
+    let (rule_limits, route_limits) = previous.all_limits(http, deps);
     let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
         pools: match &route.action {
             RouteAction::Forward(groups) => {
-                groups.iter().map(|group| previous.pool(&group.pool, pools, deps)).collect()
+                groups.iter().map(|group| previous.pool(&group.pool, deps)).collect()
             }
             _ => Vec::new(),
         },
@@ -62,7 +59,7 @@ pub(super) fn build(
         stats: previous.stats(""),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
-    let cache = filters.cache_size.map(|max_size| RuleCache {
+    let cache = http.cache_size.map(|max_size| RuleCache {
         // The size of a reused store changes when the snapshot is published.
         store: previous
             .rule
@@ -74,7 +71,7 @@ pub(super) fn build(
             |tls| matches!(&tls.mode, TlsMode::Terminate(terminate) if terminate.clients.is_some()),
         ),
     });
-    let mut rule = HttpRule::with_filter_settings(http, default_route, routes, filters, cache)?;
+    let mut rule = HttpRule::new(http, default_route, routes, cache)?;
     if let Some(old) = previous.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
     }
@@ -90,7 +87,7 @@ struct PreviousRule<'a> {
     route_plans: HashMap<&'a str, &'a RoutePlan>,
     limits: PreviousLimits<'a>,
     rule: Option<&'a HttpRule>,
-    plan: Option<&'a RulePlan>,
+    plan: Option<&'a RuleSpec>,
 }
 
 impl<'a> PreviousRule<'a> {
@@ -106,34 +103,29 @@ impl<'a> PreviousRule<'a> {
             route_plans: plans.map(|plan| (plan.name.as_str(), plan)).collect(),
             limits: limits.collect(),
             rule,
-            plan: old.map(|old| &old.plan),
+            plan: old.map(|old| &*old.plan),
         }
     }
 
     /// Reuses the previous pool of the same name if its plan is unchanged, or starts a new one.
-    fn pool(&self, plan: &PoolPlan, pools: &SettingsByPool, deps: &RuleDeps) -> Arc<Pool> {
+    fn pool(&self, plan: &PoolPlan, deps: &RuleDeps) -> Arc<Pool> {
         match self.pools.get(&*plan.rule.0) {
-            Some(old) if old.plan() == plan && has_settings(old, pools) => Arc::clone(old),
-            old => start_pool(plan, pools, old.map(|old| &***old), deps),
+            Some(old) if old.plan() == plan => Arc::clone(old),
+            old => start_pool(plan, old.map(|old| &***old), deps),
         }
     }
 
     /// Builds the rule's own rate limits, and for each route all limits that apply to it.
-    fn all_limits(
-        &self,
-        http: &HttpPlan,
-        filters: &RuleFilterSettings,
-        deps: &RuleDeps,
-    ) -> (Limits, Vec<Limits>) {
-        let rule_limits = self.limits(&http.rate_limits, &filters.rule.quotas.overrides, deps);
-        let shared = filters.shared_limits.iter().flat_map(|limit| {
+    fn all_limits(&self, http: &HttpPlan, deps: &RuleDeps) -> (Limits, Vec<Limits>) {
+        let rule_limits = self.limits(&http.rate_limits, &http.quotas.overrides, deps);
+        let shared = http.shared_limits.iter().flat_map(|limit| {
             self.limits(slice::from_ref(&limit.plan), slice::from_ref(&limit.overrides), deps)
         });
         let shared: Limits = shared.collect();
         let mut max_costs: HashMap<_, (Arc<RequestLimit>, u32)> = HashMap::new();
         let mut route_limits = Vec::with_capacity(http.routes.len());
-        for (index, route) in http.routes.iter().enumerate() {
-            let quotas = &filters.route(index).quotas;
+        for route in &http.routes {
+            let quotas = &route.quotas;
             let mut limits = rule_limits.clone();
             limits.extend(self.limits(&route.rate_limits, &quotas.overrides, deps));
             limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));

@@ -13,7 +13,7 @@ use crate::admin::commands::{BackendSelector, CommandError};
 use crate::base::{Endpoint, RuleName};
 use crate::cluster::overrides::BackendRef;
 use crate::config::Plan;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::RoutePlan;
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::node::backend_overrides;
@@ -24,7 +24,7 @@ const MAX_LISTED: usize = 20;
 /// A configured pool with its rule and route.
 #[derive(Clone, Copy)]
 pub(super) struct NamedPool<'a> {
-    pub(super) rule: &'a RulePlan,
+    pub(super) rule: &'a RuleSpec,
     /// `None` for the rule's own backends.
     route: Option<&'a RoutePlan>,
     /// The one-based index of the group within the route.
@@ -194,7 +194,7 @@ fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
 }
 
 /// Whether the rule has no backends of its own, so that unrouted requests get a 404.
-fn has_only_route_backends(rule: &RulePlan) -> bool {
+fn has_only_route_backends(rule: &RuleSpec) -> bool {
     rule.http.is_some() && rule.pool.backends.is_empty()
 }
 

@@ -222,7 +222,7 @@ fn services_of(rule: &Rule) -> Vec<Service> {
             Some(group) => Availability::of(&group, "backend"),
             None => Some(Availability::Serving),
         };
-        let conditions = http.filter_settings().route(index).conditions.to_vec();
+        let conditions = plan.conditions.clone();
         let scope = RequestScope { matches: plan.matches.clone(), conditions, alpn: Vec::new() };
         services.extend(backends.max(auth).map(|state| Service {
             is_error_page: route.is_blocking(),

@@ -13,7 +13,7 @@ use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::Request;
 use crate::base::time;
-use crate::config::{ExportedSource, Plan};
+use crate::config::{ExportedSource, NodeSettings, Plan};
 use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::{backend_overrides, build, cache};
@@ -90,7 +90,8 @@ impl Node {
     async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
         let load = move || source.load().map_err(|errors| errors.to_string());
         let loaded = spawn_blocking(load).await.map_err(|error| error.to_string())??;
-        let plan = Plan { access_log: self.plan().access_log.clone(), ..loaded };
+        let node = NodeSettings { access_log: self.plan().access_log.clone(), ..loaded.node };
+        let plan = Plan { node, ..loaded };
         let _carryover = self.carry_over(Carryover::default());
         let previous = self.snapshot.current();
         let with_overrides = self

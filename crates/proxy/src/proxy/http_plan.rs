@@ -1,7 +1,7 @@
 //! The configuration of an HTTP rule: its routes, their matches and their actions.
 //!
 //! ```text
-//! RulePlan ─ pool            serves unrouted requests; without backends: 404
+//! RuleSpec ─ pool            serves unrouted requests; without backends: 404
 //!   └ HttpPlan
 //!       ├ options            one for the rule, and one resolved for each route
 //!       ├ rate_limits        for all requests of the rule
@@ -12,22 +12,32 @@
 //! them, and the plan contains the resolved values. The rule's limits, access control and
 //! authorization apply to all its routes, in addition to each route's own.
 
+mod cache;
+mod quotas;
 mod sticky;
 
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 
 use super::auth_plan::AuthPlan;
+use super::http::filter::cors::CorsPolicy;
+use super::http::filter::sign_in::SignInUrl;
 use crate::http::compression::CompressionPlan;
 use crate::http::error_page::ErrorPages;
 use crate::http::forward::ForwardedHeaders;
 use crate::http::retry::RetryPlan;
+use crate::http::rewrite::Rewrite;
+use crate::http::route::Condition;
+use crate::traffic::auto_ban::AutoBanPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
 use crate::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
 use crate::upstream::PoolPlan;
 
+pub use cache::CacheSettings;
+pub use quotas::{QuotaSettings, SharedLimit};
 pub use sticky::{CookiePlan, StickyPlan};
 
 /// The settings specific to a rule with `protocol: http`. Unrouted requests go to the rule's own
@@ -35,7 +45,7 @@ pub use sticky::{CookiePlan, StickyPlan};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HttpPlan {
     /// The `http:` options for unrouted requests, and for processing before a route is selected.
-    pub options: HttpOptions,
+    pub options: Arc<HttpOptions>,
     /// Request rate limits across all routes. A request that one limit rejects is charged to none.
     pub rate_limits: Vec<RequestLimitPlan>,
     /// The peers that are trusted to report the client address.
@@ -51,6 +61,12 @@ pub struct HttpPlan {
     pub rewrite_prefix: Option<String>,
     /// The routes, in file order.
     pub routes: Vec<RoutePlan>,
+    /// The overrides of `rate_limits`.
+    pub quotas: QuotaSettings,
+    /// The limits that routes can share.
+    pub shared_limits: Vec<SharedLimit>,
+    /// The `max_size` of the rule's cache. `None` if no route uses it.
+    pub cache_size: Option<u64>,
 }
 
 impl HttpPlan {
@@ -58,9 +74,33 @@ impl HttpPlan {
     pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
         self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &group.pool)
     }
+
+    /// The options of the rule and of each route.
+    pub fn all_options(&self) -> impl Iterator<Item = &HttpOptions> {
+        iter::once(&*self.options).chain(self.routes.iter().map(|route| &*route.options))
+    }
+
+    /// Applies `update` to all options. Routes that share the rule's options continue to do so.
+    pub fn update_options(&mut self, mut update: impl FnMut(&mut HttpOptions)) {
+        let previous = Arc::clone(&self.options);
+        update(Arc::make_mut(&mut self.options));
+        for RoutePlan { options, .. } in &mut self.routes {
+            match Arc::ptr_eq(options, &previous) {
+                true => *options = Arc::clone(&self.options),
+                false => update(Arc::make_mut(options)),
+            }
+        }
+    }
+
+    /// The names of the headers that the routes match on.
+    pub(super) fn matched_headers(&self) -> impl Iterator<Item = &str> {
+        let exact = self.routes.iter().flat_map(|route| &route.matches.headers);
+        let conditions = self.routes.iter().flat_map(|route| &route.conditions);
+        exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
+    }
 }
 
-/// `http:`, `error_pages:`, `retries:`, `sticky:`, `auth:` and `compression:`.
+/// The settings that a route inherits from its rule: `http:`, and the sections of the filters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HttpOptions {
     /// Whether backends receive the normalized path instead of the original.
@@ -98,6 +138,22 @@ pub struct HttpOptions {
     pub auth: Option<Arc<AuthPlan>>,
     /// Headers that backends trust. They are removed from client requests.
     pub reserved_headers: Arc<Vec<String>>,
+    /// The CORS policy. `None` leaves CORS to the backend.
+    pub cors: Option<Arc<CorsPolicy>>,
+    /// `None` if the route does not use the cache.
+    pub cache: Option<CacheSettings>,
+    /// The `auto_ban` entries of the rule, followed by the route's.
+    pub auto_bans: Vec<Arc<AutoBanPlan>>,
+    /// `tls.forward_client_cert`, which is the same for all routes of a rule.
+    pub forwards_client_cert: bool,
+    /// The application's cookie, if sticky sessions follow it.
+    pub session_cookie: Option<Arc<str>>,
+    /// Where a client goes to sign in after a 401 from the auth service.
+    pub sign_in: Option<Arc<SignInUrl>>,
+    /// `rewrite_responses`.
+    pub rewrites_responses: bool,
+    /// `http.request_buffer` in bytes. 0 streams every body.
+    pub request_buffer: usize,
 }
 
 impl Default for HttpOptions {
@@ -120,6 +176,14 @@ impl Default for HttpOptions {
             sticky: None,
             auth: None,
             reserved_headers: Arc::default(),
+            cors: None,
+            cache: None,
+            auto_bans: Vec::new(),
+            forwards_client_cert: false,
+            session_cookie: None,
+            sign_in: None,
+            rewrites_responses: false,
+            request_buffer: 0,
         }
     }
 }
@@ -131,8 +195,12 @@ pub struct RoutePlan {
     pub name: String,
     /// The requests that the route matches.
     pub matches: RouteMatch,
+    /// Further conditions on headers and query parameters.
+    pub conditions: Vec<Condition>,
     /// How matching requests are handled.
     pub action: RouteAction,
+    /// The new path and query. A route that has them has no prefixes.
+    pub rewrite: Option<Rewrite>,
     /// The path segments to strip before forwarding.
     pub strip_prefix: Option<String>,
     /// The replacement for the stripped prefix. Requires `strip_prefix`.
@@ -143,6 +211,8 @@ pub struct RoutePlan {
     pub response_headers: HeaderEdits,
     /// Request rate limits, in addition to the rule's.
     pub rate_limits: Vec<RequestLimitPlan>,
+    /// The cost of a request, and the overrides and shared limits that apply to it.
+    pub quotas: QuotaSettings,
     /// Concurrency limits, in addition to the rule's.
     pub caps: CapsPlan,
     /// The queue for requests over the concurrency limits.
@@ -153,8 +223,8 @@ pub struct RoutePlan {
     pub access: AccessPlan,
     /// Authorization by identity, in addition to the rule's. `None` allows every client.
     pub authorization: Option<AuthorizationPlan>,
-    /// The rule's options with the route's overrides applied.
-    pub options: HttpOptions,
+    /// The rule's options with the route's overrides applied. A route without any shares the rule's.
+    pub options: Arc<HttpOptions>,
 }
 
 /// The conditions of a route, all of which must match. An empty list matches every request.

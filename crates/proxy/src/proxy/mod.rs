@@ -58,7 +58,7 @@ pub use memory_control::{MemoryControl, MemoryHolder};
 pub use memory_pressure::MemoryPressure;
 pub use outcome::{Level, Outcome, Reason, Side};
 pub(crate) use pending_close::PendingClose;
-pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
+pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RuleSpec};
 pub use rule::{Rule, RuleTls, Snapshot};
 pub(crate) use rule::{SnapshotSource, SnapshotView};
 pub use stats::{Phase, RuleCounts, RuleStats};

@@ -18,13 +18,13 @@ use crate::upstream::Pool;
 
 use super::access_log::AccessLog;
 use super::http::HttpRule;
-use super::plan::RulePlan;
+use super::plan::RuleSpec;
 use super::stats::RuleStats;
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 pub struct Rule {
-    /// The rule's configuration.
-    pub plan: RulePlan,
+    /// The rule's configuration, shared with the node's plan.
+    pub plan: Arc<RuleSpec>,
     /// Backends.
     pub pool: Arc<Pool>,
     /// The IP allow and deny lists.
@@ -71,7 +71,7 @@ impl Rule {
 
     /// Whether backends receive the client's certificate in a header.
     pub(super) fn forwards_client_cert(&self) -> bool {
-        self.http.as_ref().is_some_and(|http| http.filter_settings().rule.forwards_client_cert)
+        self.plan.http.as_ref().is_some_and(|http| http.options.forwards_client_cert)
     }
 
     /// The distinct pools of the rule's forward-auth services.
@@ -212,7 +212,7 @@ impl From<View<Snapshot>> for SnapshotView {
 }
 
 /// The client certificates and the minimum TLS version that a rule requires.
-fn client_requirements(plan: &RulePlan) -> Option<(Option<&ClientsPlan>, TlsVersion)> {
+fn client_requirements(plan: &RuleSpec) -> Option<(Option<&ClientsPlan>, TlsVersion)> {
     match &plan.tls.as_ref()?.mode {
         TlsMode::Terminate(plan) => Some((plan.clients.as_ref(), plan.min_version)),
         TlsMode::Passthrough => None,

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::backend::PoolBackend;
 use super::lookups::Lookups;
 use super::plan::PoolPlan;
-use super::settings::PoolSettings;
 use super::state::PoolState;
 use crate::base::id::stable_hash;
 use crate::health::CombinedVerdict;
@@ -34,32 +33,27 @@ pub struct SavedHealth(BTreeMap<String, bool>);
 
 impl SavedHealth {
     /// Adds the backends of a pool that have a verdict from its current check.
-    pub(super) fn add(&mut self, plan: &PoolPlan, settings: &PoolSettings, state: &PoolState) {
+    pub(super) fn add(&mut self, plan: &PoolPlan, state: &PoolState) {
         for entry in state.backends().filter(|entry| !entry.health.has_new_check) {
             let is_healthy = match entry.health.tracker.combined() {
                 CombinedVerdict::Good | CombinedVerdict::Doubted => true,
                 CombinedVerdict::Bad => false,
                 CombinedVerdict::Unknown => continue,
             };
-            self.0.insert(key(plan, settings, &entry.backend), is_healthy);
+            self.0.insert(key(plan, &entry.backend), is_healthy);
         }
     }
 
     /// Whether `backend` was healthy according to the check that its pool runs.
-    pub(super) fn get(
-        &self,
-        plan: &PoolPlan,
-        settings: &PoolSettings,
-        backend: &PoolBackend,
-    ) -> Option<bool> {
-        self.0.get(&key(plan, settings, backend)).copied()
+    pub(super) fn get(&self, plan: &PoolPlan, backend: &PoolBackend) -> Option<bool> {
+        self.0.get(&key(plan, backend)).copied()
     }
 }
 
 /// Identifies a backend and its check. If another version describes the check differently, it counts
 /// as changed, and its first result decides.
-fn key(plan: &PoolPlan, settings: &PoolSettings, backend: &PoolBackend) -> String {
-    let port = settings.check_port(&plan.check, &backend.name);
-    let check = format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&settings.check_tls));
+fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
+    let port = plan.check_port(&backend.name);
+    let check = format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&plan.check_tls));
     format!("{} {} {:x}", plan.rule, backend.counters.address, stable_hash(0, check.as_bytes()))
 }

@@ -25,7 +25,6 @@ use super::plan::{OnDown, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
-use super::settings::PoolSettings;
 use super::state::{BackendEntry, PoolState};
 use super::subset::SetInputs;
 use crate::base::events::EventKind;
@@ -57,7 +56,6 @@ pub(super) type CountersByAddress = Arc<Mutex<WeakMap<SocketAddr, BackendCounter
 /// The state that a pool's dials and background tasks share.
 pub(super) struct PoolInner {
     pub(super) plan: PoolPlan,
-    pub(super) settings: PoolSettings,
     pub(super) deps: PoolDeps,
     pub(super) carryover: SharedCarryover,
     pub(super) check_slots: CheckSlots,
@@ -355,7 +353,7 @@ impl PoolInner {
         let set = BackendSet::new(SetInputs {
             policy: self.plan.policy,
             panic_threshold: self.plan.panic_threshold,
-            backup_policy: self.settings.backup_policy,
+            backup_policy: self.plan.backup_policy,
             backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
             eligibility: eligibility.clone(),
             last_resort,

@@ -54,7 +54,6 @@ mod request_cap;
 mod selection;
 mod selection_order;
 mod session_health;
-mod settings;
 mod shared;
 mod source;
 mod state;
@@ -80,14 +79,12 @@ pub use error::DialError;
 pub use inherited::InheritedLoad;
 #[doc(hidden)]
 pub use lookups::Lookups;
-pub use plan::{BackendPlan, BackendProtocol, OnDown, PoolPlan, QueuePlan};
+pub use plan::{BackendPlan, BackendProtocol, CheckTls, OnDown, PoolPlan, QueuePlan};
 pub use pool::Pool;
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};
 pub(crate) use session_health::CutReason;
-#[doc(hidden)]
-pub use settings::{CheckTls, PoolSettings};
 #[doc(hidden)]
 pub use source::Source;
 pub use status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};

@@ -1,5 +1,6 @@
 //! The validated configuration of a backend pool.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use crate::balance::Policy;
 use crate::base::{Endpoint, LimitId, Ratio, RuleName};
-use crate::health::{BreakerPlan, CheckPlan, OutlierPlan};
+use crate::health::{BackupPolicy, BreakerPlan, CheckPlan, OutlierPlan};
 use crate::net::HeaderVersion;
 use crate::net::tls::OriginatePlan;
 use crate::traffic::Rates;
@@ -31,6 +32,12 @@ pub struct PoolPlan {
     pub policy: Policy,
     /// Active health checks.
     pub check: CheckPlan,
+    /// Whether health checks use TLS.
+    pub check_tls: CheckTls,
+    /// The backends that have their own health check port.
+    pub check_ports: HashMap<Endpoint, u16>,
+    /// How backups are used.
+    pub backup_policy: BackupPolicy,
     /// The action on open connections when health checks mark their backend down.
     pub on_down: OnDown,
     /// Outlier ejection.
@@ -75,6 +82,9 @@ impl PoolPlan {
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
             check: CheckPlan::default(),
+            check_tls: CheckTls::default(),
+            check_ports: HashMap::new(),
+            backup_policy: BackupPolicy::default(),
             on_down: OnDown::Keep,
             outlier: OutlierPlan::default(),
             breaker: None,
@@ -94,6 +104,24 @@ impl PoolPlan {
             tcp: crate::net::TcpOptions::default(),
         }
     }
+
+    /// The separate port on which `backend` is checked, if any. A Unix socket has none.
+    pub fn check_port(&self, backend: &Endpoint) -> Option<u16> {
+        let port = self.check_ports.get(backend).copied().or(self.check.port);
+        port.filter(|_| backend.unix_path().is_none())
+    }
+}
+
+/// Whether health checks use TLS.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum CheckTls {
+    /// As client traffic does, except that a separate check port gets plaintext.
+    #[default]
+    Inherited,
+    /// Never.
+    Disabled,
+    /// Always, with these settings.
+    Enabled(Arc<OriginatePlan>),
 }
 
 /// The HTTP version used toward backends.

@@ -24,7 +24,6 @@ use super::plan::{BackendPlan, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
-use super::settings::PoolSettings;
 use super::source::Source;
 use super::state::{BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
@@ -66,15 +65,14 @@ impl Pool {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(plan: PoolPlan, deps: PoolDeps, previous: Option<&Pool>, seed: u64) -> Arc<Pool> {
-        let (settings, carryover, check_slots) = Default::default();
-        Pool::start_with_settings(plan, settings, carryover, check_slots, deps, previous, seed)
+        let (carryover, check_slots) = Default::default();
+        Pool::start_in_node(plan, carryover, check_slots, deps, previous, seed)
     }
 
-    /// Like [`Pool::start`], with the settings that are not part of the plan.
+    /// Like [`Pool::start`], with the state that all pools of a node share.
     #[doc(hidden)]
-    pub fn start_with_settings(
+    pub fn start_in_node(
         plan: PoolPlan,
-        settings: PoolSettings,
         carryover: SharedCarryover,
         check_slots: CheckSlots,
         deps: PoolDeps,
@@ -88,21 +86,20 @@ impl Pool {
         let (publisher, view) = publish_and_view(BackendSet::new(SetInputs {
             policy: plan.policy,
             panic_threshold: plan.panic_threshold,
-            backup_policy: settings.backup_policy,
+            backup_policy: plan.backup_policy,
             backends: Vec::new(),
             eligibility: Vec::new(),
             last_resort: Vec::new(),
             unresolved: Vec::new(),
         }));
-        let inherited = previous
-            .map_or_else(InheritedState::default, |old| old.inherited_state(&plan, &settings));
+        let inherited =
+            previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
         let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
         let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
         let request_cap =
             max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
         let inner = Arc::new(PoolInner {
             plan,
-            settings,
             deps,
             carryover,
             check_slots,
@@ -141,12 +138,6 @@ impl Pool {
     /// The plan that the pool was started with. It does not include backends from other sources.
     pub fn plan(&self) -> &PoolPlan {
         &self.inner.plan
-    }
-
-    /// The settings that the pool was started with, beyond its plan.
-    #[doc(hidden)]
-    pub fn settings(&self) -> &PoolSettings {
-        &self.inner.settings
     }
 
     /// Replaces the backends that come from `source` with `backends`. The backends of other sources
@@ -229,7 +220,7 @@ impl Pool {
     /// Adds the verdicts of this pool's health checks to `health`.
     #[doc(hidden)]
     pub fn export_health(&self, health: &mut SavedHealth) {
-        health.add(self.plan(), self.settings(), &self.inner.state.lock());
+        health.add(self.plan(), &self.inner.state.lock());
     }
 
     /// The current state of the pool and its backends.
@@ -262,16 +253,14 @@ impl Pool {
         }
     }
 
-    /// The state that the replacement pool, which will run `next_plan`, starts with.
-    fn inherited_state(&self, next_plan: &PoolPlan, next: &PoolSettings) -> InheritedState {
-        let (old, new) = (&self.plan().check, &next_plan.check);
-        let settings = self.settings();
+    /// The state that the replacement pool, which will run `next`, starts with.
+    fn inherited_state(&self, next: &PoolPlan) -> InheritedState {
+        let old = self.plan();
         // Renewed TLS files do not make it a different check.
-        let all_changed = old.kind != new.kind
-            || discriminant(&settings.check_tls) != discriminant(&next.check_tls);
-        let check_changed = |backend: &Endpoint| {
-            all_changed || settings.check_port(old, backend) != next.check_port(new, backend)
-        };
+        let all_changed = old.check.kind != next.check.kind
+            || discriminant(&old.check_tls) != discriminant(&next.check_tls);
+        let check_changed =
+            |backend: &Endpoint| all_changed || old.check_port(backend) != next.check_port(backend);
         self.inner.state.lock().inherited_state(check_changed)
     }
 

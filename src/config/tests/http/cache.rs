@@ -2,12 +2,11 @@
 
 use super::errors::errors;
 use super::*;
-use crate::internal::proxy::http::filter::RuleFilterSettings;
 
 const MIB: u64 = 1 << 20;
 
-fn settings(keys: &str) -> RuleFilterSettings {
-    load_rule(&format!("backends: [\"b:1\"]\n{keys}")).plan.filters.into_values().next().unwrap()
+fn settings(keys: &str) -> HttpPlan {
+    load_rule(&format!("backends: [\"b:1\"]\n{keys}")).plan.rules[0].http.clone().unwrap()
 }
 
 fn routes(sections: &[&str]) -> String {
@@ -21,8 +20,9 @@ fn routes(sections: &[&str]) -> String {
 fn route_inherits_or_replaces_the_section_but_shares_the_size() {
     let routes = routes(&["", "cache: { max_object: 1MiB }", "cache: false"]);
     let rule = settings(&format!("cache: {{ max_size: 16MiB, default_ttl: 5s }}\n{routes}"));
-    let summary =
-        |index| rule.route(index).cache.as_ref().map(|c| (c.max_object, c.defaults.ttl.as_secs()));
+    let summary = |index: usize| {
+        rule.routes[index].options.cache.as_ref().map(|c| (c.max_object, c.defaults.ttl.as_secs()))
+    };
     assert_eq!([0, 1, 2].map(summary), [Some((4 * MIB, 5)), Some((MIB, 0)), None]);
     assert_eq!(rule.cache_size, Some(16 * MIB));
 }
@@ -34,8 +34,8 @@ fn disabled_rule_section_sizes_the_cache_of_its_routes() {
         [("", 256 * MIB), ("cache: { enabled: false, max_size: 1GiB }", 1024 * MIB)]
     {
         let rule = settings(&format!("{section}\n{routes}"));
-        let is_cached =
-            [rule.route(0), rule.route(1), &rule.rule].map(|route| route.cache.is_some());
+        let is_cached = [&rule.routes[0].options, &rule.routes[1].options, &rule.options]
+            .map(|route| route.cache.is_some());
         assert_eq!((rule.cache_size, is_cached), (Some(size), [true, false, false]), "{section}");
     }
 }
@@ -71,7 +71,7 @@ fn cluster_scope_needs_an_address_and_keys() {
     assert!(first_error("").contains("cache.scope: `cluster` requires an address"));
     assert!(first_error("cache_addr: \"0.0.0.0:9091\"").contains("requires cluster keys"));
     // A file that is meant for a cluster also works on a single node.
-    assert!(settings("cache: { scope: cluster }").rule.cache.is_some());
+    assert!(settings("cache: { scope: cluster }").options.cache.is_some());
 }
 
 #[test]
@@ -82,6 +82,14 @@ fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
     let loaded = load_rule("backends: [\"b:1\"]\nsticky: cookie\ncache: { scope: cluster }");
     assert!(loaded.warnings[0].message.contains("coalesced per node"), "{:?}", loaded.warnings);
     assert!(
-        !loaded.plan.filters.values().next().unwrap().rule.cache.as_ref().unwrap().is_cluster_wide
+        !loaded.plan.rules[0]
+            .http
+            .as_ref()
+            .unwrap()
+            .options
+            .cache
+            .as_ref()
+            .unwrap()
+            .is_cluster_wide
     );
 }

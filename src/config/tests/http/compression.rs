@@ -32,7 +32,7 @@ fn disabled_compression_is_default_and_keeps_digest() {
     let plan_for = |keys: &str| load_rule(&format!("{keys}\nbackends: [\"b:1\"]")).plan;
     let compression = |keys: &str| {
         let http = plan_for(keys).rules[0].http.clone().unwrap();
-        http.options.compression.map(|plan| (*plan).clone())
+        http.options.compression.as_deref().cloned()
     };
     for (keys, enabled) in [
         ("", false),

@@ -19,17 +19,20 @@ routes:
   - { match: { path: /d }, respond: 200, cors: false }",
     );
     assert_eq!(loaded.warnings, []);
-    let settings = &loaded.plan.filters[&loaded.plan.rules[0].name];
-    let rule_policy = settings.rule.cors.as_ref().unwrap();
+    let settings = loaded.plan.rules[0].http.as_ref().unwrap();
+    let rule_policy = settings.options.cors.as_ref().unwrap();
     assert_eq!(rule_policy.methods, AllowedNames::Listed("GET, HEAD, POST".to_owned()));
     assert_eq!((rule_policy.credentials, rule_policy.max_age), (true, Some(600)));
-    assert_eq!(*settings.route(0), settings.rule);
-    let route_policy = settings.route(1).cors.as_ref().unwrap();
+    assert_eq!(settings.routes[0].options, settings.options);
+    let route_policy = settings.routes[1].options.cors.as_ref().unwrap();
     assert_eq!(
         (&route_policy.methods, route_policy.credentials, route_policy.max_age),
         (&AllowedNames::Any, false, None)
     );
-    assert_eq!((&settings.route(2).cors, &settings.route(3).cors), (&None, &None));
+    assert_eq!(
+        (&settings.routes[2].options.cors, &settings.routes[3].options.cors),
+        (&None, &None)
+    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret};
 use crate::config::file::{self, ChallengeType};
 use crate::config::schema::acme::{decode_key, directory_url};
 use crate::config::validate::Diagnostics;
-use crate::internal::proxy::RulePlan;
+use crate::internal::proxy::RuleSpec;
 use crate::net::tls::{TlsMode, TlsPlan};
 
 /// The listeners that can respond to challenges.
@@ -19,7 +19,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn new(rules: &[(usize, RulePlan)]) -> Listeners {
+    pub(super) fn new(rules: &[(usize, RuleSpec)]) -> Listeners {
         let mut listeners = Listeners::default();
         for (_, rule) in rules {
             let has_port = |port| rule.listen.iter().any(|address| address.port() == port);

@@ -9,16 +9,15 @@ use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::cache::directives::Directives;
 use crate::http::cache::storable::Defaults;
-use crate::internal::proxy::RulePlan;
-use crate::internal::proxy::http::CacheSettings;
-use crate::internal::proxy::http_plan::{HeaderEdits, RoutePlan};
+use crate::internal::proxy::RuleSpec;
+use crate::internal::proxy::http_plan::{CacheSettings, HeaderEdits, RoutePlan};
 
 const MIN_SIZE: u64 = 1 << 20;
 
 /// The settings of a rule that affect the caching of all its routes.
 pub(super) struct CacheContext<'a> {
     pub(super) max_size: u64,
-    rule: &'a RulePlan,
+    rule: &'a RuleSpec,
     /// The node is in a cluster, but other nodes cannot fetch from it.
     lacks_cache_addr: bool,
     /// See [`CacheSettings::key_headers`].
@@ -39,7 +38,7 @@ impl<'a> CacheContext<'a> {
     /// Validates the rule's own section.
     pub(super) fn new(
         file: &File,
-        rule: &'a RulePlan,
+        rule: &'a RuleSpec,
         context: RuleContext<'_>,
         diagnostics: &mut Diagnostics<'_>,
     ) -> Self {

@@ -5,23 +5,16 @@ use std::collections::HashSet;
 use super::{Diagnostics, RuleContext};
 use crate::config::error::quote;
 use crate::http::route::{Bypass, MatchPlan, PathPattern, bypasses};
-use crate::internal::proxy::http::filter::RuleFilterSettings;
 use crate::internal::proxy::http::{Protections, match_plans};
 use crate::internal::proxy::http_plan::HttpPlan;
 
 /// Warns, at most once per route, if another route with a specific host or less protection takes its
 /// requests. Warnings are shown only for a valid file, where the routes of the plan have the
 /// same indexes as in the file.
-pub(super) fn check(
-    http: &HttpPlan,
-    settings: &RuleFilterSettings,
-    context: RuleContext<'_>,
-    diagnostics: &mut Diagnostics<'_>,
-) {
+pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
-        let conditions = &settings.route(index).conditions;
-        plans.extend(match_plans(&route.matches, conditions).unwrap_or_default());
+        plans.extend(match_plans(&route.matches, &route.conditions).unwrap_or_default());
         route_indexes.resize(plans.len(), index);
     }
     let mut warned = HashSet::new();
@@ -49,7 +42,7 @@ pub(super) fn check(
         let hint = format!("add a copy of this route with `host: \"{host}\"`{path}");
         warn(shadowed, winner, reason, hint);
     }
-    let protections = Protections::of_routes(http, settings);
+    let protections = Protections::of_routes(http);
     let of = |plan: usize| &protections[route_indexes[plan]];
     let missing = |winner, protected| of(protected).missing_from(of(winner));
     let is_weaker = |winner, protected| missing(winner, protected).is_some();

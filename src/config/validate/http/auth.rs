@@ -10,7 +10,7 @@ use crate::config::validate::context::RuleContext;
 use crate::config::validate::{Diagnostics, listeners, originate};
 use crate::http::field_name::{Role, names_equal};
 use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
-use crate::internal::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 
 /// Builds the auth plan from `config`, or inherits `base` if the section is absent.
@@ -147,10 +147,9 @@ fn rule_name(context: RuleContext<'_>) -> &str {
 
 /// Prevents clients from spoofing the headers that any of the rule's auth services sets. This also
 /// covers routes that use another auth service or none.
-pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOptions>) {
-    let mut options: Vec<_> = options.collect();
+pub(super) fn reserve_headers(http: &mut HttpPlan) {
     let mut reserved: Vec<String> = Vec::new();
-    for auth in options.iter().filter_map(|options| options.auth.as_ref()) {
+    for auth in http.all_options().filter_map(|options| options.auth.as_ref()) {
         for name in auth.backend_headers() {
             // On other routes, these headers legitimately come from the client.
             let is_credential =
@@ -163,7 +162,7 @@ pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOpti
     if !reserved.is_empty() {
         reserved.sort();
         let reserved = Arc::new(reserved);
-        options.iter_mut().for_each(|options| options.reserved_headers = Arc::clone(&reserved));
+        http.update_options(|options| options.reserved_headers = Arc::clone(&reserved));
     }
 }
 

@@ -93,7 +93,11 @@ pub(super) fn plan(
             deny: file::values(&route.access.deny),
         },
         authorization,
-        options,
+        options: super::share_options(options, &base.rule.options),
+        // `filters::apply` sets these.
+        conditions: Vec::new(),
+        rewrite: None,
+        quotas: Default::default(),
     }
 }
 

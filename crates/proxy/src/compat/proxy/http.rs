@@ -38,6 +38,7 @@ impl HttpRule {
             &plan.to_internal(),
             default_parts.as_ref().map(RouteParts::to_internal),
             parts.iter().map(RouteParts::to_internal).collect(),
+            None,
         )?;
         let parts = parts.into_iter().take(plan.routes.len()).chain(default_parts);
         let names = inner.routes().map(|route| Arc::clone(&route.name));

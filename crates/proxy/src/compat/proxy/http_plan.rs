@@ -60,7 +60,7 @@ impl HttpPlan {
 
     pub(in crate::compat) fn to_internal(&self) -> internal::HttpPlan {
         internal::HttpPlan {
-            options: self.options.to_internal(),
+            options: Arc::new(self.options.to_internal()),
             rate_limits: self.rate_limits.clone(),
             trusted_proxies: self.trusted_proxies.clone(),
             request_headers: self.request_headers.clone(),
@@ -68,6 +68,7 @@ impl HttpPlan {
             strip_prefix: self.strip_prefix.clone(),
             rewrite_prefix: self.rewrite_prefix.clone(),
             routes: self.routes.iter().map(RoutePlan::to_internal).collect(),
+            ..Default::default()
         }
     }
 }
@@ -132,6 +133,7 @@ impl HttpOptions {
             sticky: self.sticky.clone(),
             auth: self.auth.as_ref().map(|auth| Arc::new(auth.to_internal())),
             reserved_headers: Arc::clone(&self.reserved_headers),
+            ..Default::default()
         }
     }
 }
@@ -209,7 +211,10 @@ impl RoutePlan {
             bandwidth: self.bandwidth,
             access: self.access.clone(),
             authorization: self.authorization.clone(),
-            options: self.options.to_internal(),
+            conditions: Vec::new(),
+            rewrite: None,
+            quotas: Default::default(),
+            options: Arc::new(self.options.to_internal()),
         }
     }
 }

@@ -45,8 +45,8 @@ pub struct RulePlan {
 }
 
 impl RulePlan {
-    pub(in crate::compat) fn to_internal(&self) -> internal::RulePlan {
-        internal::RulePlan {
+    pub(in crate::compat) fn to_internal(&self) -> internal::RuleSpec {
+        internal::RuleSpec {
             name: self.name.clone(),
             listen: self.listen.clone(),
             pool: self.pool.to_internal(),
@@ -59,6 +59,9 @@ impl RulePlan {
             tls: self.tls.clone(),
             authorization: self.authorization.clone(),
             http: self.http.as_ref().map(HttpPlan::to_internal),
+            strict_sni: false,
+            acme_names: Vec::new(),
+            rates: Default::default(),
         }
     }
 }

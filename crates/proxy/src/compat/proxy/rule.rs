@@ -54,7 +54,7 @@ impl Rule {
 
     pub(in crate::compat) fn to_internal(&self) -> internal::Rule {
         internal::Rule {
-            plan: self.plan.to_internal(),
+            plan: Arc::new(self.plan.to_internal()),
             pool: Arc::clone(&self.pool.inner),
             access: self.access.clone(),
             caps: self.caps.clone(),

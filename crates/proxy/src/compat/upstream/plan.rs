@@ -113,6 +113,7 @@ impl PoolPlan {
             send_proxy: self.send_proxy,
             protocol: self.protocol,
             tcp: self.tcp,
+            ..internal::PoolPlan::new("")
         }
     }
 }

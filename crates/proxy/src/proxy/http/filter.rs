@@ -26,7 +26,6 @@ mod kind;
 mod rate_limit;
 mod response;
 mod rewrite_responses;
-mod settings;
 pub mod sign_in;
 mod sticky;
 
@@ -35,7 +34,7 @@ use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 use super::error::ProxyError;
 use super::reply::Reply;
 use super::request::Request;
-use super::route::{RouteParts, RuleCache};
+use super::route::{InheritedLimits, RouteParts, RuleCache};
 use access::AccessFilter;
 use auth::AuthFilter;
 use auto_ban::AutoBanFilter;
@@ -50,8 +49,6 @@ pub(super) use kind::FilterKind;
 use rate_limit::RateLimitFilter;
 pub(super) use response::{Response, ResponseSource};
 use rewrite_responses::RewriteResponsesFilter;
-pub(super) use settings::InheritedLimits;
-pub use settings::{FilterSettings, QuotaSettings, RuleFilterSettings, SharedLimit};
 pub(super) use sticky::sticky_pool;
 
 /// The filters of a rule that belong to no route.
@@ -68,20 +65,16 @@ pub(super) struct RuleFilters {
 }
 
 impl RuleFilters {
-    pub(super) fn new(
-        plan: &HttpPlan,
-        settings: &RuleFilterSettings,
-        cache: Option<RuleCache>,
-    ) -> Self {
-        let matches_origin = cors::matches_origin(plan, settings);
-        let cors = CorsFilter::new(&settings.rule, matches_origin).map(Filter::Cors);
-        let auto_ban = AutoBanFilter::new(&settings.rule.auto_bans).map(Filter::AutoBan);
+    pub(super) fn new(plan: &HttpPlan, cache: Option<RuleCache>) -> Self {
+        let matches_origin = cors::matches_origin(plan);
+        let cors = CorsFilter::new(&plan.options, matches_origin).map(Filter::Cors);
+        let auto_ban = AutoBanFilter::new(&plan.options.auto_bans).map(Filter::AutoBan);
         RuleFilters {
             unrouted: cors.into_iter().chain(auto_ban).chain([Filter::Grpc]).collect(),
-            preflights: Preflights::new(plan, settings),
+            preflights: Preflights::new(plan),
             matches_origin,
             cache,
-            inherited: InheritedLimits::new(plan, settings),
+            inherited: InheritedLimits::new(plan),
         }
     }
 
@@ -121,26 +114,25 @@ impl Filter {
     pub(super) fn for_route(
         plan: &RoutePlan,
         parts: &RouteParts,
-        settings: &FilterSettings,
         rule_filters: &RuleFilters,
     ) -> Box<[Filter]> {
         let options = &plan.options;
         let build = |kind| match kind {
             FilterKind::Access => Some(Filter::Access(AccessFilter::new(plan))),
             FilterKind::RateLimit => {
-                RateLimitFilter::new(options, parts, &settings.quotas).map(Filter::RateLimit)
+                RateLimitFilter::new(options, parts, &plan.quotas).map(Filter::RateLimit)
             }
-            FilterKind::Auth => AuthFilter::new(options, parts, settings).map(Filter::Auth),
+            FilterKind::Auth => AuthFilter::new(plan, parts).map(Filter::Auth),
             FilterKind::Concurrency => {
                 parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency)
             }
             FilterKind::Sticky => options.sticky.is_some().then_some(Filter::Sticky),
             FilterKind::Headers => Some(Filter::Headers),
-            FilterKind::ClientCert => (settings.forwards_client_cert
+            FilterKind::ClientCert => (options.forwards_client_cert
                 && client_cert::is_wanted(plan))
             .then_some(Filter::ClientCert),
             FilterKind::RewriteResponses => {
-                RewriteResponsesFilter::new(plan, settings).map(Filter::RewriteResponses)
+                RewriteResponsesFilter::new(plan).map(Filter::RewriteResponses)
             }
             FilterKind::Cache => {
                 rule_filters.cache.as_ref().map(CacheFilter::new).map(Filter::Cache)
@@ -149,9 +141,9 @@ impl Filter {
                 options.compression.clone().map(CompressionFilter).map(Filter::Compression)
             }
             FilterKind::Cors => {
-                CorsFilter::new(settings, rule_filters.matches_origin).map(Filter::Cors)
+                CorsFilter::new(options, rule_filters.matches_origin).map(Filter::Cors)
             }
-            FilterKind::AutoBan => AutoBanFilter::new(&settings.auto_bans).map(Filter::AutoBan),
+            FilterKind::AutoBan => AutoBanFilter::new(&options.auto_bans).map(Filter::AutoBan),
             FilterKind::Grpc => Some(Filter::Grpc),
         };
         FilterKind::ALL.into_iter().filter_map(build).collect()

@@ -54,6 +54,6 @@ pub use matches::ShadowedRoute;
 pub use matches::{capture_patterns, find_shadowed, match_plans};
 pub use plan_error::HttpPlanError;
 pub(super) use request_strings::RequestStrings;
-pub use route::{CacheSettings, Protections, Route, RouteCache, RouteParts, RuleCache};
+pub use route::{Protections, Route, RouteCache, RouteParts, RuleCache};
 pub use rule::HttpRule;
 pub(super) use worker::HttpWorker;

@@ -3,6 +3,7 @@
 mod cache;
 mod edits;
 mod groups;
+mod inherited;
 mod parts;
 mod protection;
 
@@ -18,15 +19,16 @@ use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
 use crate::traffic::Authorization;
 use crate::upstream::Pool;
 
-use super::filter::{Filter, FilterSettings, RuleFilters};
+use super::filter::{Filter, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::{capture_patterns, matches_delimiter};
 use super::plan_error::HttpPlanError;
 use super::reply::FixedResponse;
 use super::sticky::StickySessions;
-pub use cache::{CacheSettings, RouteCache, RuleCache};
+pub use cache::{RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;
+pub(super) use inherited::InheritedLimits;
 pub use parts::RouteParts;
 pub use protection::Protections;
 
@@ -36,7 +38,7 @@ pub struct Route {
     pub name: Arc<str>,
     /// The route's pools, limits and counters.
     pub parts: RouteParts,
-    pub(super) options: HttpOptions,
+    pub(super) options: Arc<HttpOptions>,
     pub(super) action: Action,
     pub(super) filters: Box<[Filter]>,
     pub(super) cache: Option<RouteCache>,
@@ -78,7 +80,6 @@ impl Route {
     pub(super) fn new(
         plan: &RoutePlan,
         parts: RouteParts,
-        settings: &FilterSettings,
         rule_filters: &RuleFilters,
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
@@ -105,24 +106,23 @@ impl Route {
         let reserved = identity_headers.names().iter().map(String::as_str);
         Arc::make_mut(&mut request_edits.edits).also_remove(reserved);
         let sticky = options.sticky.as_ref().zip(pools.first());
-        let cache = settings.cache.clone().zip(rule_filters.cache.as_ref());
+        let cache = options.cache.clone().zip(rule_filters.cache.as_ref());
         let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
         let response_edits = RouteEdits::new(&plan.response_headers)?;
         let target_group = match &action {
             Action::Redirect { to, .. } => to.max_group(),
-            _ => settings.rewrite.as_ref().map_or(0, Rewrite::max_group),
+            _ => plan.rewrite.as_ref().map_or(0, Rewrite::max_group),
         };
         let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
-        let url_settings = (&settings.conditions[..], settings.rewrite.as_ref());
         Ok(Route {
-            cache: cache.map(|(cache, rule)| RouteCache::new(plan, url_settings, cache, rule)),
-            rewrite: settings.rewrite.clone(),
+            cache: cache.map(|(cache, rule)| RouteCache::new(plan, cache, rule)),
+            rewrite: plan.rewrite.clone(),
             capture_patterns: capture_patterns(&plan.matches, max_group)?,
-            request_buffer: settings.request_buffer,
+            request_buffer: options.request_buffer,
             name: plan.name.as_str().into(),
-            options: options.clone(),
+            options: Arc::clone(options),
             action,
-            filters: Filter::for_route(plan, &parts, settings, rule_filters),
+            filters: Filter::for_route(plan, &parts, rule_filters),
             prefix: PrefixRewrite::new(
                 plan.strip_prefix.as_deref(),
                 plan.rewrite_prefix.as_deref(),
@@ -134,11 +134,10 @@ impl Route {
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(sticky, pool)| {
                 StickySessions::new(sticky, &pool.plan().rule.0, &parts.cookie_keys)
-                    .with_session_cookie(plan, settings)
+                    .with_session_cookie(plan)
             }),
             protections: Protections::new(
                 plan,
-                settings,
                 parts.limits.iter().map(|limit| limit.plan()),
                 &rule_filters.inherited,
             ),

@@ -17,7 +17,7 @@ use crate::proxy::http_plan::{
 };
 use crate::traffic::request_limits::RequestLimit;
 
-use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
+use super::filter::RuleFilters;
 use super::identity_headers::IdentityHeaders;
 use super::matches::{capture_patterns, match_plans};
 use super::plan_error::HttpPlanError;
@@ -28,7 +28,7 @@ const NO_ROUTE: &str = "#none";
 
 /// The running state of a rule with `protocol: http`.
 pub struct HttpRule {
-    pub(super) options: HttpOptions,
+    pub(super) options: Arc<HttpOptions>,
     /// The proxies whose forwarded headers are trusted.
     pub(super) trusted_proxies: Vec<IpNet>,
     pub(super) router: Router,
@@ -45,7 +45,6 @@ pub struct HttpRule {
     pub(super) filters: RuleFilters,
     /// The query parameters by which any limit counts. The access log masks their values.
     pub(super) key_parameters: Vec<Box<str>>,
-    filter_settings: RuleFilterSettings,
     sends_proxy_header: bool,
     /// The source of http-01 responses.
     managed: Option<Arc<ManagedCertificates>>,
@@ -63,41 +62,20 @@ impl HttpRule {
         plan: &HttpPlan,
         default_parts: Option<RouteParts>,
         parts: Vec<RouteParts>,
-    ) -> Result<HttpRule, HttpPlanError> {
-        HttpRule::with_filter_settings(
-            plan,
-            default_parts,
-            parts,
-            &RuleFilterSettings::default(),
-            None,
-        )
-    }
-
-    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for, and the rule's cache.
-    ///
-    /// # Errors
-    /// The plan has an invalid pattern, template or header edit.
-    #[doc(hidden)]
-    pub fn with_filter_settings(
-        plan: &HttpPlan,
-        default_parts: Option<RouteParts>,
-        parts: Vec<RouteParts>,
-        settings: &RuleFilterSettings,
         cache: Option<RuleCache>,
     ) -> Result<HttpRule, HttpPlanError> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
-            let plans = match_plans(&route.matches, &settings.route(index).conditions)?;
+            let plans = match_plans(&route.matches, &route.conditions)?;
             matches.extend(plans.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
         let mut identity_headers = IdentityHeaders::from_plan(plan);
-        if settings.rule.forwards_client_cert {
+        if plan.options.forwards_client_cert {
             identity_headers.reserve_client_cert();
         }
-        let matches_trusted_header = settings
-            .matched_headers(plan)
-            .any(|name| identity_headers.requires_trusted_proxy(name));
+        let matches_trusted_header =
+            plan.matched_headers().any(|name| identity_headers.requires_trusted_proxy(name));
         let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
         let key_parameters: HashSet<Box<str>> =
             limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
@@ -106,20 +84,17 @@ impl HttpRule {
             .chain(&default_parts)
             .flat_map(|parts| &parts.pools)
             .any(|pool| pool.plan().send_proxy.is_some());
-        let filters = RuleFilters::new(plan, settings, cache);
-        let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
-            Route::new(plan, parts, settings, &filters, &identity_headers).map(Arc::new)
+        let filters = RuleFilters::new(plan, cache);
+        let build = |plan: &RoutePlan, parts| {
+            Route::new(plan, parts, &filters, &identity_headers).map(Arc::new)
         };
-        let routes = plan.routes.iter().zip(parts).enumerate();
-        let routes =
-            routes.map(|(index, (route, parts))| build(route, parts, settings.route(index)));
+        let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback =
-            default_parts.map(|parts| build(&fallback_plan(plan), parts, &settings.rule));
+        let fallback = default_parts.map(|parts| build(&fallback_plan(plan), parts));
         let response_edits = RouteEdits::new(&plan.response_headers)?;
         capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
         Ok(HttpRule {
-            options: plan.options.clone(),
+            options: Arc::clone(&plan.options),
             trusted_proxies: plan.trusted_proxies.clone(),
             router,
             alternatives: Alternatives::new(
@@ -133,7 +108,6 @@ impl HttpRule {
             response_edits,
             filters,
             key_parameters: key_parameters.into_iter().collect(),
-            filter_settings: settings.clone(),
             sends_proxy_header,
             managed: None,
             unrouted: Arc::default(),
@@ -149,12 +123,6 @@ impl HttpRule {
 
     pub(in crate::proxy) fn managed(&self) -> Option<&ManagedCertificates> {
         self.managed.as_deref()
-    }
-
-    /// The settings that the rule was built with, in addition to its plan.
-    #[doc(hidden)]
-    pub fn filter_settings(&self) -> &RuleFilterSettings {
-        &self.filter_settings
     }
 
     /// The rule's cache, if any route uses it.
@@ -175,10 +143,9 @@ impl HttpRule {
     /// # Errors
     /// The route has an invalid pattern, template or header edit.
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
-        match_plans(&route.matches, &[])?;
-        let (parts, settings) = (RouteParts::default(), FilterSettings::default());
-        Route::new(route, parts, &settings, &RuleFilters::default(), &IdentityHeaders::default())
-            .map(drop)
+        match_plans(&route.matches, &route.conditions)?;
+        let parts = RouteParts::default();
+        Route::new(route, parts, &RuleFilters::default(), &IdentityHeaders::default()).map(drop)
     }
 
     /// Validates `edits`.
@@ -241,6 +208,9 @@ fn fallback_plan(plan: &HttpPlan) -> RoutePlan {
     RoutePlan {
         name: String::new(),
         matches: RouteMatch::default(),
+        conditions: Vec::new(),
+        rewrite: None,
+        quotas: plan.quotas.clone(),
         action: RouteAction::Forward(Vec::new()),
         strip_prefix: plan.strip_prefix.clone(),
         rewrite_prefix: plan.rewrite_prefix.clone(),
@@ -252,6 +222,6 @@ fn fallback_plan(plan: &HttpPlan) -> RoutePlan {
         bandwidth: Default::default(),
         access: Default::default(),
         authorization: None,
-        options: plan.options.clone(),
+        options: Arc::clone(&plan.options),
     }
 }

@@ -20,7 +20,6 @@ use crate::http::cookie::{Attributes, cookies, write_set_cookie};
 use crate::http::message::{Field, ResponseHead};
 use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
-use crate::proxy::http::filter::FilterSettings;
 use crate::proxy::http_plan::{CookiePlan, RoutePlan, StickyPlan};
 use crate::upstream::{Lease, SelectionParams, StickyBackend};
 
@@ -94,9 +93,9 @@ impl StickySessions {
         }
     }
 
-    /// Ties sessions to the application's cookie, if the route's `settings` name one.
-    pub(super) fn with_session_cookie(self, plan: &RoutePlan, settings: &FilterSettings) -> Self {
-        StickySessions { session_cookie: SessionCookie::new(plan, settings, &self.keys), ..self }
+    /// Ties sessions to the application's cookie, if the route names one.
+    pub(super) fn with_session_cookie(self, plan: &RoutePlan) -> Self {
+        StickySessions { session_cookie: SessionCookie::new(plan, &self.keys), ..self }
     }
 
     /// Returns the hash key or cookie that ties a request with these `fields` to a backend. `now` is

@@ -17,8 +17,7 @@ use crate::net::resolver::SrvRecord;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
-use crate::upstream::plan::{BackendPlan, BackendProtocol};
-use crate::upstream::settings::CheckTls;
+use crate::upstream::plan::{BackendPlan, BackendProtocol, CheckTls};
 use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
@@ -250,8 +249,7 @@ impl PoolInner {
         let (previous_verdict, health) = match previous {
             Some(previous) => (Some(previous.verdict), previous.health),
             None => {
-                let was_healthy =
-                    self.carryover.lock().health.get(&self.plan, &self.settings, &backend);
+                let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
                 let mut health =
                     BackendHealth { added_at_runtime, was_healthy, ..BackendHealth::default() };
                 if added_at_runtime && checks_disabled {
@@ -297,9 +295,9 @@ impl PoolInner {
 
     /// How the health checks connect to `backend`.
     fn check_transport(&self, backend: &PoolBackend) -> checker::Transport {
-        let port = self.settings.check_port(&self.plan.check, &backend.name);
+        let port = self.plan.check_port(&backend.name);
         let protocol = if port.is_some() { BackendProtocol::Http1 } else { self.plan.protocol };
-        let tls = match &self.settings.check_tls {
+        let tls = match &self.plan.check_tls {
             CheckTls::Inherited => backend.tls.clone().filter(|_| port.is_none()),
             CheckTls::Disabled => None,
             CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),

@@ -275,7 +275,7 @@ impl PoolState {
         pool: &'a PoolInner,
         now: Instant,
     ) -> impl Iterator<Item = &'a BackendEntry> {
-        let policy = pool.settings.backup_policy;
+        let policy = pool.plan.backup_policy;
         let ranked = move || {
             let numbered = self.backends().enumerate();
             numbered

@@ -461,9 +461,7 @@ async fn later_backup_is_not_probed_while_the_first_is_usable() {
     let mut plan = breaker_plan(&[first.1, second.1], opens_after(1, SHORT_DELAY));
     plan.backends.iter_mut().for_each(|backend| backend.backup = true);
     let backup_policy = crate::health::BackupPolicy::First;
-    let settings = PoolSettings { backup_policy, ..PoolSettings::default() };
-    let (carryover, slots) = Default::default();
-    let pool = Pool::start_with_settings(plan, settings, carryover, slots, deps(), None, 1);
+    let pool = Pool::start(PoolPlan { backup_policy, ..plan }, deps(), None, 1);
     pool.drain([Endpoint::from(first.1)].into());
     let lease = acquire_lease_at(&pool, second.1).await;
     pool.drain(Default::default());

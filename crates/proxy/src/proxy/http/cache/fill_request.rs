@@ -15,9 +15,10 @@ use crate::http::header_list::Fields;
 use crate::http::message::ResponseHead;
 use crate::net::h2::ClientKey;
 use crate::proxy::http::filter::Filter;
-use crate::proxy::http::route::{CacheSettings, Route};
+use crate::proxy::http::route::Route;
 use crate::proxy::http::sticky::Binding;
 use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http_plan::CacheSettings;
 use crate::proxy::rule::Rule;
 use crate::proxy::worker_context::WorkerContext;
 

@@ -18,14 +18,13 @@ use crate::proxy::http::reply::{BufferedResponse, Reply};
 use crate::proxy::http::request::{AuthState, Request};
 use crate::proxy::http::route::RouteParts;
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::http_plan::HttpOptions;
+use crate::proxy::http_plan::RoutePlan;
 use crate::upstream::Pool;
 
 use super::context::{HeadersContext, RequestContext};
 use super::cors::is_preflight;
 use super::rate_limit::RateLimitFilter;
 use super::response::{Response, ResponseSource};
-use super::settings::FilterSettings;
 use super::sign_in::SignInUrl;
 
 /// Headers with which a denial leads the client to log in. The route's edits are meant for its
@@ -44,16 +43,13 @@ pub(in crate::proxy::http) struct AuthFilter {
 
 impl AuthFilter {
     /// Returns `None` if the route has no `auth`.
-    pub(super) fn new(
-        options: &HttpOptions,
-        parts: &RouteParts,
-        settings: &FilterSettings,
-    ) -> Option<Self> {
+    pub(super) fn new(plan: &RoutePlan, parts: &RouteParts) -> Option<Self> {
+        let options = &plan.options;
         Some(AuthFilter {
             plan: options.auth.clone()?,
             authenticator: parts.auth.clone(),
-            sign_in: settings.sign_in.clone(),
-            user_limits: RateLimitFilter::new(options, parts, &settings.quotas)
+            sign_in: options.sign_in.clone(),
+            user_limits: RateLimitFilter::new(options, parts, &plan.quotas)
                 .filter(|limits| limits.is_enforced_by_auth),
         })
     }

@@ -70,7 +70,7 @@ impl RequestContext<'_> {
     /// The settings of the request's route, or the rule's if it has none.
     #[inline]
     pub(in crate::proxy::http) fn options(&self) -> &HttpOptions {
-        self.request.route.as_ref().map_or(&self.http.options, |route| &route.options)
+        self.request.route.as_ref().map_or(&*self.http.options, |route| &route.options)
     }
 
     #[inline]

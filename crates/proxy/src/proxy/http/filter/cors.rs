@@ -16,10 +16,9 @@ use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
-use crate::proxy::http_plan::HttpPlan;
+use crate::proxy::http_plan::{HttpOptions, HttpPlan};
 
 use super::response::{Response, ResponseSource};
-use super::settings::{FilterSettings, RuleFilterSettings};
 pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use policy::has_cors_prefix;
 pub(super) use policy::is_preflight;
@@ -33,9 +32,9 @@ pub(in crate::proxy::http) struct CorsFilter {
 }
 
 impl CorsFilter {
-    /// Returns `None` if `settings` has no policy.
-    pub(super) fn new(settings: &FilterSettings, rule_matches_origin: bool) -> Option<Self> {
-        Some(CorsFilter { policy: settings.cors.clone()?, rule_matches_origin })
+    /// Returns `None` if `options` has no policy.
+    pub(super) fn new(options: &HttpOptions, rule_matches_origin: bool) -> Option<Self> {
+        Some(CorsFilter { policy: options.cors.clone()?, rule_matches_origin })
     }
 
     /// Must run after the filters that add to `Vary` or pass on an auth service's headers.
@@ -60,8 +59,8 @@ impl CorsFilter {
 
 /// Whether any route of the rule matches on `Origin`. That header then selects the policy, so even
 /// the responses of a policy that allows every origin depend on it.
-pub(super) fn matches_origin(plan: &HttpPlan, settings: &RuleFilterSettings) -> bool {
-    settings.matched_headers(plan).any(|name| name.eq_ignore_ascii_case("Origin"))
+pub(super) fn matches_origin(plan: &HttpPlan) -> bool {
+    plan.matched_headers().any(|name| name.eq_ignore_ascii_case("Origin"))
 }
 
 /// Combines `names` with the `Vary` values of the response's source and of other filters in one

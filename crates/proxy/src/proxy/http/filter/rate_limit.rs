@@ -13,7 +13,7 @@ use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::RouteParts;
 use crate::proxy::http::rule::HttpRule;
-use crate::proxy::http_plan::HttpOptions;
+use crate::proxy::http_plan::{HttpOptions, QuotaSettings};
 use crate::proxy::outcome::Reason;
 use crate::traffic::request_limits::{
     LimitExceeded, RemainingQuota, RequestKeys, RequestLimits, ShadowRejections,
@@ -22,7 +22,6 @@ use crate::traffic::{Action, LimitKey, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
-use super::settings::QuotaSettings;
 
 pub(in crate::proxy::http) struct RateLimitFilter {
     pub(super) limits: RequestLimits,

@@ -13,7 +13,6 @@ use crate::proxy::http::route::Route;
 use crate::proxy::http_plan::RoutePlan;
 
 use super::response::Response;
-use super::settings::FilterSettings;
 
 pub(in crate::proxy::http) struct RewriteResponsesFilter {
     strip_prefix: String,
@@ -22,8 +21,8 @@ pub(in crate::proxy::http) struct RewriteResponsesFilter {
 
 impl RewriteResponsesFilter {
     /// Returns `None` unless the setting is on and the route replaces a prefix.
-    pub(super) fn new(plan: &RoutePlan, settings: &FilterSettings) -> Option<Self> {
-        let strip_prefix = plan.strip_prefix.clone().filter(|_| settings.rewrites_responses)?;
+    pub(super) fn new(plan: &RoutePlan) -> Option<Self> {
+        let strip_prefix = plan.strip_prefix.clone().filter(|_| plan.options.rewrites_responses)?;
         let backend_prefix = plan.rewrite_prefix.as_deref().unwrap_or_default();
         let reverse = ReversePrefix::new(&strip_prefix, backend_prefix);
         Some(RewriteResponsesFilter { strip_prefix, reverse })

@@ -1,30 +1,11 @@
-//! The cache settings of a route, and its access to the rule's store.
+//! A route's access to the rule's store.
 
 use std::sync::Arc;
 
 use crate::base::stable_hash;
 use crate::cache::{Caches, RouteCounters, Store};
-use crate::http::cache::storable::Defaults;
-use crate::http::rewrite::Rewrite;
-use crate::http::route::Condition;
 use crate::proxy::http::identity_headers::has_placeholder;
-use crate::proxy::http_plan::RoutePlan;
-
-/// The `cache:` section of a route.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CacheSettings {
-    /// The largest body that is stored, in bytes.
-    pub max_object: u64,
-    /// The durations for responses that do not state their own.
-    pub defaults: Defaults,
-    /// Whether a miss is fetched through the node that owns the URL.
-    pub is_cluster_wide: bool,
-    /// Whether a request can demand a newer response, or accept a stale one.
-    pub honors_client_directives: bool,
-    /// With `default_ttl`, the headers by which the rule's rate limits count, joined by commas.
-    pub key_headers: Option<Arc<str>>,
-}
+use crate::proxy::http_plan::{CacheSettings, RoutePlan};
 
 /// The cache that the routes of a rule share.
 #[doc(hidden)]
@@ -58,12 +39,7 @@ pub struct RouteCache {
 }
 
 impl RouteCache {
-    pub(super) fn new(
-        plan: &RoutePlan,
-        (conditions, rewrite): (&[Condition], Option<&Rewrite>),
-        settings: CacheSettings,
-        rule: &RuleCache,
-    ) -> Self {
+    pub(super) fn new(plan: &RoutePlan, settings: CacheSettings, rule: &RuleCache) -> Self {
         let (options, edits) = (&plan.options, &plan.request_headers);
         let names_client = |(_, value): &(String, String)| {
             has_placeholder(value, "{client}") || has_placeholder(value, "{identity}")
@@ -78,8 +54,8 @@ impl RouteCache {
         );
         let mut relevant = format!("{relevant:?}");
         // Other routes keep the digest that nodes without these settings compute.
-        if !conditions.is_empty() || rewrite.is_some() {
-            relevant += &format!("{:?}", (conditions, rewrite));
+        if !plan.conditions.is_empty() || plan.rewrite.is_some() {
+            relevant += &format!("{:?}", (&plan.conditions, &plan.rewrite));
         }
         relevant += settings.key_headers.as_deref().unwrap_or_default();
         RouteCache {

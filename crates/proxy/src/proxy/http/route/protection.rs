@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::inherited::InheritedLimits;
 use crate::base::LimitId;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use crate::proxy::http::filter::{FilterKind, FilterSettings, InheritedLimits, RuleFilterSettings};
+use crate::proxy::http::filter::FilterKind;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::traffic::request_limits::RequestLimitPlan;
 use crate::traffic::{Access, AccessPlan, AuthorizationPlan};
@@ -34,22 +35,20 @@ enum Protection {
 
 impl Protections {
     /// The protections of each route of a rule.
-    pub fn of_routes(plan: &HttpPlan, rule: &RuleFilterSettings) -> Vec<Self> {
-        let inherited = InheritedLimits::new(plan, rule);
-        let of_route = |(index, route): (usize, &RoutePlan)| {
-            let settings = rule.route(index);
+    pub fn of_routes(plan: &HttpPlan) -> Vec<Self> {
+        let inherited = InheritedLimits::new(plan);
+        let of_route = |route: &RoutePlan| {
             let shared =
-                settings.quotas.shared_limits.iter().map(|index| &rule.shared_limits[*index].plan);
+                route.quotas.shared_limits.iter().map(|index| &plan.shared_limits[*index].plan);
             let limits = plan.rate_limits.iter().chain(&route.rate_limits).chain(shared);
-            Protections::new(route, settings, limits, &inherited)
+            Protections::new(route, limits, &inherited)
         };
-        plan.routes.iter().enumerate().map(of_route).collect()
+        plan.routes.iter().map(of_route).collect()
     }
 
     /// The protections of the route of `plan`, to which these rate `limits` apply.
     pub(super) fn new<'l>(
         plan: &RoutePlan,
-        settings: &FilterSettings,
         limits: impl Iterator<Item = &'l RequestLimitPlan>,
         rule: &InheritedLimits,
     ) -> Self {
@@ -77,7 +76,7 @@ impl Protections {
                         enforced.iter().copied().filter(|id| !rule.limit_ids.contains(id)),
                     );
                     all.extend((!own.is_empty()).then_some(Protection::RateLimits(own)));
-                    let cost = settings.quotas.cost;
+                    let cost = plan.quotas.cost;
                     all.extend(
                         (cost > 1 && !enforced.is_empty()).then_some(Protection::Cost(cost)),
                     );
@@ -85,7 +84,7 @@ impl Protections {
                 FilterKind::Auth => all.extend(plan.options.auth.clone().map(Protection::Auth)),
                 FilterKind::AutoBan => {
                     all.extend(
-                        (settings.auto_bans.len() > rule.auto_ban_count)
+                        (plan.options.auto_bans.len() > rule.auto_ban_count)
                             .then_some(Protection::AutoBan),
                     );
                 }

@@ -13,7 +13,6 @@ use crate::http::message::Field;
 use crate::http::path::replace_prefix;
 use crate::http::reverse_prefix::ReversePrefix;
 use crate::http::sticky_cookie::CookieKeys;
-use crate::proxy::http::filter::FilterSettings;
 use crate::proxy::http_plan::{RoutePlan, StickyPlan};
 
 /// Maximum number of leading path segments that distinguish applications.
@@ -64,14 +63,10 @@ impl Application {
 
 impl SessionCookie {
     /// Returns `None` unless the route's sessions follow an application's cookie.
-    pub(super) fn new(
-        plan: &RoutePlan,
-        settings: &FilterSettings,
-        keys: &CookieKeys,
-    ) -> Option<Self> {
-        let name = settings.session_cookie.clone()?;
+    pub(super) fn new(plan: &RoutePlan, keys: &CookieKeys) -> Option<Self> {
+        let name = plan.options.session_cookie.clone()?;
         let Some(StickyPlan::Cookie(cookie)) = &plan.options.sticky else { return None };
-        let public = plan.strip_prefix.as_ref().filter(|_| settings.rewrites_responses);
+        let public = plan.strip_prefix.as_ref().filter(|_| plan.options.rewrites_responses);
         let backend = plan.rewrite_prefix.as_deref().unwrap_or_default();
         Some(SessionCookie {
             seed: keys.scope(&name).into(),

@@ -9,7 +9,7 @@ use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 use crate::proxy::listener::handshake;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
-use crate::proxy::plan::RulePlan;
+use crate::proxy::plan::RuleSpec;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::{Destination, Permission};
 
@@ -135,7 +135,7 @@ fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
 
 /// Whether the TLS `route` leads to the backend configured as `name`. Without a route, every backend
 /// qualifies except those that are reserved for routes.
-fn routes_to_backend(route: Option<&TlsRoute>, plan: &RulePlan, name: &Endpoint) -> bool {
+fn routes_to_backend(route: Option<&TlsRoute>, plan: &RuleSpec, name: &Endpoint) -> bool {
     match route {
         Some(route) => route.backends.contains(name),
         None => {

@@ -10,7 +10,6 @@ use crate::http::message::{Field, RequestHead};
 use crate::http::route::{ANNOUNCED, Router};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::filter::context::RoutingContext;
-use crate::proxy::http::filter::settings::RuleFilterSettings;
 use crate::proxy::http::matches::match_plans;
 use crate::proxy::http::request::Request;
 use crate::proxy::http_plan::HttpPlan;
@@ -46,23 +45,18 @@ struct RouteSettings {
 
 impl Preflights {
     /// Returns `None` if neither the rule nor any of its routes has a CORS policy.
-    pub(in crate::proxy::http::filter) fn new(
-        plan: &HttpPlan,
-        settings: &RuleFilterSettings,
-    ) -> Option<Self> {
-        let has_policy = |index| settings.route(index).cors.is_some();
-        let rule_has_policy = settings.rule.cors.is_some();
-        if !rule_has_policy && !(0..plan.routes.len()).any(has_policy) {
+    pub(in crate::proxy::http::filter) fn new(plan: &HttpPlan) -> Option<Self> {
+        if plan.all_options().all(|options| options.cors.is_none()) {
             return None;
         }
-        let routes = plan.routes.iter().enumerate().map(|(index, route)| RouteSettings {
+        let routes = plan.routes.iter().map(|route| RouteSettings {
             access: Access::new(&route.access),
-            has_policy: has_policy(index),
+            has_policy: route.options.cors.is_some(),
         });
         Some(Preflights {
             routes: routes.collect(),
-            rule_has_policy,
-            by_header_name: HeaderNameRouter::new(plan, settings),
+            rule_has_policy: plan.options.cors.is_some(),
+            by_header_name: HeaderNameRouter::new(plan),
         })
     }
 
@@ -136,13 +130,12 @@ struct HeaderNameRouter {
 }
 
 impl HeaderNameRouter {
-    fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Option<Self> {
-        let names: HashSet<_> =
-            settings.matched_headers(plan).map(str::to_ascii_lowercase).collect();
+    fn new(plan: &HttpPlan) -> Option<Self> {
+        let names: HashSet<_> = plan.matched_headers().map(str::to_ascii_lowercase).collect();
         let mut matches = Vec::new();
         for (index, route) in plan.routes.iter().enumerate() {
             // The rule's own router has already reported any error in the matches.
-            for mut plan in match_plans(&route.matches, &settings.route(index).conditions).ok()? {
+            for mut plan in match_plans(&route.matches, &route.conditions).ok()? {
                 for (_, values) in &mut plan.headers {
                     values.push(ANNOUNCED.to_owned());
                 }

@@ -1,0 +1,73 @@
+//! The rules of a plan.
+
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+use std::{iter, slice};
+
+use ipnet::IpNet;
+
+use crate::internal::proxy::RuleSpec;
+
+/// The rules in file order. Copies of a plan and the running rules share each rule's specification,
+/// and mutable access copies it first.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RuleSet {
+    /// The shared specifications.
+    pub specs: Vec<Arc<RuleSpec>>,
+    /// The proxies whose PROXY headers and forwarded headers are trusted.
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+impl RuleSet {
+    pub(super) fn new(specs: Vec<RuleSpec>, trusted_proxies: Vec<IpNet>) -> Self {
+        RuleSet { specs: specs.into_iter().map(Arc::new).collect(), trusted_proxies }
+    }
+
+    /// The number of rules.
+    pub fn len(&self) -> usize {
+        self.specs.len()
+    }
+
+    /// Whether there are no rules.
+    pub fn is_empty(&self) -> bool {
+        self.specs.is_empty()
+    }
+
+    /// The rule at `index`.
+    pub fn get(&self, index: usize) -> Option<&RuleSpec> {
+        self.specs.get(index).map(Arc::as_ref)
+    }
+
+    /// All rules.
+    pub fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
+        self.into_iter()
+    }
+
+    /// All rules, for editing.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut RuleSpec> {
+        self.specs.iter_mut().map(Arc::make_mut)
+    }
+}
+
+impl<'a> IntoIterator for &'a RuleSet {
+    type Item = &'a RuleSpec;
+    type IntoIter = iter::Map<slice::Iter<'a, Arc<RuleSpec>>, fn(&Arc<RuleSpec>) -> &RuleSpec>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.specs.iter().map(Arc::as_ref)
+    }
+}
+
+impl Index<usize> for RuleSet {
+    type Output = RuleSpec;
+
+    fn index(&self, index: usize) -> &RuleSpec {
+        &self.specs[index]
+    }
+}
+
+impl IndexMut<usize> for RuleSet {
+    fn index_mut(&mut self, index: usize) -> &mut RuleSpec {
+        Arc::make_mut(&mut self.specs[index])
+    }
+}
