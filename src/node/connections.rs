@@ -1,6 +1,5 @@
 //! Lists and closes this node's open connections, for the admin API and for peers.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde_json::value::{RawValue, to_raw_value};
@@ -12,7 +11,7 @@ use crate::admin::connections::{
     Connection, ConnectionFilter, ConnectionOperation, ConnectionQuery, ConnectionSelector,
     Connections, KillResult,
 };
-use crate::base::{Endpoint, time};
+use crate::base::{BackendSocket, Endpoint, time};
 use crate::internal::proxy::{self, ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim};
 
 impl Node {
@@ -107,7 +106,7 @@ impl Node {
 
     /// A backend's addresses: the literal address, even if it is no longer configured, or the
     /// current addresses of its hostname.
-    fn backend_addresses(&self, backend: &Endpoint) -> Vec<SocketAddr> {
+    fn backend_addresses(&self, backend: &Endpoint) -> Vec<BackendSocket> {
         if let Some(address) = backend.fixed_address() {
             return vec![address];
         }
@@ -116,7 +115,7 @@ impl Node {
         let backends = pools.flat_map(|pool| pool.snapshot().backends);
         backends
             .filter(|status| status.name == *backend)
-            .filter_map(|status| Some(status.address?.0))
+            .filter_map(|status| status.address)
             .collect()
     }
 }

@@ -324,7 +324,7 @@ fn down_backends(rule: &Rule) -> Vec<DownBackend> {
         let down =
             down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
         let row = move |backend: BackendStatus| {
-            let (rule, address) = (name.clone(), backend.address?.to_string());
+            let (rule, address) = (name.clone(), backend.address.as_ref()?.to_string());
             Some(DownBackend { rule, address, why: down_reason(&backend)? })
         };
         down.filter_map(row).collect::<Vec<_>>()

@@ -20,7 +20,7 @@ impl Node {
         let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
         let names = pools.flat_map(|pool| {
             let named = pool.snapshot().backends.into_iter().filter_map(|backend| {
-                let (address, name) = (Endpoint::from(backend.address?.0), backend.name);
+                let (address, name) = (backend.address?.endpoint()?, backend.name);
                 name.fixed_address().is_none().then_some((name, address))
             });
             let pool = &pool.plan().rule;

@@ -61,7 +61,10 @@ fn api_backend(
     let name = backend.name.to_string();
     api_types::Backend {
         rule: rule.to_owned(),
-        address: backend.address.map_or_else(|| name.clone(), |address| address.to_string()),
+        address: backend
+            .address
+            .as_ref()
+            .map_or_else(|| name.clone(), |address| address.to_string()),
         name,
         state: state_label(backend.state).to_owned(),
         weight: backend.weight,

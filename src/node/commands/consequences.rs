@@ -62,7 +62,7 @@ impl Node {
 }
 
 fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {
-    status.address.is_some_and(|resolved| Endpoint::from(resolved.0) == *address)
+    status.address.as_ref().is_some_and(|resolved| resolved.endpoint().as_ref() == Some(address))
 }
 
 /// Builds the warning about lost overrides. `error` is why the last state write failed.

@@ -5,10 +5,9 @@
 //! DNS name cannot contain a colon, and `Endpoint::from_str` never returns these forms, so they
 //! appear only where a backend is parsed with the functions here.
 
-use std::net::SocketAddr;
-
 use super::addr::{Endpoint, EndpointError, Host, is_dns_name};
-use super::{hex, unix_address};
+use super::backend_socket::BackendSocket;
+use super::hex;
 
 const UNIX_PREFIX: &str = "unix:";
 const SRV_PREFIX: &str = "srv:";
@@ -102,11 +101,11 @@ impl Endpoint {
     }
 
     /// The address that identifies this backend if it needs no DNS lookup: its IP address and port,
-    /// or the stand-in address of its Unix socket.
-    pub fn fixed_address(&self) -> Option<SocketAddr> {
-        match self.prefixed_name().filter(|name| name.starts_with(UNIX_PREFIX)) {
-            Some(name) => Some(unix_address::for_name(name)),
-            None => self.literal(),
+    /// or its Unix socket.
+    pub fn fixed_address(&self) -> Option<BackendSocket> {
+        match self.unix_path() {
+            Some(path) => Some(BackendSocket::Unix(path.into())),
+            None => self.literal().map(BackendSocket::Tcp),
         }
     }
 

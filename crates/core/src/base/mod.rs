@@ -4,6 +4,7 @@
 pub mod addr;
 #[doc(hidden)]
 pub mod backend_name;
+mod backend_socket;
 pub mod cell;
 pub mod drain;
 pub mod duration;
@@ -33,8 +34,6 @@ pub mod time;
 #[doc(hidden)]
 pub mod timer;
 #[doc(hidden)]
-pub mod unix_address;
-#[doc(hidden)]
 pub mod version;
 #[doc(hidden)]
 pub mod weak_map;
@@ -42,6 +41,8 @@ pub mod whole_file;
 
 pub use self::hex::hex;
 pub use addr::{BackendAddr, ClientAddr, Endpoint, EndpointError, GossipAddr, Host, ListenAddr};
+#[doc(hidden)]
+pub use backend_socket::BackendSocket;
 pub use cell::{Publisher, View, publish_and_view};
 pub use drain::{DrainWatch, Draining, drain_signal};
 pub use duration::{DurationError, parse_duration};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName, stable_hash};
+use crate::base::{BackendSocket, ClientAddr, ListenAddr, RuleName, stable_hash};
 
 /// One open client connection.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct LiveConnection {
     /// The client's address, taken from the PROXY header if there is a trusted one.
     pub client: ClientAddr,
     /// The distinct backends that the connection or its requests are connected to.
-    pub backends: Vec<BackendAddr>,
+    pub backends: Vec<BackendSocket>,
     /// The client's protocol.
     pub protocol: Protocol,
     /// The connection's current activity.

@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn descriptor_or_port_exhaustion_is_attributed_to_proxy() {
         let connect_outcome = |code| {
-            let address = crate::base::BackendAddr("127.0.0.1:1".parse().unwrap());
+            let address = crate::base::BackendSocket::Tcp("127.0.0.1:1".parse().unwrap());
             let error = io::Error::from_raw_os_error(code);
             Outcome::from(&DialError::Connect { address, error, attempts: 1, took_us: 0 })
         };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use once_cell::race::OnceBox;
 
 use crate::base::memory::MemoryAccount;
-use crate::base::{BackendAddr, ClientAddr, time};
+use crate::base::{BackendSocket, ClientAddr, time};
 use crate::net::ByteCounter;
 
 use super::access_log::{Record, TlsDetails};
@@ -28,7 +28,7 @@ pub(super) struct SessionRecord {
     pub(super) listener: Arc<ListenerContext>,
     pub(super) rule: Arc<Rule>,
     pub(super) client: ClientAddr,
-    pub(super) backend: Option<BackendAddr>,
+    pub(super) backend: Option<BackendSocket>,
     /// TLS details and error text.
     pub(super) tls: Option<Box<TlsDetails>>,
     /// The session's index in the worker's `ConnectionRegistry`.
@@ -206,7 +206,7 @@ impl SessionRecord {
                 rule: self.rule.plan.name.clone(),
                 client: self.client,
                 listener: self.listener.address,
-                backend: self.backend,
+                backend: self.backend.clone(),
                 handshake,
                 wait,
                 connect,
@@ -233,7 +233,7 @@ impl SessionRecord {
                 rule = %self.rule.plan.name,
                 reason = outcome.reason.label(),
                 side = outcome.side.label(),
-                backend = self.backend.map(tracing::field::display),
+                backend = self.backend.as_ref().map(tracing::field::display),
                 client = %self.client,
                 fault = self.tls.as_ref().and_then(|tls| tls.error.as_deref()),
                 unsaid = suppressed,

@@ -8,13 +8,13 @@
 //! connections there are.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::base::RuleName;
+use crate::base::{BackendSocket, RuleName};
 
 use super::live_connection::{ConnectionId, LiveConnection};
 
@@ -29,7 +29,7 @@ pub struct ConnectionFilter {
     /// Connections from this network.
     pub client: Option<IpNet>,
     /// Connections that are connected, or have a request in flight, to one of these backends.
-    pub backends: Option<Vec<SocketAddr>>,
+    pub backends: Option<Vec<BackendSocket>>,
     /// Connections of this rule.
     pub rule: Option<RuleName>,
 }
@@ -140,8 +140,8 @@ impl Survey {
 impl ConnectionFilter {
     fn matches(&self, connection: &LiveConnection) -> bool {
         let ip = connection.client.ip().to_canonical();
-        let uses_any_backend = |backends: &Vec<SocketAddr>| {
-            connection.backends.iter().any(|backend| backends.contains(&backend.0))
+        let uses_any_backend = |backends: &Vec<BackendSocket>| {
+            connection.backends.iter().any(|backend| backends.contains(backend))
         };
         self.id.is_none_or(|id| id == connection.id)
             && self.client.is_none_or(|net| net.contains(&ip))
@@ -170,13 +170,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::BackendAddr;
 
     /// A connection from 10.0.0.N that has received N bytes and is N seconds old.
     fn connection(n: u8) -> LiveConnection {
         LiveConnection {
             rule: if n.is_multiple_of(2) { "even" } else { "odd" }.into(),
-            backends: vec![BackendAddr(([10, 1, 0, n % 3], 80).into())],
+            backends: vec![BackendSocket::Tcp(([10, 1, 0, n % 3], 80).into())],
             age: Duration::from_secs(n.into()),
             down: n.into(),
             ..LiveConnection::sample(n.into(), [10, 0, 0, n].into())
@@ -227,7 +226,7 @@ mod tests {
         assert_eq!(run_survey(filter.clone(), list_all).1, [7, 6, 5, 4, 3, 2, 1, 0]);
         let filter = ConnectionFilter { rule: Some("odd".into()), ..filter };
         assert_eq!(run_survey(filter.clone(), list_all).1, [7, 5, 3, 1]);
-        let backends = Some(vec!["10.1.0.1:80".parse().unwrap()]);
+        let backends = Some(vec![BackendSocket::Tcp("10.1.0.1:80".parse().unwrap())]);
         let filter = ConnectionFilter { backends, ..filter };
         assert_eq!(run_survey(filter.clone(), list_all).1, [7, 1]);
         let filter = ConnectionFilter { id: Some(connection(1).id), ..filter };

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,7 +16,7 @@ use super::probe_permit::ProbePermit;
 use super::request_cap::RequestCap;
 use super::session_health::{CutReason, LastCut, SilentCloses};
 use crate::balance::BackendLoad;
-use crate::base::{BackendAddr, Endpoint, time};
+use crate::base::{BackendSocket, Endpoint, time};
 use crate::health::{BreakerPlan, RequestTotals, SharedCircuit};
 use crate::http::RequestStats;
 use crate::net::tls::{OriginatePlan, Originator};
@@ -54,7 +54,7 @@ pub(super) trait ProbeObserver: fmt::Debug + Send + Sync {
 /// restore the address while it still has connections.
 #[derive(Debug)]
 pub(super) struct BackendCounters {
-    pub(super) address: SocketAddr,
+    pub(super) address: BackendSocket,
     /// Open and opening connections, local and on peers. A connection is counted before the
     /// connect, so that concurrent dials cannot exceed the limit together.
     pub(super) load: Arc<BackendLoad>,
@@ -94,7 +94,7 @@ pub(super) struct BackendCounters {
 
 impl BackendCounters {
     pub(super) fn new(
-        address: SocketAddr,
+        address: BackendSocket,
         load: Arc<BackendLoad>,
         observer: Arc<dyn SlotObserver>,
     ) -> Self {
@@ -387,8 +387,8 @@ pub struct Lease(Arc<PoolBackend>);
 
 impl Lease {
     /// The backend's address.
-    pub fn address(&self) -> BackendAddr {
-        BackendAddr(self.0.counters.address)
+    pub fn address(&self) -> BackendSocket {
+        self.0.counters.address.clone()
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.

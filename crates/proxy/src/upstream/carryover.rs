@@ -55,5 +55,10 @@ impl SavedHealth {
 fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
     let port = plan.check_port(&backend.name);
     let check = format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&plan.check_tls));
-    format!("{} {} {:x}", plan.rule, backend.counters.address, stable_hash(0, check.as_bytes()))
+    format!(
+        "{} {} {:x}",
+        plan.rule,
+        backend.counters.address.to_wire(),
+        stable_hash(0, check.as_bytes())
+    )
 }

@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::plan::BackendProtocol;
+use crate::base::BackendSocket;
 use crate::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
 use crate::net::tls::Originator;
 use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
@@ -79,9 +80,7 @@ impl From<io::Error> for CheckOutcome {
 /// The backend to check and how to connect to it.
 #[derive(Clone, Copy)]
 pub(super) struct CheckTarget<'a> {
-    pub(super) address: SocketAddr,
-    /// A Unix socket to connect to instead of `address`.
-    pub(super) socket_path: Option<&'a str>,
+    pub(super) address: &'a BackendSocket,
     /// The default `Host` header.
     pub(super) name: &'a str,
     pub(super) tcp: &'a TcpOptions,
@@ -145,9 +144,9 @@ pub(super) async fn run_check(
 
 /// Connects to the backend and sends the PROXY header, if it expects one.
 async fn connect(target: CheckTarget<'_>) -> io::Result<TcpStream> {
-    let mut stream = match target.socket_path {
-        Some(path) => net::unix::connect(path).await?,
-        None => net::connect(target.address, target.tcp).await?,
+    let mut stream = match target.address {
+        BackendSocket::Unix(path) => net::unix::connect(path).await?,
+        BackendSocket::Tcp(address) => net::connect(*address, target.tcp).await?,
     };
     if let Some(version) = target.send_proxy {
         let header = local_proxy_header(version, target, &stream)?;
@@ -168,9 +167,9 @@ fn local_proxy_header(
         return Ok(write_local(version));
     }
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let (source, destination) = match target.socket_path {
-        Some(_) => (loopback, loopback),
-        None => (stream.local_addr()?, stream.peer_addr()?),
+    let (source, destination) = match target.address {
+        BackendSocket::Unix(_) => (loopback, loopback),
+        BackendSocket::Tcp(_) => (stream.local_addr()?, stream.peer_addr()?),
     };
     let info = ProxyInfo { source, destination, server_name: None, alpn: None, tls: None };
     Ok(write_header(version, &info))

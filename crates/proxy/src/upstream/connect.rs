@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
 use super::pool::Pool;
-use crate::base::{BackendAddr, time};
+use crate::base::{BackendSocket, time};
 use crate::net::tls::Session;
 use crate::net::{self, MaybeTlsStream, TcpOptions};
 
@@ -80,11 +80,12 @@ impl Pool {
                 return Err(DialError::Deadline);
             }
             backend.close_excess_idle();
-            let address = BackendAddr(backend.counters.address);
             let attempt_timeout = plan.connect_timeout.min(remaining);
-            let is_plain_tcp = backend.tls.is_none() && backend.name.unix_path().is_none();
-            let result = if preamble.is_empty() && is_plain_tcp {
-                timeout(attempt_timeout, net::connect(address.0, &plan.tcp))
+            let result = if let BackendSocket::Tcp(address) = &backend.counters.address
+                && preamble.is_empty()
+                && backend.tls.is_none()
+            {
+                timeout(attempt_timeout, net::connect(*address, &plan.tcp))
                     .await
                     .map(|connected| connected.map(|stream| (stream, None)))
             } else {
@@ -99,6 +100,7 @@ impl Pool {
             };
             let elapsed = time::now().saturating_duration_since(started_at);
             let took_us = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
+            let address = backend.counters.address.clone();
             let dial_error = match result {
                 Ok(Ok((stream, session))) => {
                     backend.counters.record_connect();
@@ -124,9 +126,9 @@ async fn connect_with_preamble(
     tcp: &TcpOptions,
     accepted: &mut bool,
 ) -> io::Result<(TcpStream, Option<Box<Session>>)> {
-    let mut stream = match backend.name.unix_path() {
-        Some(path) => net::unix::connect(path).await?,
-        None => net::connect(backend.counters.address, tcp).await?,
+    let mut stream = match &backend.counters.address {
+        BackendSocket::Unix(path) => net::unix::connect(path).await?,
+        BackendSocket::Tcp(address) => net::connect(*address, tcp).await?,
     };
     *accepted = true;
     let Some(tls) = &backend.tls else {

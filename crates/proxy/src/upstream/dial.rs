@@ -1,7 +1,6 @@
 //! Selects a backend and connects to it, trying further backends until one succeeds.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,7 @@ use super::pool::Pool;
 use super::selection::{Selection, SelectionParams, WaitContext, WaitingDialError};
 use super::subset::BackendFilter;
 use crate::balance::PickSeed;
-use crate::base::{ClientAddr, time};
+use crate::base::{BackendSocket, ClientAddr, time};
 use crate::net::tls::Session;
 use crate::net::{MaybeTlsStream, MessageStream};
 
@@ -134,7 +133,7 @@ impl Pool {
         wait_context: WaitContext<'a>,
         started_at: Instant,
         mut find: impl FnMut(&Lease, Instant) -> ConnectionLookup,
-        unreachable: &mut Vec<SocketAddr>,
+        unreachable: &mut Vec<BackendSocket>,
     ) -> Result<AcquiredConnection, WaitingDialError> {
         let deadline = self.dial_deadline(&wait_context, started_at);
         let mut selection = self.select(params, wait_context)?;

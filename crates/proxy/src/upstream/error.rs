@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::base::BackendAddr;
+use crate::base::BackendSocket;
 use crate::net::is_resource_exhaustion;
 
 /// Why a client could not be connected to a backend.
@@ -34,7 +34,7 @@ pub enum DialError {
     #[error("cannot connect to {address} (attempt {attempts}): {error}")]
     Connect {
         /// The last backend tried.
-        address: BackendAddr,
+        address: BackendSocket,
         /// The cause.
         error: io::Error,
         /// Number of backends tried.
@@ -46,7 +46,7 @@ pub enum DialError {
     #[error("timed out connecting to {address} (attempt {attempts})")]
     Timeout {
         /// The last backend tried.
-        address: BackendAddr,
+        address: BackendSocket,
         /// Number of backends tried.
         attempts: u32,
         /// Total time spent connecting, in microseconds.
@@ -107,11 +107,11 @@ impl DialError {
                     Some(code) => io::Error::from_raw_os_error(code),
                     None => io::Error::new(error.kind(), error.to_string()),
                 };
-                let (address, attempts, took_us) = (*address, *attempts, *took_us);
+                let (address, attempts, took_us) = (address.clone(), *attempts, *took_us);
                 DialError::Connect { address, error, attempts, took_us }
             }
             DialError::Timeout { address, attempts, took_us } => {
-                let (address, attempts, took_us) = (*address, *attempts, *took_us);
+                let (address, attempts, took_us) = (address.clone(), *attempts, *took_us);
                 DialError::Timeout { address, attempts, took_us }
             }
             _ => DialError::Deadline,

@@ -24,7 +24,7 @@ impl InheritedLoad {
         let previous = std::mem::take(&mut self.0);
         for pool in pools {
             for backend in &pool.view().load().inputs().backends {
-                let count = count(pool, backend.counters.address);
+                let count = count(pool, backend.counters.address.to_wire());
                 if count > 0 {
                     set_inherited(&backend.counters, count);
                     self.0.push(Arc::clone(&backend.counters));
@@ -44,7 +44,10 @@ impl Pool {
         let set = self.view().load();
         let counts = set.inputs().backends.iter().map(|backend| {
             let counters = &backend.counters;
-            (counters.address, counters.active().saturating_sub(counters.inherited.load(SeqCst)))
+            (
+                counters.address.to_wire(),
+                counters.active().saturating_sub(counters.inherited.load(SeqCst)),
+            )
         });
         counts.filter(|(_, count)| *count > 0).collect()
     }

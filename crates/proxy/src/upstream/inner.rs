@@ -6,7 +6,6 @@
 //! publishes all such changes as one batch.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -29,7 +28,7 @@ use super::state::{BackendEntry, PoolState};
 use super::subset::SetInputs;
 use crate::base::events::EventKind;
 use crate::base::weak_map::WeakMap;
-use crate::base::{BackendAddr, Publisher, time};
+use crate::base::{BackendSocket, Publisher, time};
 use crate::health::{Transition, Verdict};
 
 mod backends;
@@ -51,7 +50,7 @@ const LOG_TARGET: &str = "tidegate::upstream::core";
 
 /// The counters of each address that is still referenced. They keep connection limits accurate
 /// across reloads and DNS changes.
-pub(super) type CountersByAddress = Arc<Mutex<WeakMap<SocketAddr, BackendCounters>>>;
+pub(super) type CountersByAddress = Arc<Mutex<WeakMap<BackendSocket, BackendCounters>>>;
 
 /// The state that a pool's dials and background tasks share.
 pub(super) struct PoolInner {
@@ -85,7 +84,7 @@ impl PoolInner {
     /// Applies the outcome of a health check that ran for `elapsed`.
     pub(super) fn apply_check(
         &self,
-        address: SocketAddr,
+        address: &BackendSocket,
         outcome: CheckOutcome,
         elapsed: Duration,
         now: Instant,
@@ -154,14 +153,14 @@ impl PoolInner {
             entry.make_probe_due(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
-        let (address, state) = (BackendAddr(entry.address()), verdict.label());
+        let (address, state) = (entry.address(), verdict.label());
         // A new backend coming up is not an event.
         if verdict == Verdict::Down || !first {
             let kind = match verdict {
                 Verdict::Up => EventKind::BackendUp,
                 Verdict::Down => EventKind::BackendDown,
             };
-            self.emit_event(kind, address.0, &format!("is {state}: {reason}"));
+            self.emit_event(kind, address, &format!("is {state}: {reason}"));
         }
         match verdict {
             Verdict::Up => {
@@ -177,8 +176,8 @@ impl PoolInner {
     }
 
     /// Publishes an event about a backend.
-    pub(super) fn emit_event(&self, kind: EventKind, address: SocketAddr, description: &str) {
-        let (rule, address) = (&self.plan.rule, BackendAddr(address));
+    pub(super) fn emit_event(&self, kind: EventKind, address: &BackendSocket, description: &str) {
+        let rule = &self.plan.rule;
         let text = format!("backend {address} of {rule} {description}");
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
@@ -191,13 +190,13 @@ impl PoolInner {
             notify.notify_one();
         }
         if connections > 0 {
-            let (rule, address) = (&self.plan.rule, BackendAddr(counters.address));
+            let (rule, address) = (&self.plan.rule, &counters.address);
             tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
         }
     }
 
     /// Whether other nodes check the backend at `address`.
-    pub(super) fn is_delegated(&self, address: SocketAddr) -> bool {
+    pub(super) fn is_delegated(&self, address: &BackendSocket) -> bool {
         let mut state = self.state.lock();
         state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
     }
@@ -206,7 +205,7 @@ impl PoolInner {
     /// connect to it has failed.
     pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
         let mut state = self.state.lock();
-        let Some(entry) = state.find(counters.address) else { return };
+        let Some(entry) = state.find(&counters.address) else { return };
         counters.delegated.store(false, Ordering::Relaxed);
         if entry.health.tracker.connect_failed(&self.plan.check, now) {
             entry.check_now.notify_one();
@@ -233,18 +232,18 @@ impl PoolInner {
         if state.closed {
             return;
         }
-        let Some(duration) = state.eject(counters.address, &self.plan, now) else { return };
+        let Some(duration) = state.eject(&counters.address, &self.plan, now) else { return };
         counters.consecutive_failures.store(0, Ordering::Relaxed);
         counters.silent_closes.clear();
         let description = format!(
             "is ejected for {} s: {reason}, {consecutive_failures} in a row",
             duration.as_secs()
         );
-        self.emit_event(EventKind::BackendEjected, counters.address, &description);
+        self.emit_event(EventKind::BackendEjected, &counters.address, &description);
         tracing::warn!(
             target: LOG_TARGET,
             rule = %self.plan.rule,
-            address = %BackendAddr(counters.address),
+            address = %counters.address,
             failures = consecutive_failures,
             seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
@@ -267,7 +266,7 @@ impl PoolInner {
                     address,
                     "is back in service after its ejection",
                 );
-                tracing::info!(target: LOG_TARGET, %rule, address = %BackendAddr(address), "backend ejection ended");
+                tracing::info!(target: LOG_TARGET, %rule, %address, "backend ejection ended");
             }
         }
         self.tick_circuits(&mut state, now);
@@ -297,7 +296,9 @@ impl PoolInner {
         for verdict in verdicts {
             let votes = self.deps.peers.votes(verdict.key());
             let mut state = self.state.lock();
-            let Some(entry) = state.find(verdict.key().address) else { continue };
+            let Some(entry) = state.find(&BackendSocket::Tcp(verdict.key().address)) else {
+                continue;
+            };
             let effect = entry.health.tracker.apply_votes(verdict.id, votes, &sharing, now);
             let delegated = entry.health.tracker.delegated();
             entry.backend.counters.delegated.store(delegated, Ordering::Relaxed);
@@ -401,7 +402,7 @@ impl FailureObserver for PoolInner {
         reason: &dyn fmt::Display,
         consecutive_failures: u32,
     ) {
-        let (rule, address) = (&self.plan.rule, BackendAddr(backend.address));
+        let (rule, address) = (&self.plan.rule, &backend.address);
         tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
         let excess = consecutive_failures.checked_sub(self.failure_threshold());
         if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {

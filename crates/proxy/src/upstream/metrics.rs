@@ -34,8 +34,10 @@ fn reported_state(backend: &BackendStatus) -> BackendState {
 }
 
 fn collect_backend(backend: &BackendStatus, pool: &str, is_http: bool, out: &mut dyn Sink) {
-    let address =
-        backend.address.map_or_else(|| backend.name.to_string(), |resolved| resolved.to_string());
+    let address = backend
+        .address
+        .as_ref()
+        .map_or_else(|| backend.name.to_string(), |resolved| resolved.to_string());
     let labels = &[("rule", pool), ("backend", address.as_str())];
 
     let help = "1 if this node considers the backend up: not down, ejected or draining.";

@@ -29,7 +29,7 @@ use super::state::{BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
 use crate::balance::PickSeed;
-use crate::base::{BackendAddr, Endpoint, View, publish_and_view, time};
+use crate::base::{BackendSocket, Endpoint, View, publish_and_view, time};
 use crate::traffic::{PermitStore, RetryBudget};
 
 const LOG_TARGET: &str = "tidegate::upstream::pool";
@@ -186,7 +186,7 @@ impl Pool {
     pub fn cut_drained(&self, backend: &Endpoint) {
         let state = self.inner.state.lock();
         let is_match = |entry: &&BackendEntry| {
-            entry.backend.name == *backend || Endpoint::from(entry.address()) == *backend
+            entry.backend.name == *backend || entry.address().endpoint().as_ref() == Some(backend)
         };
         for entry in state.backends().filter(is_match) {
             self.inner.cut_sessions(&entry.backend.counters, CutReason::Drained, time::now());
@@ -201,13 +201,14 @@ impl Pool {
     }
 
     /// The name and address of every backend. An unresolved name has the unspecified address.
-    pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
+    pub fn members(&self) -> Vec<(Endpoint, BackendSocket)> {
         let set = self.view().load();
         let backends = &set.inputs().backends;
         let resolved =
-            backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
+            backends.iter().map(|backend| (backend.name.clone(), backend.counters.address.clone()));
         let unresolved = set.inputs().unresolved.iter();
-        let unspecified = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let unspecified =
+            |port| BackendSocket::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
         resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
     }
 
@@ -352,7 +353,7 @@ impl Pool {
     /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
     pub(super) fn record_connect_failure(&self, counters: &BackendCounters, error: &DialError) {
         let consecutive_failures = counters.record_connect_failure();
-        tracing::debug!(target: LOG_TARGET, rule = %self.plan().rule, address = %BackendAddr(counters.address), fault = %error, "connect failed");
+        tracing::debug!(target: LOG_TARGET, rule = %self.plan().rule, address = %counters.address, fault = %error, "connect failed");
         let now = time::now();
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);

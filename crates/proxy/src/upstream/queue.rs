@@ -14,7 +14,6 @@
 //! new pool under the current rule. Later waiters are held back until it has done so.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -29,7 +28,7 @@ use super::backend_set::BackendSet;
 use super::selection_order::SlotResult;
 use super::subset::Subset;
 use crate::balance::PickSeed;
-use crate::base::{View, time};
+use crate::base::{BackendSocket, View, time};
 use crate::traffic::Turnover;
 
 /// A rule's queue. All its backends share it, and it persists across reloads.
@@ -72,7 +71,7 @@ pub(super) struct SlotRequest {
     pub(super) view: View<BackendSet>,
     pub(super) seed: PickSeed,
     /// Backends that were already tried.
-    pub(super) excluded: Box<[SocketAddr]>,
+    pub(super) excluded: Box<[BackendSocket]>,
     /// The allowed backends of one backend set; `None` allows all.
     pub(super) subset: Option<Subset>,
     /// Whether the waiter moves to a replacement pool.

@@ -6,7 +6,7 @@
 //!                    ↑──────────────────── the next backend ──────────────────────────────┘
 //! ```
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::selection_order::{SelectionOrder, SlotResult};
 use super::sticky::StickyBackend;
 use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
-use crate::base::{ClientAddr, id};
+use crate::base::{BackendSocket, ClientAddr, id};
 
 mod permits;
 mod probing;
@@ -34,7 +34,7 @@ pub(crate) struct SelectionParams<'a> {
     /// The allowed backends; `None` allows all.
     pub(crate) filter: Option<BackendFilter<'a>>,
     /// Backends to exclude because the request was already sent to them.
-    pub(crate) tried: &'a [SocketAddr],
+    pub(crate) tried: &'a [BackendSocket],
     /// Whether to queue if all backends are full. A caller that holds another slot must not, or two
     /// requests could deadlock.
     pub(crate) may_queue: bool,
@@ -77,7 +77,7 @@ pub(crate) struct Selection<'a> {
     subset: Option<Subset>,
     /// Excluded backends: first those of earlier attempts, then those that failed in this
     /// selection. Allocates only if there are any.
-    excluded: Vec<SocketAddr>,
+    excluded: Vec<BackendSocket>,
     /// The number of entries in `excluded` that come from earlier attempts.
     tried_count: u16,
     may_queue: bool,
@@ -161,7 +161,7 @@ impl Pool {
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
             let allows_unresolved =
-                self.members().iter().any(|(name, address)| filter(name, *address));
+                self.members().iter().any(|(name, address)| filter(name, address));
             return Err(if allows_unresolved {
                 DialError::NoBackend
             } else {
@@ -237,7 +237,7 @@ impl Selection<'_> {
 
     /// Excludes the backend of `lease` from the rest of this selection.
     pub(crate) fn mark_failed(&mut self, lease: Lease) {
-        self.excluded.push(lease.address().0);
+        self.excluded.push(lease.address());
     }
 
     /// Whether all allowed backends are down.
@@ -256,7 +256,7 @@ impl Selection<'_> {
     }
 
     /// The backends that failed in this selection.
-    pub(super) fn failed_backends(&self) -> &[SocketAddr] {
+    pub(super) fn failed_backends(&self) -> &[BackendSocket] {
         &self.excluded[self.tried_count as usize..]
     }
 
@@ -283,7 +283,7 @@ impl Selection<'_> {
     /// and the excluded addresses. The allowed subset is recomputed if the backend set has changed.
     fn with_order<T>(
         &mut self,
-        read: impl FnOnce(&SelectionOrder, PickSeed, &[SocketAddr]) -> T,
+        read: impl FnOnce(&SelectionOrder, PickSeed, &[BackendSocket]) -> T,
     ) -> T {
         let set = self.pool.view().load();
         let (seed, excluded) = (self.seed, &self.excluded);

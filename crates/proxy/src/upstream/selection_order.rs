@@ -1,11 +1,10 @@
 //! The order in which backends are tried: by the policy, primaries before backups.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::backend::{Lease, PoolBackend};
 use crate::balance::{BackendLoad, Candidates, Loads, PickSeed, Policy, Selector, WeightedBackend};
-use crate::base::time;
+use crate::base::{BackendSocket, time};
 use crate::health::Selection;
 
 /// Two tiers of backends. The second is used when the first is exhausted.
@@ -100,12 +99,12 @@ impl SelectionOrder {
     }
 
     /// Whether the backend at `address` is in the first tier.
-    pub(super) fn is_in_first_tier(&self, address: SocketAddr) -> bool {
-        self.first.backends.iter().any(|backend| backend.counters.address == address)
+    pub(super) fn is_in_first_tier(&self, address: &BackendSocket) -> bool {
+        self.first.backends.iter().any(|backend| backend.counters.address == *address)
     }
 
     /// Whether every backend is in `excluded`.
-    pub(super) fn is_exhausted(&self, excluded: &[SocketAddr]) -> bool {
+    pub(super) fn is_exhausted(&self, excluded: &[BackendSocket]) -> bool {
         self.backends().all(|backend| excluded.contains(&backend.counters.address))
     }
 
@@ -115,7 +114,7 @@ impl SelectionOrder {
     pub(super) fn backends_with_shared_caps(
         &self,
         seed: PickSeed,
-        excluded: &[SocketAddr],
+        excluded: &[BackendSocket],
     ) -> Vec<Arc<PoolBackend>> {
         let tier = |tier: &Tier| {
             let backends = tier.selector.candidates(seed, tier).map(|index| &tier.backends[index]);
@@ -156,7 +155,7 @@ impl<'a> TierIter<'a> {
     }
 
     /// Reserves a slot at the next backend of this tier that has room and is not in `excluded`.
-    fn next(&mut self, excluded: &[SocketAddr]) -> SlotResult {
+    fn next(&mut self, excluded: &[BackendSocket]) -> SlotResult {
         let mut any_full = false;
         for index in &mut self.candidates {
             let backend = &self.backends[index];
@@ -175,7 +174,7 @@ impl<'a> TierIter<'a> {
 impl SlotIter<'_> {
     /// Takes a slot at the next backend that is not in `excluded`. A full first tier does not
     /// overflow into the second: backups replace failed backends, not busy ones.
-    pub(super) fn next(&mut self, excluded: &[SocketAddr]) -> SlotResult {
+    pub(super) fn next(&mut self, excluded: &[BackendSocket]) -> SlotResult {
         match self.first.next(excluded) {
             SlotResult::Exhausted => self.second.next(excluded),
             result => result,

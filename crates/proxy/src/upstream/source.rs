@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::plan::BackendPlan;
 use super::target::Target;
-use crate::base::Endpoint;
+use crate::base::{BackendSocket, Endpoint};
 use crate::net::resolver::SrvRecord;
 
 /// How long the records of an SRV name are kept while the name servers deny that they exist. This is
@@ -127,21 +127,21 @@ impl Sources {
         self.lookup(endpoint)?.error.as_deref()
     }
 
-    /// The known addresses of `endpoint`, which is an IP address, a Unix socket or a host name.
+    /// The known addresses of the host name `endpoint`.
     pub(super) fn addresses(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
-        if let Some(address) = endpoint.fixed_address() {
-            return vec![address];
-        }
         let records = self.lookup(endpoint).into_iter().flat_map(|report| &report.backends);
         records.filter_map(|record| record.address.literal()).collect()
     }
 
     fn targets(&self, plan: &BackendPlan) -> Vec<Target> {
+        if let Some(address) = plan.address.fixed_address() {
+            return vec![Target::new(plan, address)];
+        }
         if plan.address.srv_name().is_some() {
             return Target::from_srv(plan, self.srv_records(&plan.address));
         }
         let addresses = self.addresses(&plan.address).into_iter();
-        addresses.map(|address| Target::new(plan, address)).collect()
+        addresses.map(|address| Target::new(plan, BackendSocket::Tcp(address))).collect()
     }
 
     /// Every listed backend in order, with the addresses that it serves.
@@ -151,15 +151,15 @@ impl Sources {
     /// another source's backend. Otherwise it goes to the first entry that has it.
     pub(super) fn merge<'a>(
         &self,
-        owner: impl Fn(SocketAddr) -> Option<&'a Endpoint>,
+        owner: impl Fn(&BackendSocket) -> Option<&'a Endpoint>,
     ) -> Vec<(BackendPlan, Vec<Target>)> {
         let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
         let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
         let mut retained = HashMap::new();
         for (index, (plan, targets)) in merged.iter().enumerate() {
-            for &Target { address, .. } in targets {
+            for Target { address, .. } in targets {
                 if owner(address) == Some(&plan.address) {
-                    retained.entry(address).or_insert(index);
+                    retained.entry(address.clone()).or_insert(index);
                 }
             }
         }
@@ -167,7 +167,7 @@ impl Sources {
         for (index, (_, targets)) in merged.iter_mut().enumerate() {
             targets.retain(|Target { address, .. }| {
                 retained.get(address).is_none_or(|owner| *owner == index)
-                    && assigned.insert(*address)
+                    && assigned.insert(address.clone())
             });
         }
         merged

@@ -2,7 +2,6 @@
 //! and publishes the result.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,7 @@ use super::probe_permit::ProbePermit;
 use super::source::Sources;
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
-use crate::base::{BackendAddr, Endpoint};
+use crate::base::{BackendSocket, Endpoint};
 use crate::health::{
     BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
     HealthTracker, RequestTotals, SlowStart, most_out,
@@ -37,7 +36,7 @@ pub(super) struct PoolState {
     /// The merged list of all sources.
     pub(super) listed: Vec<ListedBackend>,
     /// Each address in sorted order, with its index in `listed` and among the entries there.
-    pub(super) positions: Vec<(SocketAddr, (usize, usize))>,
+    pub(super) positions: Vec<(BackendSocket, (usize, usize))>,
     /// `sources` has DNS results that the next batch will add to `listed`.
     pub(super) has_unmerged_lookups: bool,
     /// Counted on first use in each batch.
@@ -111,8 +110,8 @@ impl Drop for AbortOnDropTask {
 }
 
 impl BackendEntry {
-    pub(super) fn address(&self) -> SocketAddr {
-        self.backend.counters.address
+    pub(super) fn address(&self) -> &BackendSocket {
+        &self.backend.counters.address
     }
 
     /// The state that a replacement for this entry starts with.
@@ -178,7 +177,7 @@ impl BackendEntry {
         };
         BackendStatus {
             name: self.backend.name.clone(),
-            address: Some(BackendAddr(counters.address)),
+            address: Some(counters.address.clone()),
             state: self.state(plan),
             weight: self.backend.weight,
             backup: self.backend.is_backup(),
@@ -245,13 +244,13 @@ impl PoolState {
     }
 
     /// The backend at `address`.
-    pub(super) fn find(&mut self, address: SocketAddr) -> Option<&mut BackendEntry> {
+    pub(super) fn find(&mut self, address: &BackendSocket) -> Option<&mut BackendEntry> {
         let (listed, entry) = self.position(address)?;
         self.listed.get_mut(listed)?.entries.get_mut(entry)
     }
 
-    fn position(&self, address: SocketAddr) -> Option<(usize, usize)> {
-        let index = self.positions.binary_search_by_key(&address, |(address, _)| *address).ok()?;
+    fn position(&self, address: &BackendSocket) -> Option<(usize, usize)> {
+        let index = self.positions.binary_search_by_key(&address, |(address, _)| address).ok()?;
         Some(self.positions[index].1)
     }
 
@@ -332,7 +331,7 @@ impl PoolState {
     /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
     pub(super) fn eject(
         &mut self,
-        address: SocketAddr,
+        address: &BackendSocket,
         plan: &PoolPlan,
         now: Instant,
     ) -> Option<Duration> {
@@ -353,7 +352,11 @@ impl PoolState {
     }
 
     /// Whether the circuit of the backend at `address` may open. If so, the caller must open it.
-    pub(super) fn reserve_open_circuit(&mut self, address: SocketAddr, plan: &PoolPlan) -> bool {
+    pub(super) fn reserve_open_circuit(
+        &mut self,
+        address: &BackendSocket,
+        plan: &PoolPlan,
+    ) -> bool {
         self.count_exclusions(address, plan)
             .is_some_and(|(pool, backend)| pool.try_open_circuit(backend, &plan.outlier))
     }
@@ -361,7 +364,7 @@ impl PoolState {
     /// The counts of the pool, and those of the backend at `address`.
     fn count_exclusions(
         &mut self,
-        address: SocketAddr,
+        address: &BackendSocket,
         plan: &PoolPlan,
     ) -> Option<(&mut Exclusions, Exclusions)> {
         let count = |entry: &BackendEntry| {
@@ -448,13 +451,13 @@ impl PoolState {
 fn is_listed(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
     !backends.is_empty()
         && (backends.contains(&entry.backend.name)
-            || backends.contains(&Endpoint::from(entry.address())))
+            || entry.address().endpoint().is_some_and(|address| backends.contains(&address)))
 }
 
 /// The state that a pool passes to its replacement.
 #[derive(Debug, Default)]
 pub(super) struct InheritedState {
-    pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
+    pub(super) by_address: HashMap<BackendSocket, InheritedBackend>,
     pub(super) sources: Sources,
 }
 
@@ -480,7 +483,7 @@ impl PoolState {
                 previous.health.was_healthy = None;
                 previous.health.has_new_check = true;
             }
-            (entry.address(), previous)
+            (entry.address().clone(), previous)
         };
         let by_address = self.backends().map(inherit).collect();
         InheritedState { by_address, sources: self.sources.inherited() }

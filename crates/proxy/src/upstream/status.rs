@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::{BackendAddr, Endpoint};
+use crate::base::{BackendSocket, Endpoint};
 use crate::health::{CircuitState, HealthReport, Vote};
 use crate::http::RequestCounts;
 
@@ -30,7 +30,7 @@ pub struct BackendStatus {
     /// The endpoint as configured.
     pub name: Endpoint,
     /// The resolved address; `None` for an unresolved name.
-    pub address: Option<BackendAddr>,
+    pub address: Option<BackendSocket>,
     /// Whether the backend receives traffic.
     pub state: BackendState,
     /// Configured weight.

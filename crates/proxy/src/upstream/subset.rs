@@ -5,7 +5,6 @@
 //! exact among them. These orders are cached in the set and dropped with it.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -14,12 +13,12 @@ use parking_lot::Mutex;
 use super::backend::PoolBackend;
 use super::selection_order::SelectionOrder;
 use crate::balance::Policy;
-use crate::base::{Endpoint, Ratio};
+use crate::base::{BackendSocket, Endpoint, Ratio};
 use crate::health::{BackupPolicy, Condition, Eligibility, select};
 
 /// Decides by configured name and address whether a backend may be used. An unresolved name is
 /// passed with the unspecified address.
-pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, SocketAddr) -> bool + Sync);
+pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, &BackendSocket) -> bool + Sync);
 
 /// Maximum number of cached subsets per backend set.
 const MAX_CACHED_SUBSETS: usize = 64;
@@ -91,7 +90,7 @@ impl Mask {
     fn new(backends: &[Arc<PoolBackend>], filter: BackendFilter<'_>) -> Self {
         let word = |backends: &[Arc<PoolBackend>]| {
             let bit = |(bit, backend): (usize, &Arc<PoolBackend>)| {
-                u64::from(filter(&backend.name, backend.counters.address)) << bit
+                u64::from(filter(&backend.name, &backend.counters.address)) << bit
             };
             backends.iter().enumerate().map(bit).fold(0, |word, bit| word | bit)
         };

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::plan::BackendPlan;
+use crate::base::BackendSocket;
 use crate::net::resolver::SrvRecord;
 
 /// The rank of a backend with `backup: true`. It follows all SRV priorities of the other backends.
@@ -11,9 +12,9 @@ const BACKUP_RANK: u32 = 1 << 16;
 const MAX_WEIGHT: u32 = 65_535;
 
 /// One address of a listed backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    pub(super) address: SocketAddr,
+    pub(super) address: BackendSocket,
     pub(super) weight: u32,
     /// 0 for a primary. A backup is used only if no backend with a lower rank is usable.
     pub(super) rank: u32,
@@ -21,7 +22,7 @@ pub(super) struct Target {
 
 impl Target {
     /// An address that has the settings of `plan`.
-    pub(super) fn new(plan: &BackendPlan, address: SocketAddr) -> Target {
+    pub(super) fn new(plan: &BackendPlan, address: BackendSocket) -> Target {
         Target { address, weight: plan.weight, rank: base_rank(plan) }
     }
 
@@ -37,7 +38,7 @@ impl Target {
         for (rank, records) in (base_rank(plan)..).zip(priorities) {
             for record in records {
                 targets.extend(record.addresses.iter().map(|ip| Target {
-                    address: SocketAddr::new(*ip, record.port),
+                    address: BackendSocket::Tcp(SocketAddr::new(*ip, record.port)),
                     weight: weight_of(record) * factor,
                     rank,
                 }));

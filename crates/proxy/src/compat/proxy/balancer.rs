@@ -20,7 +20,7 @@ use socket2::SockRef;
 pub use builder::{BalancerBuilder, StartError};
 pub use error::BalanceError;
 
-use crate::base::{ClientAddr, Endpoint, time};
+use crate::base::{BackendSocket, ClientAddr, Endpoint, time};
 use crate::compat::upstream::{BackendPlan, BackendStatus, DialError};
 use crate::net::{self, ByteCounter, MaybeTlsStream, RelayOptions};
 use crate::proxy::{PendingClose, check_rate_limit, is_early_backend_close};
@@ -227,10 +227,10 @@ impl Balancer {
         let dialed = match allowed {
             None => self.pool.dial_waiting(client, None, Preamble::default(), waiting).await,
             Some(allowed) => {
-                let is_allowed = |name: &Endpoint, address: SocketAddr| {
-                    allowed
-                        .iter()
-                        .any(|endpoint| endpoint == name || endpoint.literal() == Some(address))
+                let is_allowed = |name: &Endpoint, address: &BackendSocket| {
+                    allowed.iter().any(|endpoint| {
+                        endpoint == name || endpoint.fixed_address().as_ref() == Some(address)
+                    })
                 };
                 let preamble = Preamble::default();
                 self.pool.dial_waiting(client, Some(&is_allowed), preamble, waiting).await
@@ -271,7 +271,7 @@ impl Balancer {
         {
             lease.report_silent_close(address.ip());
         }
-        let backend = lease.address().0;
+        let backend = lease.address().to_wire();
         let [bytes_up, bytes_down] =
             [&byte_counts.up, &byte_counts.down].map(|count| count.load(Relaxed));
         // Boxed, so that this rare step does not enlarge every connection's future.

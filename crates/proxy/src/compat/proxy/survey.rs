@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName};
+use crate::base::{BackendAddr, BackendSocket, ClientAddr, ListenAddr, RuleName};
 use crate::proxy::{self as internal, Activity, ConnectionId, Protocol};
 
 /// Selects the connections that match all fields that are set.
@@ -26,7 +26,10 @@ impl ConnectionFilter {
         internal::ConnectionFilter {
             id: self.id,
             client: self.client,
-            backends: self.backends.clone(),
+            backends: self
+                .backends
+                .as_ref()
+                .map(|list| list.iter().copied().map(BackendSocket::Tcp).collect()),
             rule: self.rule.clone(),
         }
     }
@@ -99,7 +102,11 @@ impl LiveConnection {
             rule: connection.rule,
             listener: connection.listener,
             client: connection.client,
-            backends: connection.backends,
+            backends: connection
+                .backends
+                .iter()
+                .map(|address| BackendAddr(address.to_wire()))
+                .collect(),
             protocol: connection.protocol,
             activity: connection.activity,
             age: connection.age,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use crate::base::{BackendAddr, Endpoint};
+use crate::base::{BackendAddr, BackendSocket, Endpoint};
 use crate::net::tls::Session;
 use crate::traffic::Pacer;
 use crate::upstream as internal;
@@ -54,7 +54,7 @@ pub struct Lease(internal::Lease);
 impl Lease {
     /// The backend's address.
     pub fn address(&self) -> BackendAddr {
-        self.0.address()
+        BackendAddr(self.0.address().to_wire())
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.
@@ -141,10 +141,15 @@ impl DialError {
             internal::DialError::QueueTimeout => DialError::QueueTimeout,
             internal::DialError::Deadline => DialError::Deadline,
             internal::DialError::Connect { address, error, attempts, took_us } => {
-                DialError::Connect { address, error, attempts, took_us }
+                DialError::Connect {
+                    address: BackendAddr(address.to_wire()),
+                    error,
+                    attempts,
+                    took_us,
+                }
             }
             internal::DialError::Timeout { address, attempts, took_us } => {
-                DialError::Timeout { address, attempts, took_us }
+                DialError::Timeout { address: BackendAddr(address.to_wire()), attempts, took_us }
             }
         }
     }
@@ -163,11 +168,18 @@ impl DialError {
             DialError::Connect { address, ref error, attempts, took_us } => {
                 let error =
                     error.raw_os_error().map_or(error.kind().into(), io::Error::from_raw_os_error);
-                internal::DialError::Connect { address, error, attempts, took_us }
+                internal::DialError::Connect {
+                    address: BackendSocket::Tcp(address.0),
+                    error,
+                    attempts,
+                    took_us,
+                }
             }
-            DialError::Timeout { address, attempts, took_us } => {
-                internal::DialError::Timeout { address, attempts, took_us }
-            }
+            DialError::Timeout { address, attempts, took_us } => internal::DialError::Timeout {
+                address: BackendSocket::Tcp(address.0),
+                attempts,
+                took_us,
+            },
         }
     }
 }

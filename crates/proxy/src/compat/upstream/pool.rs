@@ -11,7 +11,7 @@ use super::dial::{BackendFilter, DialError, Dialed};
 use super::plan::PoolPlan;
 use super::status::PoolStatus;
 use crate::balance::LoadTable;
-use crate::base::{ClientAddr, Endpoint};
+use crate::base::{BackendSocket, ClientAddr, Endpoint};
 use crate::compat::base::events::EventSink;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::net::Resolver;
@@ -75,6 +75,10 @@ impl Pool {
         preamble: Preamble<'a>,
     ) -> impl Future<Output = Result<Dialed, DialError>> + use<'a> {
         async move {
+            let filter = filter.map(|filter| {
+                move |name: &Endpoint, address: &BackendSocket| filter(name, address.to_wire())
+            });
+            let filter = filter.as_ref().map(|filter| filter as internal::BackendFilter<'_>);
             let dialed = self.inner.dial_with(client, filter, preamble).await;
             dialed.map(Dialed::from_internal).map_err(DialError::from_internal)
         }
@@ -113,7 +117,7 @@ impl Pool {
 
     /// The name and address of every backend. An unresolved name has the unspecified address.
     pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
-        self.inner.members()
+        self.inner.members().into_iter().map(|(name, address)| (name, address.to_wire())).collect()
     }
 
     /// Stops health checks, DNS lookups and vote processing. Call this once a replacement has been

@@ -80,7 +80,7 @@ impl BackendStatus {
     pub(in crate::compat) fn from_internal(status: internal::BackendStatus) -> Self {
         BackendStatus {
             name: status.name,
-            address: status.address,
+            address: status.address.map(|address| BackendAddr(address.to_wire())),
             state: status.state,
             weight: status.weight,
             backup: status.backup,

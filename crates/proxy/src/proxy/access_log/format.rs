@@ -6,7 +6,7 @@ use std::io::Write as _;
 use super::fields::{FieldWriter, is_plain};
 use super::{Record, RequestDetails, TlsDetails};
 use crate::base::redact::{Syntax, redact_userinfo};
-use crate::base::{time, unix_address};
+use crate::base::{BackendSocket, time};
 use crate::http::encode;
 use crate::http::message::Version;
 use crate::proxy::http::RequestStrings;
@@ -30,10 +30,9 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
     line.text("rule", Some(&record.rule.0));
     line.address("client", Some(record.client.0));
     line.address("listener", Some(record.listener.0));
-    let backend = record.backend.map(|backend| backend.0);
-    match backend.and_then(unix_address::name_of) {
-        Some(socket) => line.text("backend", Some(&socket)),
-        None => line.address("backend", backend),
+    match &record.backend {
+        Some(socket @ BackendSocket::Unix(_)) => line.text("backend", Some(&socket.to_string())),
+        other => line.address("backend", other.as_ref().and_then(BackendSocket::tcp)),
     }
     line.millis("wait_ms", record.wait);
     line.millis("connect_ms", record.connect);
@@ -91,7 +90,7 @@ fn write_combined(out: &mut Vec<u8>, record: &Record) {
     out.extend_from_slice(b"] ");
     let Some(RequestDetails { strings, status, version, .. }) = &record.request else {
         let Record { listener, down, .. } = record;
-        let backend = record.backend.map_or("-".to_owned(), |backend| backend.to_string());
+        let backend = record.backend.as_ref().map_or("-".to_owned(), |backend| backend.to_string());
         // Parsers expect three words in the request field. A TCP session has no status.
         let session = format!("\"TCP {listener} -\" - {down} \"{backend}\" \"{}\"", reason(record));
         return out.extend_from_slice(session.as_bytes());

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName};
+use crate::base::{BackendSocket, ClientAddr, ListenAddr, RuleName};
 use crate::http::message::Version;
 use crate::proxy::Outcome;
 use crate::proxy::http::RequestStrings;
@@ -15,7 +15,7 @@ pub(crate) struct Record {
     pub(crate) client: ClientAddr,
     pub(crate) listener: ListenAddr,
     /// The last backend tried, if any.
-    pub(crate) backend: Option<BackendAddr>,
+    pub(crate) backend: Option<BackendSocket>,
     pub(crate) handshake: Duration,
     pub(crate) wait: Duration,
     pub(crate) connect: Duration,

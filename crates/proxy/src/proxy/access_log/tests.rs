@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::base::{BackendAddr, ClientAddr, ListenAddr};
+use crate::base::{BackendSocket, ClientAddr, ListenAddr};
 use crate::proxy::plan::AccessLogFormat;
 use crate::proxy::{Outcome, Reason, Side};
 
@@ -11,7 +11,7 @@ fn sample_record(reason: Reason, backend: Option<&str>) -> Record {
         rule: "we\"b".into(),
         client: ClientAddr("192.0.2.7:5000".parse().unwrap()),
         listener: ListenAddr("[::1]:8080".parse().unwrap()),
-        backend: backend.map(|addr| BackendAddr(addr.parse().unwrap())),
+        backend: backend.map(|addr| BackendSocket::Tcp(addr.parse().unwrap())),
         handshake: Duration::from_micros(2500),
         wait: Duration::ZERO,
         connect: Duration::from_micros(1_234),

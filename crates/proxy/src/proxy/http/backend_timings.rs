@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::{BackendAddr, time};
+use crate::base::{BackendSocket, time};
 use crate::upstream::{AcquiredConnection, DialError};
 
 /// The connection attempts of one request, for the access log and the metrics.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct BackendTimings {
     /// The last backend that was tried.
-    pub(super) backend: Option<BackendAddr>,
+    pub(super) backend: Option<BackendSocket>,
     pub(super) attempts: u32,
     pub(super) wait: Duration,
     pub(super) connect: Duration,
@@ -39,7 +39,7 @@ impl BackendTimings {
     /// connecting before `error`.
     pub(super) fn record_connect_failure(&mut self, error: &DialError) {
         if let DialError::Connect { address, .. } | DialError::Timeout { address, .. } = error {
-            self.backend = Some(*address);
+            self.backend = Some(address.clone());
         }
         self.attempts += error.attempts();
         let wait_start = self.waiting_since;

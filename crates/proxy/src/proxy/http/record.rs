@@ -133,7 +133,8 @@ impl<'c> RequestRecord<'c> {
         registry.update_report(|live| {
             let Some(live) = live else { return };
             live.activity = live.activity.max(activity);
-            let backend = self.timings.backend.filter(|backend| !live.backends.contains(backend));
+            let backend =
+                self.timings.backend.clone().filter(|backend| !live.backends.contains(backend));
             live.backends.extend(backend);
             (live.up, live.down) = self.session.bytes();
             add_details(live);
@@ -185,7 +186,7 @@ impl<'c> RequestRecord<'c> {
             rule: self.rule.plan.name.clone(),
             client,
             listener: self.session.listener.address,
-            backend: self.timings.backend,
+            backend: self.timings.backend.clone(),
             handshake: Duration::ZERO,
             wait: self.timings.wait,
             connect: self.timings.connect,

@@ -55,7 +55,7 @@ impl SessionRecord {
             rule: self.rule.plan.name.clone(),
             listener,
             client: self.client,
-            backends: self.backend.into_iter().collect(),
+            backends: self.backend.iter().cloned().collect(),
             protocol: if self.serves_requests { Protocol::Http1 } else { Protocol::Tcp },
             activity,
             age: self.age(),

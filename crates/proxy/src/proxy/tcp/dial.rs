@@ -4,7 +4,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use crate::base::Endpoint;
+use crate::base::{BackendSocket, Endpoint};
 use crate::net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
 use crate::proxy::listener::admission;
 use crate::proxy::listener::client::{Admitted, Authenticated};
@@ -55,7 +55,7 @@ impl Authenticated {
                 let connect_time = match &error {
                     DialError::Connect { address, took_us, .. }
                     | DialError::Timeout { address, took_us, .. } => {
-                        record.backend = Some(*address);
+                        record.backend = Some(address.clone());
                         Duration::from_micros((*took_us).into())
                     }
                     _ => Duration::ZERO,
@@ -148,8 +148,9 @@ impl Authenticated {
         let has_routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
         let dialed: Result<_, WaitingDialError> = if has_routes || rule.authorization.is_some() {
             let route = self.route(record);
-            let is_allowed =
-                |name: &Endpoint, address| self.may_use_backend(record, route, name, address);
+            let is_allowed = |name: &Endpoint, address: &BackendSocket| {
+                self.may_use_backend(record, route, name, address)
+            };
             rule.pool.dial_waiting(client.address, Some(&is_allowed), preamble, waiting).await
         } else {
             rule.pool.dial_waiting(client.address, None, preamble, waiting).await

@@ -69,7 +69,8 @@ async fn check_over_tls(
         return false;
     }
     let plan = OriginatePlan { trust: Trust::Anybody, server_name: None, certificate: None };
-    let name = target.name.parse().unwrap_or_else(|_| Endpoint::from(target.address));
+    let name =
+        target.name.parse().unwrap_or_else(|_| Endpoint::from(target.address.tcp_or_unspecified()));
     let Ok(stream) = Originator::new(&plan, &name).connect_plainly(stream).await else {
         // After a working handshake, one failure is more likely a restart than an incompatibility.
         if outcome.is_some() {

@@ -1,7 +1,6 @@
 //! Applies the reports of backend sources: creates, keeps or removes one backend per address.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -11,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::{LOG_TARGET, PoolInner, checker, dns, srv};
 use crate::balance::Policy;
-use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time, unix_address};
+use crate::base::{BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time};
 use crate::health::{BreakerPlan, CheckKind};
 use crate::net::resolver::SrvRecord;
 use crate::net::tls::{OriginatePlan, Originator};
@@ -100,7 +99,7 @@ impl PoolInner {
     fn reconcile(
         self: &Arc<Self>,
         state: &mut PoolState,
-        mut inherited: HashMap<SocketAddr, InheritedBackend>,
+        mut inherited: HashMap<BackendSocket, InheritedBackend>,
         now: Instant,
     ) {
         // Tasks run on the pool's runtime, whichever thread reports the update.
@@ -108,13 +107,13 @@ impl PoolInner {
         let mut current = HashMap::new();
         for ListedBackend { plan, entries } in std::mem::take(&mut state.listed) {
             for entry in entries {
-                current.insert(entry.address(), (plan.clone(), entry));
+                current.insert(entry.address().clone(), (plan.clone(), entry));
             }
         }
         self.carryover.lock().lookups.fill(&mut state.sources);
-        let merged = state.sources.merge(|address| match current.get(&address) {
+        let merged = state.sources.merge(|address| match current.get(address) {
             Some((plan, _)) => Some(&plan.address),
-            None => inherited.get(&address).map(|previous| &previous.backend.name),
+            None => inherited.get(address).map(|previous| &previous.backend.name),
         });
         state.has_unmerged_lookups = false;
         state.positions = Vec::with_capacity(merged.len());
@@ -122,9 +121,9 @@ impl PoolInner {
         for (plan, targets) in merged {
             let mut entries = Vec::with_capacity(targets.len());
             for target in targets {
-                let Target { address, weight, rank } = target;
-                state.positions.push((address, (state.listed.len(), entries.len())));
-                let previous = match current.remove(&address) {
+                let Target { ref address, weight, rank } = target;
+                state.positions.push((address.clone(), (state.listed.len(), entries.len())));
+                let previous = match current.remove(address) {
                     Some((old_plan, entry))
                         if old_plan == plan
                             && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
@@ -133,7 +132,7 @@ impl PoolInner {
                         continue;
                     }
                     Some((_, entry)) => Some(entry.inherited_state()),
-                    None => inherited.remove(&address),
+                    None => inherited.remove(address),
                 };
                 entries.push(self.new_entry(&plan, target, previous, state.is_running, now));
             }
@@ -175,13 +174,10 @@ impl PoolInner {
         let previous_backend = previous.as_ref().map(|previous| &previous.backend);
         // On another node, the same socket path is another server, so its health, load, circuit and
         // limits are not shared with the cluster.
-        let is_shared = configured.address.unix_path().is_none();
-        if !is_shared {
-            unix_address::register(&configured.address.to_string());
-        }
+        let is_shared = address.tcp().is_some();
         let rates = &self.plan.bandwidth;
         let cap = configured.max_connections.or(self.plan.connection_limit);
-        let stable_id = id::stable_hash(0, address.to_string().as_bytes());
+        let stable_id = id::stable_hash(0, address.to_wire().to_string().as_bytes());
         let shared_cap = self.plan.shared_caps.filter(|_| is_shared).zip(cap).map(|(rule, cap)| {
             let key = CapKey { limit: rule.part("backend"), key: KeyHash(stable_id) };
             let shared_cap = self.deps.permits.shared_cap(key, cap.get());
@@ -213,7 +209,7 @@ impl PoolInner {
             reusable.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
         });
         let backend = Arc::new(PoolBackend {
-            counters: self.counters_with_circuit(address, is_shared),
+            counters: self.counters_with_circuit(&address, is_shared),
             pool: Arc::<PoolInner>::downgrade(self),
             name: configured.address.clone(),
             id: stable_id,
@@ -260,7 +256,7 @@ impl PoolInner {
         };
         // Without checks, an inherited verdict would never be corrected.
         let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
-            let key = BackendKey { rule: self.plan.rule.clone(), address };
+            let key = BackendKey { rule: self.plan.rule.clone(), address: address.to_wire() };
             let table = if is_shared { Arc::clone(&self.deps.verdicts) } else { Arc::default() };
             Arc::new(VerdictEntry::new(table, key))
         });
@@ -271,7 +267,9 @@ impl PoolInner {
         let transport = self.check_transport(&backend);
         let has_connect_check = self.plan.check.kind == Some(CheckKind::Tcp)
             && transport.tls.is_none()
-            && transport.port.is_none_or(|port| port == address.port());
+            && transport
+                .port
+                .is_none_or(|port| address.tcp().is_some_and(|address| address.port() == port));
         let checker = self.plan.check.kind.is_some().then(|| {
             let task = checker::run(
                 Arc::clone(self),
@@ -307,10 +305,14 @@ impl PoolInner {
 
     /// Returns the counters for `address`. With `is_shared`, the cluster shares their load and, if
     /// a circuit breaker is configured, their circuit.
-    fn counters_with_circuit(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
+    fn counters_with_circuit(
+        &self,
+        address: &BackendSocket,
+        is_shared: bool,
+    ) -> Arc<BackendCounters> {
         let counters = self.get_or_create_counters(address, is_shared);
         if is_shared && self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
-            let key = BackendKey { rule: self.plan.rule.clone(), address };
+            let key = BackendKey { rule: self.plan.rule.clone(), address: address.to_wire() };
             counters.set_circuit(self.deps.circuits.circuit(&key));
         }
         counters
@@ -318,16 +320,20 @@ impl PoolInner {
 
     /// Returns the counters for `address`, reusing those that a previous pool or an open connection
     /// still references.
-    fn get_or_create_counters(&self, address: SocketAddr, is_shared: bool) -> Arc<BackendCounters> {
+    fn get_or_create_counters(
+        &self,
+        address: &BackendSocket,
+        is_shared: bool,
+    ) -> Arc<BackendCounters> {
         let mut counters_by_address = self.counters_by_address.lock();
-        if let Some(counters) = counters_by_address.get(&address) {
+        if let Some(counters) = counters_by_address.get(address) {
             return counters;
         }
-        let key = BackendKey { rule: self.plan.rule.clone(), address };
+        let key = BackendKey { rule: self.plan.rule.clone(), address: address.to_wire() };
         let load = if is_shared { self.deps.loads.add(&key) } else { Arc::default() };
         let queue = Arc::clone(&self.queue);
-        let counters = Arc::new(BackendCounters::new(address, load, queue));
-        counters_by_address.insert(address, &counters);
+        let counters = Arc::new(BackendCounters::new(address.clone(), load, queue));
+        counters_by_address.insert(address.clone(), &counters);
         counters
     }
 }

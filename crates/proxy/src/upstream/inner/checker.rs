@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
 use super::PoolInner;
-use crate::base::time;
+use crate::base::{BackendSocket, time};
 use crate::net::tls::Originator;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::check::{CheckTarget, MysqlTransport, run_check};
@@ -36,16 +36,18 @@ pub(super) async fn run(
     check_now: Arc<Notify>,
 ) {
     let plan = &inner.plan;
-    let address = backend.counters.address;
-    let socket_path = backend.name.unix_path();
-    let name = match backend.name.implied_host() {
-        Some(host) if socket_path.is_some() => host.to_owned(),
-        Some(host) => format!("{host}:{}", address.port()),
-        None => backend.name.to_string(),
+    let address = &backend.counters.address;
+    let name = match (backend.name.implied_host(), address.tcp()) {
+        (Some(host), None) => host.to_owned(),
+        (Some(host), Some(address)) => format!("{host}:{}", address.port()),
+        (None, _) => backend.name.to_string(),
     };
+    let separate = address
+        .tcp()
+        .zip(port)
+        .map(|(address, port)| BackendSocket::Tcp(SocketAddr::new(address.ip(), port)));
     let target = CheckTarget {
-        address: port.map_or(address, |port| SocketAddr::new(address.ip(), port)),
-        socket_path,
+        address: separate.as_ref().unwrap_or(address),
         name: &name,
         tcp: &plan.tcp,
         send_proxy: plan.send_proxy.filter(|_| port.is_none()),
@@ -73,7 +75,7 @@ pub(super) async fn run(
 
 /// Waits until `at`, or indefinitely if the check is then delegated to other nodes. The caller is
 /// notified when it has to take over.
-async fn wait_for_next_check(inner: &PoolInner, address: SocketAddr, at: Instant) {
+async fn wait_for_next_check(inner: &PoolInner, address: &BackendSocket, at: Instant) {
     sleep_until(at.into()).await;
     if inner.is_delegated(address) {
         std::future::pending().await

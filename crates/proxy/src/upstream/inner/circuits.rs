@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::PoolInner;
 use crate::balance::{Policy, WeightedBackend, belongs_to};
 use crate::base::events::EventKind;
-use crate::base::{BackendAddr, KeyHash, LimitId};
+use crate::base::{KeyHash, LimitId};
 use crate::health::{BreakerPlan, CombinedVerdict, RequestTotals};
 use crate::traffic::{CapKey, SharedCap};
 use crate::upstream::backend::{BackendCounters, PoolBackend};
@@ -77,11 +77,11 @@ impl PoolInner {
             && !counters.circuit().with(|circuit| circuit.is_open())
         {
             let mut state = self.state.lock();
-            if !state.closed && state.reserve_open_circuit(counters.address, &self.plan) {
+            if !state.closed && state.reserve_open_circuit(&counters.address, &self.plan) {
                 let reason = format!("{reason}, {consecutive_failures} in a row");
                 let open_for = breaker.open_for;
                 counters.circuit().with(|circuit| circuit.trip(now, reason, open_for));
-                if let Some(entry) = state.find(counters.address) {
+                if let Some(entry) = state.find(&counters.address) {
                     self.apply_circuit(entry, now);
                 }
                 self.publish_circuits(&mut state, now);
@@ -146,7 +146,7 @@ impl PoolInner {
             }
         }
         for (counters, reason) in failing {
-            if !state.reserve_open_circuit(counters.address, &self.plan) {
+            if !state.reserve_open_circuit(&counters.address, &self.plan) {
                 continue;
             }
             match reason {
@@ -156,7 +156,7 @@ impl PoolInner {
                 None => counters.circuit().join_peers(now, breaker.open_for),
             }
             // Apply it now, so that it counts against `max_ejected` for the next backend.
-            if let Some(entry) = state.find(counters.address) {
+            if let Some(entry) = state.find(&counters.address) {
                 self.apply_circuit(entry, now);
             }
         }
@@ -166,14 +166,14 @@ impl PoolInner {
     /// Updates `entry` to match its circuit, and reports if the circuit has opened or closed.
     fn apply_circuit(&self, entry: &mut BackendEntry, now: Instant) {
         let rule = &self.plan.rule;
-        let address = entry.address();
+        let address = &entry.address().clone();
         let opened = entry.backend.counters.circuit().with(|circuit| circuit.state(now));
         match (std::mem::replace(&mut entry.health.circuit_open, opened.is_some()), opened) {
             (false, Some(opened)) => {
                 let description =
                     format!("has an open circuit and receives no requests: {}", opened.reason);
                 self.emit_event(EventKind::CircuitOpened, address, &description);
-                tracing::warn!(target: LOG_TARGET, %rule, address = %BackendAddr(address), reason = opened.reason, "backend circuit opened");
+                tracing::warn!(target: LOG_TARGET, %rule, %address, reason = opened.reason, "backend circuit opened");
             }
             (true, None) => {
                 entry.health.slow_start.begin(now);
@@ -182,7 +182,7 @@ impl PoolInner {
                 let description =
                     "receives requests again: a probe succeeded and its circuit closed";
                 self.emit_event(EventKind::CircuitClosed, address, description);
-                tracing::info!(target: LOG_TARGET, %rule, address = %BackendAddr(address), "backend circuit closed after a successful probe");
+                tracing::info!(target: LOG_TARGET, %rule, %address, "backend circuit closed after a successful probe");
             }
             _ => {}
         }

@@ -1,6 +1,5 @@
 //! Permit requests for cluster-wide backend connection limits.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -8,6 +7,7 @@ use tokio::time::sleep;
 use super::Selection;
 use super::waiting::{WaitingDialError, wait_for_disconnect};
 use crate::balance::PickSeed;
+use crate::base::BackendSocket;
 use crate::traffic::OwnerReply;
 use crate::upstream::backend::{Lease, PoolBackend, SlotObserver as _};
 use crate::upstream::pool::Pool;
@@ -37,7 +37,7 @@ impl Pool {
     pub(super) async fn request_permits_for_queue(
         &self,
         seed: PickSeed,
-        excluded: &[SocketAddr],
+        excluded: &[BackendSocket],
         subset: Option<&Subset>,
     ) {
         if let Some(_requesting) = self.queue().try_start_permit_request(subset) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Selection;
-use crate::base::{BackendAddr, time};
+use crate::base::time;
 use crate::traffic::OwnerReply;
 use crate::upstream::backend::Lease;
 use crate::upstream::inner::{ProbeRequest, StartedProbe};
@@ -21,7 +21,7 @@ impl Selection<'_> {
         let StartedProbe { backend, id, open_for } =
             pool.inner().start_probe(time::now(), request)?;
         let probe = Probe::new(Arc::downgrade(pool.inner()), &backend.counters, id, open_for);
-        let (rule, address) = (&pool.plan().rule, BackendAddr(backend.counters.address));
+        let (rule, address) = (&pool.plan().rule, &backend.counters.address);
         if let Some(cap) = &backend.probe_cap
             && !probe.acquire_permit(pool.permits(), cap).await
         {

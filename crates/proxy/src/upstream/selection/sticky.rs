@@ -9,11 +9,10 @@
 //! | Down, ejected, drained with a cut, already tried, or not allowed | Move to another backend |
 
 use std::mem;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use super::{Selection, WaitContext, WaitingDialError};
-use crate::base::{Endpoint, time};
+use crate::base::{BackendSocket, Endpoint, time};
 use crate::health::{Condition, Eligibility};
 use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
@@ -25,7 +24,7 @@ use crate::upstream::subset::SetInputs;
 enum StickySlot {
     Free(Lease),
     /// The backend is full, and the client may queue for it.
-    Full(SocketAddr),
+    Full(BackendSocket),
     Unavailable,
 }
 
@@ -36,7 +35,7 @@ impl Pool {
     }
 
     /// Resolves when the backend at `sticky_address` is no longer usable.
-    async fn wait_until_unusable(&self, sticky_address: SocketAddr) {
+    async fn wait_until_unusable(&self, sticky_address: &BackendSocket) {
         loop {
             // Subscribe before reading the set, so that no change is missed.
             let changed = self.queue().changed();
@@ -44,7 +43,7 @@ impl Pool {
                 let set = self.view().load();
                 let SetInputs { backends, eligibility, .. } = &**set.inputs();
                 let index =
-                    backends.iter().position(|backend| backend.counters.address == sticky_address);
+                    backends.iter().position(|backend| backend.counters.address == *sticky_address);
                 index.is_some_and(|index| eligibility[index].condition != Condition::Out)
                     || set.order().is_in_first_tier(sticky_address)
             };
@@ -61,14 +60,15 @@ impl Selection<'_> {
     /// none or it is unavailable.
     pub(super) async fn next_sticky(&mut self) -> Result<Option<Lease>, WaitingDialError> {
         let Some(sticky) = self.sticky.take() else { return Ok(None) };
-        match self.try_acquire_sticky_slot(sticky) {
-            StickySlot::Free(lease) => Ok(Some(lease)),
+        let waiting = match self.try_acquire_sticky_slot(sticky) {
+            StickySlot::Free(lease) => return Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
-            StickySlot::Full(sticky_address) => {
-                Box::pin(self.wait_for_sticky_slot(sticky_address)).await
+            StickySlot::Full(address) => {
+                Box::pin(async move { self.wait_for_sticky_slot(&address).await })
             }
-            StickySlot::Unavailable => Ok(None),
-        }
+            StickySlot::Unavailable => return Ok(None),
+        };
+        waiting.await
     }
 
     /// Takes a slot at the sticky backend if one is free now.
@@ -87,13 +87,13 @@ impl Selection<'_> {
         let set = pool.view().load();
         let Some(index) = set.find(sticky) else { return StickySlot::Unavailable };
         let backend = &set.inputs().backends[index];
-        let address = backend.counters.address;
+        let address = &backend.counters.address;
         let allowed = self.filter.is_none_or(|filter| filter(&backend.name, address));
         let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
         // A backup or unhealthy backend qualifies only while it is in the first tier.
         let healthy = !backup && condition != Condition::Out;
         let usable = healthy || self.with_order(|order, _, _| order.is_in_first_tier(address));
-        if !allowed || !usable || self.excluded.contains(&address) {
+        if !allowed || !usable || self.excluded.contains(address) {
             return StickySlot::Unavailable;
         }
         let has_queue = pool.plan().queue.size > 0;
@@ -108,7 +108,7 @@ impl Selection<'_> {
             return StickySlot::Free(lease);
         }
         match has_queue || pool.plan().shared_caps.is_some() {
-            true => StickySlot::Full(address),
+            true => StickySlot::Full(address.clone()),
             false => StickySlot::Unavailable,
         }
     }
@@ -117,10 +117,10 @@ impl Selection<'_> {
     /// becomes unusable.
     async fn wait_for_sticky_slot(
         &mut self,
-        sticky_address: SocketAddr,
+        sticky_address: &BackendSocket,
     ) -> Result<Option<Lease>, WaitingDialError> {
         let client_filter = self.filter;
-        let sticky_filter = |name: &Endpoint, address: SocketAddr| {
+        let sticky_filter = |name: &Endpoint, address: &BackendSocket| {
             address == sticky_address && client_filter.is_none_or(|filter| filter(name, address))
         };
         let wait_context =

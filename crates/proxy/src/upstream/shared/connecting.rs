@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::{BackendAddr, time};
+use crate::base::time;
 use crate::net::MaybeTlsStream;
 use crate::net::h2::{ClientKey, SharedConnection};
 use crate::upstream::backend::PoolBackend;
@@ -157,7 +157,7 @@ fn record_http2_failure(
     connect_time: Duration,
 ) -> DialError {
     let dial_error = DialError::Connect {
-        address: BackendAddr(backend.counters.address),
+        address: backend.counters.address.clone(),
         error,
         attempts: 1,
         took_us: u32::try_from(connect_time.as_micros()).unwrap_or(u32::MAX),

@@ -32,7 +32,7 @@ async fn concurrent_dials_never_exceed_connection_limit() {
             let (pool, max_active) = (Arc::clone(&pool), Arc::clone(&max_active));
             tokio::spawn(async move {
                 let dialed = pool.dial(client(), None).await.unwrap();
-                let active = backend_status(&pool, dialed.lease.address().0).active;
+                let active = backend_status(&pool, dialed.lease.address().tcp().unwrap()).active;
                 max_active.fetch_max(active, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 drop(dialed);
@@ -113,7 +113,7 @@ async fn recovered_backend_serves_queue() {
     let address = down.1;
     drop(down);
     let _up = Server::start_at(address).await;
-    assert_eq!(waiter.await.unwrap().unwrap().lease.address().0, address);
+    assert_eq!(waiter.await.unwrap().unwrap().lease.address().tcp().unwrap(), address);
 }
 
 #[tokio::test]

@@ -218,7 +218,10 @@ async fn panic_mode_uses_all_backends() {
     pool.first_checks().await;
     assert!(pool.snapshot().panic);
     for _ in 0..6 {
-        assert_eq!(pool.dial(client(), None).await.unwrap().lease.address().0, live.address);
+        assert_eq!(
+            pool.dial(client(), None).await.unwrap().lease.address().tcp().unwrap(),
+            live.address
+        );
     }
     assert!(backend_status(&pool, dead[0].1).connect_failures > 0, "all are used");
 

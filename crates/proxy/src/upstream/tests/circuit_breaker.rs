@@ -23,7 +23,7 @@ async fn acquire_lease(pool: &Pool) -> Result<Lease, DialError> {
 async fn acquire_lease_at(pool: &Pool, address: SocketAddr) -> Lease {
     for _ in 0..100 {
         let lease = acquire_lease(pool).await.unwrap();
-        if lease.address().0 == address {
+        if lease.address().tcp().unwrap() == address {
             return lease;
         }
     }
@@ -41,7 +41,7 @@ async fn request_counts(pool: &Pool, count: usize) -> HashMap<SocketAddr, usize>
     for _ in 0..count {
         let lease = acquire_lease(pool).await.unwrap();
         report_status(&lease, 200);
-        *counts.entry(lease.address().0).or_default() += 1;
+        *counts.entry(lease.address().tcp().unwrap()).or_default() += 1;
     }
     counts
 }
@@ -74,7 +74,7 @@ async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
 
     wait_until("a probe is due", || pool.is_probe_due()).await;
     let probe = acquire_lease(&pool).await.unwrap();
-    assert_eq!(probe.address().0, failing.1);
+    assert_eq!(probe.address().tcp().unwrap(), failing.1);
     tokio::time::sleep(2 * SHORT_DELAY).await;
     assert_eq!(request_counts(&pool, 20).await, HashMap::from([(healthy.1, 20)]), "one at a time");
     report_status(&probe, 500);
@@ -89,7 +89,11 @@ async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
     let probe = acquire_lease(&pool).await.unwrap();
     drop(probe);
     let probe = acquire_lease(&pool).await.unwrap();
-    assert_eq!(probe.address().0, failing.1, "the next request replaces an abandoned probe");
+    assert_eq!(
+        probe.address().tcp().unwrap(),
+        failing.1,
+        "the next request replaces an abandoned probe"
+    );
     report_status(&probe, 200);
     assert!(!is_circuit_open(&pool, failing.1));
     assert_eq!(request_counts(&pool, 4).await, HashMap::from([(failing.1, 2), (healthy.1, 2)]));
@@ -125,7 +129,7 @@ async fn stalled_probe_does_not_block_next_probe() {
     report_status(&acquire_lease_at(&pool, failing.1).await, 500);
     wait_until("a probe is due", || pool.is_probe_due()).await;
     let stalled = acquire_lease(&pool).await.unwrap();
-    assert_eq!(stalled.address().0, failing.1);
+    assert_eq!(stalled.address().tcp().unwrap(), failing.1);
     wait_until("the next probe is due", || pool.is_probe_due()).await;
     report_status(&acquire_lease(&pool).await.unwrap(), 200);
     assert!(!is_circuit_open(&pool, failing.1));
@@ -151,20 +155,24 @@ async fn probe_prefers_retryable_request_that_hashes_to_backend() {
     };
     let (mut matching_keys, mut other_keys) = (Vec::new(), Vec::new());
     for key in 0..40 {
-        let address = select(params_for(key, true)).await.address().0;
+        let address = select(params_for(key, true)).await.address().tcp().unwrap();
         if address == all[0] { matching_keys.push(key) } else { other_keys.push(key) }
     }
     report_status(&select(params_for(matching_keys[0], true)).await, 500);
     assert!(is_circuit_open(&pool, all[0]));
     wait_until("a probe is due", || pool.is_probe_due()).await;
     for key in other_keys {
-        assert_ne!(select(params_for(key, true)).await.address().0, all[0]);
+        assert_ne!(select(params_for(key, true)).await.address().tcp().unwrap(), all[0]);
     }
-    assert_ne!(select(params_for(matching_keys[1], false)).await.address().0, all[0], "a POST");
-    assert_eq!(select(params_for(matching_keys[1], true)).await.address().0, all[0]);
+    assert_ne!(
+        select(params_for(matching_keys[1], false)).await.address().tcp().unwrap(),
+        all[0],
+        "a POST"
+    );
+    assert_eq!(select(params_for(matching_keys[1], true)).await.address().tcp().unwrap(), all[0]);
     wait_until("there are only POSTs", || pool.is_probe_due()).await;
     let started_at = time::now();
-    while select(params_for(matching_keys[2], false)).await.address().0 != all[0] {
+    while select(params_for(matching_keys[2], false)).await.address().tcp().unwrap() != all[0] {
         assert!(started_at.elapsed() < Duration::from_secs(10));
         tokio::time::sleep(SHORT_DELAY).await;
     }
@@ -182,10 +190,10 @@ async fn probe_is_not_delayed_without_retryable_requests() {
     };
     while !is_circuit_open(&pool, failing.1) {
         let lease = select_for_post().await;
-        report_status(&lease, if lease.address().0 == failing.1 { 500 } else { 200 });
+        report_status(&lease, if lease.address().tcp().unwrap() == failing.1 { 500 } else { 200 });
     }
     let started_at = time::now();
-    while select_for_post().await.address().0 != failing.1 {
+    while select_for_post().await.address().tcp().unwrap() != failing.1 {
         tokio::time::sleep(SHORT_DELAY / 10).await;
     }
     let latency = started_at.elapsed();
@@ -236,7 +244,15 @@ async fn last_backend_stays_in_service_unless_max_ejected_allows_all() {
         is_circuit_open(&pool, opened) && !is_circuit_open(&pool, in_service),
         "only 50% may be open"
     );
-    let counters = pool.inner().state.lock().find(opened).unwrap().backend.counters.clone();
+    let counters = pool
+        .inner()
+        .state
+        .lock()
+        .find(&BackendSocket::Tcp(opened))
+        .unwrap()
+        .backend
+        .counters
+        .clone();
     counters.circuit().with(|circuit| circuit.hasten_probe(time::now()));
     wait_until("a probe is due", || pool.is_probe_due()).await;
     report_status(&acquire_lease(&pool).await.unwrap(), 200);
@@ -303,7 +319,7 @@ async fn reload_keeps_circuit_and_applies_in_flight_probe() {
     report_status(&acquire_lease_at(&old, failing.1).await, 500);
     wait_until("a probe is due", || old.is_probe_due()).await;
     let probe = acquire_lease(&old).await.unwrap();
-    assert_eq!(probe.address().0, failing.1);
+    assert_eq!(probe.address().tcp().unwrap(), failing.1);
     let new = Pool::start(
         PoolPlan { slow_start: SHORT_DELAY, ..plan.clone() },
         old_deps(&old),

@@ -21,7 +21,7 @@ async fn dial_fails_over_from_dead_backend() {
     let mut attempts = 0;
     for _ in 0..10 {
         let dialed = pool.dial(client(), None).await.unwrap();
-        assert_eq!(dialed.lease.address().0, live.address);
+        assert_eq!(dialed.lease.address().tcp().unwrap(), live.address);
         attempts += dialed.attempts;
     }
     assert_eq!(attempts, 15, "every other dial has to try twice");
@@ -65,7 +65,7 @@ async fn silent_backend_costs_one_connect_timeout() {
     let connect_timeout = Duration::from_millis(200);
     let pool = start_pool(PoolPlan { connect_timeout, ..plan(&[silent, live.address]) });
     let dialed = pool.dial(client(), None).await.unwrap();
-    assert_eq!((dialed.attempts, dialed.lease.address().0), (2, live.address));
+    assert_eq!((dialed.attempts, dialed.lease.address().tcp().unwrap()), (2, live.address));
     assert!(dialed.connect >= connect_timeout);
     drop(dialed);
 
@@ -91,7 +91,7 @@ async fn backups_are_used_when_every_primary_failed() {
     plan.backends[1].backup = true;
     let pool = start_pool(plan);
     let dialed = pool.dial(client(), None).await.unwrap();
-    assert_eq!((dialed.attempts, dialed.lease.address().0), (2, backup.address));
+    assert_eq!((dialed.attempts, dialed.lease.address().tcp().unwrap()), (2, backup.address));
 }
 
 #[tokio::test]

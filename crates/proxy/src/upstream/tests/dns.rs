@@ -71,7 +71,7 @@ fn plan_with_host_name(port: u16) -> PoolPlan {
 }
 
 fn addresses(pool: &Pool) -> Vec<SocketAddr> {
-    pool.snapshot().backends.iter().filter_map(|b| b.address).map(|a| a.0).collect()
+    pool.snapshot().backends.iter().filter_map(|b| b.address.as_ref()?.tcp()).collect()
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn pool_follows_dns_changes() {
     let pool = Pool::start(plan_with_host_name(first.address.port()), deps, None, 1);
     pool.first_checks().await;
     let held = pool.dial(client(), None).await.unwrap();
-    assert_eq!(held.lease.address().0, first.address);
+    assert_eq!(held.lease.address().tcp().unwrap(), first.address);
 
     name_server.set(&["127.0.0.1", "127.0.0.2"]);
     wait_until("the second address is used", || is_listed_and_up(&pool, second.address)).await;
@@ -234,7 +234,7 @@ async fn sticky_client_follows_host_name_to_new_address() {
     let [old, new] =
         ["127.0.0.1:80", "127.0.0.2:80"].map(|text| text.parse::<SocketAddr>().unwrap());
     wait_until("it has an address", || addresses(&pool).contains(&old)).await;
-    let only_old = |_: &Endpoint, address| address == old;
+    let only_old = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap() == old;
     let sticky = pool.try_lease(client(), Some(&only_old)).unwrap().sticky_backend();
     name_server.set(&["127.0.0.2"]);
     wait_until("it has moved", || addresses(&pool).contains(&new)).await;
@@ -242,6 +242,6 @@ async fn sticky_client_follows_host_name_to_new_address() {
         let params =
             SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
         let mut selection = pool.select(params, WaitContext::default()).unwrap();
-        assert_eq!(selection.next().await.unwrap().address().0, new);
+        assert_eq!(selection.next().await.unwrap().address().tcp().unwrap(), new);
     }
 }

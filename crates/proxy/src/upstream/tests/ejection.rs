@@ -103,7 +103,7 @@ async fn consecutive_request_failures_eject_backend() {
     let (a, b) = (Server::start().await, Server::start().await);
     let pool = start_pool(ejecting_plan(&[a.address, b.address], LONG_EJECTION));
     let lease = pool.try_lease(client(), None).unwrap();
-    let address = lease.address().0;
+    let address = lease.address().tcp().unwrap();
     for _ in 0..5 {
         lease.report(Err(&"502"));
         lease.report(Ok(()));
@@ -126,13 +126,21 @@ async fn blocked_ejection_is_retried_after_further_failures() {
     let pool = start_pool(ejecting_plan(&[a.1, b.1], LONG_EJECTION));
     let (first, second) =
         (pool.try_lease(client(), None).unwrap(), pool.try_lease(client(), None).unwrap());
-    let (first_address, second_address) = (first.address().0, second.address().0);
+    let (first_address, second_address) =
+        (first.address().tcp().unwrap(), second.address().tcp().unwrap());
     for lease in [&first, &first, &second, &second] {
         lease.report(Err(&"no answer"));
     }
     let states = (backend_state(&pool, first_address), backend_state(&pool, second_address));
     assert_eq!(states, (BackendState::Ejected, BackendState::Up), "only 50% may be ejected");
-    pool.inner().state.lock().find(first_address).unwrap().health.ejection.cancel(time::now());
+    pool.inner()
+        .state
+        .lock()
+        .find(&BackendSocket::Tcp(first_address))
+        .unwrap()
+        .health
+        .ejection
+        .cancel(time::now());
     for _ in 0..64 {
         second.report(Err(&"no answer"));
     }

@@ -26,7 +26,10 @@ async fn restarted_backend_is_used_before_its_checks_pass() {
         let pool = start_all_down(PoolPlan { check, ..plan(&[address]) }).await;
         assert!(matches!(pool.dial(client(), None).await, Err(DialError::NoBackend)));
         let _listener = socket.listen(16).unwrap();
-        assert_eq!(pool.dial(client(), None).await.unwrap().lease.address().0, address);
+        assert_eq!(
+            pool.dial(client(), None).await.unwrap().lease.address().tcp().unwrap(),
+            address
+        );
         let status = pool.snapshot();
         assert_eq!(
             (backend_state(&pool, address), status.usable, status.panic),
@@ -42,7 +45,7 @@ async fn restarted_backup_is_used_when_primary_is_dead() {
     plan.backends[1].backup = true;
     let pool = start_all_down(plan).await;
     let _listener = socket.listen(16).unwrap();
-    assert_eq!(pool.dial(client(), None).await.unwrap().lease.address().0, backup);
+    assert_eq!(pool.dial(client(), None).await.unwrap().lease.address().tcp().unwrap(), backup);
 }
 
 /// When all backends are down, they are still tried only if their check is a plain TCP connect
@@ -86,7 +89,8 @@ async fn down_backend_is_tried_only_without_healthy_alternative() {
     pool.first_checks().await;
     let _listener = socket.listen(16).unwrap();
     assert_eq!(dial_counts(&pool, 6).await, HashMap::from([(healthy.address, 6)]));
-    let only_restarted = |_: &Endpoint, address: SocketAddr| address == restarted;
+    let only_restarted =
+        |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap() == restarted;
     let dialed = pool.dial(client(), Some(&only_restarted)).await.unwrap();
-    assert_eq!(dialed.lease.address().0, restarted);
+    assert_eq!(dialed.lease.address().tcp().unwrap(), restarted);
 }

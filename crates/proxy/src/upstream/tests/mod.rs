@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::balance::Policy;
 use crate::base::events::EventSink;
-use crate::base::{BackendKey, ClientAddr, Endpoint, NodeId, NodeName, Ratio, time};
+use crate::base::{BackendKey, BackendSocket, ClientAddr, Endpoint, NodeId, NodeName, Ratio, time};
 use crate::health::{
     CheckDuty, CheckKind, CheckPlan, CheckSharing, Condition, HealthReport, NoVotes, OutlierPlan,
     Verdict, Vote, VoteSource,
@@ -147,13 +147,14 @@ async fn dial_counts(pool: &Arc<Pool>, count: usize) -> HashMap<SocketAddr, usiz
     let mut counts = HashMap::new();
     for _ in 0..count {
         let dialed = pool.dial(client(), None).await.unwrap();
-        *counts.entry(dialed.lease.address().0).or_default() += 1;
+        *counts.entry(dialed.lease.address().tcp().unwrap()).or_default() += 1;
     }
     counts
 }
 
 fn backend_status(pool: &Pool, address: SocketAddr) -> BackendStatus {
-    let has_address = |backend: &BackendStatus| backend.address.is_some_and(|a| a.0 == address);
+    let has_address =
+        |backend: &BackendStatus| backend.address == Some(BackendSocket::Tcp(address));
     pool.snapshot().backends.into_iter().find(has_address).expect("a backend of this pool")
 }
 

@@ -70,7 +70,7 @@ impl Rule {
 /// Waits until the queued dial completes, and returns its backend's address.
 async fn wait_for_backend(waiter: JoinHandle<Dialed>) -> SocketAddr {
     let dialed = tokio::time::timeout(Duration::from_secs(30), waiter).await;
-    dialed.expect("it was not served").unwrap().lease.address().0
+    dialed.expect("it was not served").unwrap().lease.address().tcp().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,13 +130,13 @@ async fn end_of_drain_or_ejection_serves_queue() {
     let ejected = failing.lease.address();
     pool.record_connect_failure(
         failing.lease.counters(),
-        &DialError::Timeout { address: ejected, attempts: 1, took_us: 0 },
+        &DialError::Timeout { address: ejected.clone(), attempts: 1, took_us: 0 },
     );
     drop(failing);
     let _held = pool.dial(client(), None).await.unwrap();
-    assert_eq!(backend_state(&pool, ejected.0), BackendState::Ejected);
+    assert_eq!(backend_state(&pool, ejected.tcp().unwrap()), BackendState::Ejected);
     let waiter = spawn_queued_dial(&pool).await;
-    assert_eq!(wait_for_backend(waiter).await, ejected.0, "an ejection that ended");
+    assert_eq!(wait_for_backend(waiter).await, ejected.tcp().unwrap(), "an ejection that ended");
 }
 
 /// Starts a dial that is alone in the queue.

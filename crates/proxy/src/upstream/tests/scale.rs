@@ -37,7 +37,12 @@ async fn check_results_are_published_together_and_only_after_a_change() {
     let pool = start_pool(checked_plan(&addresses()));
     let pass = |address| {
         let outcome = CheckOutcome::Healthy(String::new());
-        pool.inner().apply_check(address, outcome, Duration::ZERO, time::now());
+        pool.inner().apply_check(
+            &BackendSocket::Tcp(address),
+            outcome,
+            Duration::ZERO,
+            time::now(),
+        );
     };
     let was_woken = || pool.inner().maintenance.take_wakeup();
     assert_eq!((count_publications(&pool, pass), was_woken()), (1, true));
@@ -59,7 +64,9 @@ async fn ejections_and_open_circuits_are_published_together_within_max_ejected()
     for breaker in [None, Some(breaker)] {
         let pool = start_pool(PoolPlan { outlier, breaker, ..plan(&addresses()) });
         let fail = |address| {
-            let backend = Arc::clone(&pool.inner().state.lock().find(address).unwrap().backend);
+            let backend = Arc::clone(
+                &pool.inner().state.lock().find(&BackendSocket::Tcp(address)).unwrap().backend,
+            );
             pool.inner().eject_if_failing(&backend.counters, "failed", 5, time::now());
         };
         assert_eq!(count_publications(&pool, fail), 1);

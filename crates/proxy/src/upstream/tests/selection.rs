@@ -50,7 +50,7 @@ async fn selection_that_cannot_queue_fails_immediately() {
         ..plan(&[address])
     });
     let _held = pool.try_lease(client(), None).unwrap();
-    let tried = [dead_backend().1];
+    let tried = [BackendSocket::Tcp(dead_backend().1)];
     for has_waiters in [false, true] {
         let waiter = has_waiters.then(|| {
             let pool = Arc::clone(&pool);
@@ -70,7 +70,10 @@ async fn selection_that_cannot_queue_fails_immediately() {
         let error = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap_err();
         assert!(matches!(error, WaitingDialError::Failed(DialError::Full)), "{error:?}");
         // It also does not wait for backends that it may not use.
-        let params = SelectionParams { tried: &[address], ..SelectionParams::for_client(client()) };
+        let params = SelectionParams {
+            tried: &[BackendSocket::Tcp(address)],
+            ..SelectionParams::for_client(client())
+        };
         let error = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap_err();
         assert!(matches!(error, WaitingDialError::Failed(DialError::NoBackend)), "{error:?}");
         waiter.inspect(|task| task.abort());
@@ -86,7 +89,7 @@ async fn selection_yields_each_backend_once() {
     let mut selected = Vec::new();
     for _ in 0..3 {
         let lease = selection.next().await.unwrap();
-        selected.push(lease.address().0);
+        selected.push(lease.address().tcp().unwrap());
         selection.mark_failed(lease);
     }
     selected.sort_unstable();
@@ -116,7 +119,7 @@ async fn selection_excludes_failed_lease_from_try_lease() {
 #[tokio::test]
 async fn resumed_selection_keeps_its_round_robin_position() {
     let addresses = [dead_backend().1, dead_backend().1];
-    let allow_all = |_: &Endpoint, _| true;
+    let allow_all = |_: &Endpoint, _: &BackendSocket| true;
     for filter in [None, Some(&allow_all as BackendFilter<'_>)] {
         let pool = start_pool(plan(&addresses));
         let mut selected = Vec::new();
@@ -141,9 +144,12 @@ async fn resumed_selection_keeps_its_round_robin_position() {
 async fn filter_applies_to_first_attempt_and_retries() {
     let (denied, allowed) = (dead_backend().1, dead_backend().1);
     let pool = start_pool(plan(&[denied, allowed]));
-    let filter = |_: &Endpoint, address| address == allowed;
+    let filter = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap() == allowed;
     for _ in 0..4 {
-        assert_eq!(pool.try_lease(client(), Some(&filter)).unwrap().address().0, allowed);
+        assert_eq!(
+            pool.try_lease(client(), Some(&filter)).unwrap().address().tcp().unwrap(),
+            allowed
+        );
     }
     let mut selection = pool
         .select(
@@ -155,7 +161,7 @@ async fn filter_applies_to_first_attempt_and_retries() {
     selection.mark_failed(lease);
     assert!(selection.next().await.is_err());
 
-    let deny_all = |_: &Endpoint, _| false;
+    let deny_all = |_: &Endpoint, _: &BackendSocket| false;
     assert!(pool.try_lease(client(), Some(&deny_all)).is_none());
     let error = pool
         .select(

@@ -26,11 +26,11 @@ fn weighted_backend(address: impl Into<Endpoint>, weight: u32) -> BackendPlan {
 
 fn addresses(pool: &Pool) -> Vec<SocketAddr> {
     let backends = pool.snapshot().backends.into_iter();
-    backends.filter_map(|backend| Some(backend.address?.0)).collect()
+    backends.filter_map(|backend| backend.address?.tcp()).collect()
 }
 
 fn lease_at(pool: &Pool, address: SocketAddr) -> Lease {
-    pool.try_lease(client(), Some(&|_, candidate| candidate == address)).unwrap()
+    pool.try_lease(client(), Some(&|_, candidate| candidate.tcp().unwrap() == address)).unwrap()
 }
 
 /// A plan that ejects a backend after one failure.
@@ -57,7 +57,9 @@ async fn update_replaces_only_backends_of_its_source() {
     assert_eq!(addresses(&pool), [configured, moved, added]);
     pool.update(Source::Admin, Vec::new());
     assert_eq!(addresses(&pool), [configured, moved]);
-    assert!(pool.try_lease(client(), Some(&|_, address| address == added)).is_none());
+    assert!(
+        pool.try_lease(client(), Some(&|_, address| address.tcp().unwrap() == added)).is_none()
+    );
 }
 
 #[tokio::test]
@@ -150,7 +152,7 @@ async fn added_host_name_is_resolved_until_removed() {
     pool.update(Source::Admin, vec![backend(host_name())]);
     assert_eq!((lookups(), pool.members()[0].0.clone()), (1, host_name()));
     pool.update(dns_source(), vec![backend(socket.1)]);
-    assert_eq!(pool.members(), [(host_name(), socket.1)]);
+    assert_eq!(pool.members(), [(host_name(), BackendSocket::Tcp(socket.1))]);
     pool.update(Source::Admin, Vec::new());
     assert_eq!((lookups(), pool.members()), (0, Vec::new()));
     pool.update(Source::Admin, vec![backend(host_name())]);
@@ -192,7 +194,7 @@ async fn added_backend_serves_queued_dials() {
     let _held = lease_at(&pool, full.address);
     let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
-        async move { pool.dial(client(), None).await.unwrap().lease.address().0 }
+        async move { pool.dial(client(), None).await.unwrap().lease.address().tcp().unwrap() }
     });
     wait_until("the dial is queued", || pool.snapshot().queued == 1).await;
     pool.update(Source::Admin, vec![backend(added.address)]);

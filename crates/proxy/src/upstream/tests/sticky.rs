@@ -29,7 +29,7 @@ async fn stays_on_backend(pool: &Pool, sticky: &StickyBackend) -> bool {
 }
 
 async fn sticky_backend_at(pool: &Pool, address: SocketAddr) -> StickyBackend {
-    let filter = |_: &Endpoint, candidate| candidate == address;
+    let filter = |_: &Endpoint, candidate: &BackendSocket| candidate.tcp().unwrap() == address;
     let lease = pool.try_lease(client(), Some(&filter)).unwrap();
     lease.sticky_backend()
 }
@@ -51,7 +51,7 @@ async fn drained_or_zero_weight_backend_keeps_clients_until_dismissed() {
     pool.drain(endpoint_set(a));
     assert!(stays_on_backend(&pool, &sticky).await);
     assert!(!acquire_lease(&pool, Some(&sticky)).await.unwrap().accepts_new_clients());
-    assert_eq!(acquire_lease(&pool, None).await.unwrap().address().0, b);
+    assert_eq!(acquire_lease(&pool, None).await.unwrap().address().tcp().unwrap(), b);
     pool.dismiss_clients(endpoint_set(a));
     assert!(!stays_on_backend(&pool, &sticky).await);
     pool.drain(HashSet::new());
@@ -61,7 +61,7 @@ async fn drained_or_zero_weight_backend_keeps_clients_until_dismissed() {
     zero_weight.backends[0].weight = 0;
     let pool = Pool::start(zero_weight, deps(), Some(&pool), 1);
     assert!(stays_on_backend(&pool, &sticky).await);
-    assert_eq!(acquire_lease(&pool, None).await.unwrap().address().0, b);
+    assert_eq!(acquire_lease(&pool, None).await.unwrap().address().tcp().unwrap(), b);
 }
 
 /// If sticky requests advanced round robin, clients that each send as many requests as there
@@ -70,8 +70,8 @@ async fn drained_or_zero_weight_backend_keeps_clients_until_dismissed() {
 async fn sticky_requests_do_not_advance_round_robin() {
     let all = [dead_backend(), dead_backend(), dead_backend()].map(|dead| dead.1);
     let pool = start_pool(plan(&all));
-    let allow_all = |_: &Endpoint, address| all.contains(&address);
-    let allow_two = |_: &Endpoint, address| address != all[2];
+    let allow_all = |_: &Endpoint, address: &BackendSocket| all.contains(&address.tcp().unwrap());
+    let allow_two = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap() != all[2];
     let filters: [(Option<BackendFilter<'_>>, usize); 3] =
         [(None, 3), (Some(&allow_all), 3), (Some(&allow_two), 2)];
     for (filter, count) in filters {
@@ -80,7 +80,7 @@ async fn sticky_requests_do_not_advance_round_robin() {
             let params = SelectionParams { filter, ..SelectionParams::for_client(client()) };
             let mut selection = pool.select(params, WaitContext::default()).unwrap();
             let lease = selection.next().await.unwrap();
-            *counts.entry(lease.address().0).or_insert(0) += 1;
+            *counts.entry(lease.address().tcp().unwrap()).or_insert(0) += 1;
             let sticky = lease.sticky_backend();
             for _ in 1..count {
                 let params = SelectionParams { sticky: Some(&sticky), ..params };
@@ -108,12 +108,12 @@ async fn sticky_client_leaves_down_tried_or_disallowed_backend() {
             .unwrap()
             .is_for_backend(&sticky)
     );
-    let tried = SelectionParams { tried: &[a.address], ..sticky_params };
-    let exclude_a = |_: &Endpoint, address| address != a.address;
+    let tried = SelectionParams { tried: &[BackendSocket::Tcp(a.address)], ..sticky_params };
+    let exclude_a = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap() != a.address;
     let not_allowed = SelectionParams { filter: Some(&exclude_a), tried: &[], ..tried };
     for params in [tried, not_allowed] {
         let mut selection = pool.select(params, WaitContext::default()).unwrap();
-        assert_eq!(selection.next().await.unwrap().address().0, b.address);
+        assert_eq!(selection.next().await.unwrap().address().tcp().unwrap(), b.address);
     }
     // After a failed connect, the selection moves to the next backend.
     let mut selection =
@@ -146,7 +146,10 @@ async fn sticky_client_leaves_backup_when_primary_recovers() {
     assert!(stays_on_backend(&pool, &sticky).await);
     let _a = Server::start_at(address).await;
     wait_until("it is up again", || backend_state(&pool, address) == BackendState::Up).await;
-    assert_eq!(acquire_lease(&pool, Some(&sticky)).await.unwrap().address().0, address);
+    assert_eq!(
+        acquire_lease(&pool, Some(&sticky)).await.unwrap().address().tcp().unwrap(),
+        address
+    );
 }
 
 #[tokio::test]
@@ -157,7 +160,7 @@ async fn sticky_client_waits_for_full_backend_only_with_queue() {
     let sticky = sticky_backend_at(&pool, a).await;
     let held = acquire_lease(&pool, Some(&sticky)).await.unwrap();
     assert_eq!(
-        acquire_lease(&pool, Some(&sticky)).await.unwrap().address().0,
+        acquire_lease(&pool, Some(&sticky)).await.unwrap().address().tcp().unwrap(),
         b,
         "there is no queue"
     );
@@ -172,7 +175,7 @@ async fn sticky_client_waits_for_full_backend_only_with_queue() {
     });
     wait_until("the client is queued", || pool.snapshot().queued == 1).await;
     let other = acquire_lease(&pool, None).await.unwrap();
-    assert_eq!(other.address().0, b, "other clients do not wait for it");
+    assert_eq!(other.address().tcp().unwrap(), b, "other clients do not wait for it");
     drop(held);
     assert!(waiter.await.unwrap().is_for_backend(&sticky));
 
@@ -180,7 +183,7 @@ async fn sticky_client_waits_for_full_backend_only_with_queue() {
     let pool = start_pool(PoolPlan { queue: QueuePlan { size: 9, timeout }, ..limited });
     let _held = acquire_lease(&pool, Some(&sticky)).await.unwrap();
     let fallback = acquire_lease(&pool, Some(&sticky)).await.unwrap();
-    assert_eq!(fallback.address().0, b, "it waits no longer than the queue allows");
+    assert_eq!(fallback.address().tcp().unwrap(), b, "it waits no longer than the queue allows");
     let error = acquire_lease(&pool, Some(&sticky)).await.unwrap_err();
     assert!(matches!(error, WaitingDialError::Failed(DialError::QueueTimeout)), "{error:?}");
 }
@@ -195,7 +198,7 @@ async fn queued_sticky_client_moves_when_backend_becomes_unusable() {
     let _held = acquire_lease(&pool, Some(&sticky)).await.unwrap();
     let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
-        async move { acquire_lease(&pool, Some(&sticky)).await.unwrap().address().0 }
+        async move { acquire_lease(&pool, Some(&sticky)).await.unwrap().address().tcp().unwrap() }
     });
     wait_until("the client is queued", || pool.snapshot().queued == 1).await;
     pool.dismiss_clients(endpoint_set(a));
@@ -298,7 +301,7 @@ proptest! {
                         assert!(previous.is_none_or(|b| list.iter().all(|(p, ..)| address_of(*p) != b)));
                         continue;
                     };
-                    let selected = lease.address().0;
+                    let selected = lease.address().tcp().unwrap();
                     match previous.filter(|previous| list.iter().any(|(port, ..)| address_of(*port) == *previous)) {
                         Some(previous) => assert_eq!(selected, previous, "the client was moved"),
                         None => assert!(list.iter().filter(|entry| usable(entry)).any(|(p, ..)| address_of(*p) == selected)),

@@ -9,7 +9,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Dials among the `allowed` backends.
 async fn dial_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> Result<Dialed, DialError> {
-    pool.dial(client(), Some(&|_, address| allowed.contains(&address))).await
+    pool.dial(client(), Some(&|_, address| allowed.contains(&address.tcp().unwrap()))).await
 }
 
 /// As [`dial_among`], in a task.
@@ -22,7 +22,7 @@ fn spawn_dial_among(
 }
 
 fn dialed_address(dialed: &Result<Dialed, DialError>) -> SocketAddr {
-    dialed.as_ref().unwrap().lease.address().0
+    dialed.as_ref().unwrap().lease.address().tcp().unwrap()
 }
 
 /// One slot per backend, and a queue of `queue_size`.
@@ -97,9 +97,10 @@ async fn filter_receives_name_and_address() {
     let live = Server::start().await;
     let pool = start_pool(plan(&[live.address]));
     let name = Endpoint::from(live.address);
-    let by_name = |candidate: &Endpoint, _: SocketAddr| *candidate == name;
+    let by_name = |candidate: &Endpoint, _: &BackendSocket| *candidate == name;
     pool.dial(client(), Some(&by_name)).await.unwrap();
-    let by_address = |_: &Endpoint, candidate: SocketAddr| candidate == live.address;
+    let by_address =
+        |_: &Endpoint, candidate: &BackendSocket| candidate.tcp().unwrap() == live.address;
     pool.dial(client(), Some(&by_address)).await.unwrap();
 }
 
@@ -112,7 +113,7 @@ async fn empty_subset_is_rejected_as_not_allowed() {
     let error = dial_among(&pool, &[]).await.unwrap_err();
     assert_eq!((error.label(), error.attempts()), ("not_allowed", 0));
     // The only allowed backend is unresolved, which is not an authorization failure.
-    let only_host_names = |name: &Endpoint, _: SocketAddr| name.literal().is_none();
+    let only_host_names = |name: &Endpoint, _: &BackendSocket| name.literal().is_none();
     let error = pool.dial(client(), Some(&only_host_names)).await.unwrap_err();
     assert!(matches!(error, DialError::NoBackend), "{error}");
 }
@@ -160,7 +161,7 @@ async fn no_policy_selects_a_disallowed_backend() {
             let dialed = dial_among(&pool, &allowed).await;
             let has_live = allowed.iter().any(|address| live.contains(address));
             match dialed {
-                Ok(dialed) => assert!(allowed.contains(&dialed.lease.address().0)),
+                Ok(dialed) => assert!(allowed.contains(&dialed.lease.address().tcp().unwrap())),
                 Err(DialError::NotAllowed) => assert!(allowed.is_empty()),
                 Err(DialError::Connect { attempts, .. }) => {
                     assert!(!has_live && attempts as usize == allowed.len(), "each was tried once");
@@ -311,7 +312,9 @@ async fn subset_cache_is_bounded() {
     let set = pool.view().load();
     let mut max_cached = 0;
     for mask in 0..500_usize {
-        let filter = |_: &Endpoint, address: SocketAddr| mask & (1 << (address.port() - 1)) != 0;
+        let filter = |_: &Endpoint, address: &BackendSocket| {
+            mask & (1 << (address.tcp().unwrap().port() - 1)) != 0
+        };
         assert_eq!(set.subset(&filter, 0).is_empty(), mask == 0);
         max_cached = max_cached.max(set.subsets().cached_count());
     }
@@ -331,14 +334,14 @@ async fn subset_mask_supports_more_than_64_backends() {
     let pool = start_pool(plan(&all));
     let set = pool.view().load();
     for port in [1, 64, 65, 128, 129, 130] {
-        let filter = |_: &Endpoint, address: SocketAddr| address.port() == port;
+        let filter = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap().port() == port;
         let allowed = set.subset(&filter, 0);
         let seed = crate::balance::PickSeed::new(1, 0, 0);
         let result = set.order_for(Some(&allowed)).unwrap().slots(seed).next(&[]);
         let crate::upstream::selection_order::SlotResult::Acquired(lease) = result else {
             panic!("{result:?}")
         };
-        assert_eq!(lease.address().0.port(), port);
+        assert_eq!(lease.address().tcp().unwrap().port(), port);
     }
 }
 
@@ -349,8 +352,12 @@ async fn one_waiter_per_subset_requests_permits() {
     let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
     let pool = start_pool(plan(&all));
     let set = pool.view().load();
-    let subset_for =
-        |port: u16| set.subset(&|_: &Endpoint, address: SocketAddr| address.port() == port, 0);
+    let subset_for = |port: u16| {
+        set.subset(
+            &|_: &Endpoint, address: &BackendSocket| address.tcp().unwrap().port() == port,
+            0,
+        )
+    };
     let (first, second, unrestricted) = (subset_for(1), subset_for(2), set.subset(&|_, _| true, 0));
     let queue = pool.queue();
     let first_guard = queue.try_start_permit_request(Some(&first));

@@ -155,7 +155,7 @@ async fn await_own_fill(
         match wait(cx, leader.next(request)).await? {
             LeaderEvent::Interim(head) => send_interim(cx, &head).await,
             LeaderEvent::Done(result) => {
-                cx.record.timings = result.timings;
+                cx.record.timings = result.timings.clone();
                 cx.request.binding = result.binding;
                 if result.is_part_of_storable {
                     fill::start_in_background(request, None);

@@ -1,13 +1,12 @@
 //! The interface between [`fetch`](super::fetch) and the code that needs a response.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
 use crate::base::memory::MemoryAccount;
 use crate::base::timer::Timer;
-use crate::base::{Endpoint, Identity};
+use crate::base::{BackendSocket, Endpoint, Identity};
 use crate::http::head::HeadLimits;
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::upgrade::UpgradeOffer;
@@ -259,8 +258,9 @@ impl BackendPolicy<'_> {
     }
 
     /// Whether the rule's and the route's policies both let the client's identity use this backend.
-    pub(super) fn allows(&self, name: &Endpoint, address: SocketAddr) -> bool {
-        let destination = Destination { name, address, route: self.route };
+    pub(super) fn allows(&self, name: &Endpoint, address: &BackendSocket) -> bool {
+        let destination =
+            Destination { name, address: address.tcp_or_unspecified(), route: self.route };
         self.authorizations.iter().flatten().all(|authorization| {
             authorization.judge(self.identity, destination).permission == Permission::Allow
         })

@@ -130,8 +130,8 @@ impl<C: Caller> Fetch<'_, C> {
         {
             return Step::Fail(ProxyError::UNPROCESSED);
         }
-        let address = connection.lease.address().0;
-        self.tried.push(address);
+        let address = connection.lease.address();
+        self.tried.push(address.clone());
         if let AttemptError::RetryableStatus { has_retry_after: true, .. } = error {
             self.overloaded.push(address);
         }

@@ -1,13 +1,12 @@
 //! Selects a backend and gets a connection to it.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::time::{sleep, timeout_at};
 
 use crate::balance::PickSeed;
-use crate::base::{Endpoint, time};
+use crate::base::{BackendSocket, Endpoint, time};
 use crate::http::retry::backoff_delay;
 use crate::net::MessageStream;
 use crate::proxy::http::error::{ProxyError, RequestReason};
@@ -65,7 +64,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// the random seed, if any, that lets `connect` continue the same selection.
     fn select_idle(&self) -> Result<AcquiredConnection, Option<PickSeed>> {
         let policy = self.caller.backend_policy();
-        let is_allowed = |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
+        let is_allowed = |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
         let choice = self.build_selection_params(self.pool, &policy, &is_allowed);
         self.pool.try_acquire_connection(choice, time::now(), self.connection_finder(self.pool))
     }
@@ -126,7 +125,7 @@ impl<C: Caller> Fetch<'_, C> {
                 let waiting = WaitContext { client, entry: queue_entry };
                 let policy = self.caller.backend_policy();
                 let is_allowed =
-                    |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
+                    |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
                 let choice = SelectionParams {
                     resume_seed: seed.take(),
                     ..self.build_selection_params(pool, &policy, &is_allowed)

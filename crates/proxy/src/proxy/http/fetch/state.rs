@@ -1,10 +1,9 @@
 //! The state of one fetch.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::base::time;
+use crate::base::{BackendSocket, time};
 use crate::http::grpc::GrpcStatus;
 use crate::http::retry::RetryPlan;
 use crate::net::MessageStream;
@@ -61,9 +60,9 @@ pub(super) struct Fetch<'f, C> {
     /// See [`FetchOutcome::last_failure`].
     pub(super) last_failure: Option<RequestReason>,
     /// Backends that failed and are not selected again.
-    pub(super) tried: Vec<SocketAddr>,
+    pub(super) tried: Vec<BackendSocket>,
     /// The subset of `tried` that responded with `Retry-After`.
-    pub(super) overloaded: Vec<SocketAddr>,
+    pub(super) overloaded: Vec<BackendSocket>,
     /// Connections that wait while another backend is tried. The stack holds the connection with the
     /// latest unread response and, on top of it, a connection that exceeded `per_try_timeout`.
     pub(super) parked: Vec<BackendConnection>,

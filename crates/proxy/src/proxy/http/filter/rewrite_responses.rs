@@ -125,6 +125,7 @@ fn owner(
     let mut backends = route.parts.pools.iter().flat_map(|pool| pool.members());
     let is_backend = sent_host.is_some_and(is_url)
         || backends.any(|(name, address)| {
+            let Some(address) = address.tcp() else { return false };
             // nginx combines the name in `Host` with the port that it listens on.
             (has_site_name || has_sent_name) && url.port == Some(address.port())
                 || is_url(name.to_string().as_bytes())

@@ -1,9 +1,7 @@
 //! Determines which backends a client may use, from its TLS route and identity, and builds the
 //! PROXY header that describes the client to them.
 
-use std::net::SocketAddr;
-
-use crate::base::{Endpoint, Identity, time};
+use crate::base::{BackendSocket, Endpoint, Identity, time};
 use crate::net::tls::{TlsRoute, route};
 use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 use crate::proxy::listener::handshake;
@@ -41,13 +39,14 @@ impl Authenticated {
         record: &SessionRecord,
         route: Option<&TlsRoute>,
         name: &Endpoint,
-        address: SocketAddr,
+        address: &BackendSocket,
     ) -> bool {
         if !routes_to_backend(route, &record.rule.plan, name) {
             return false;
         }
         let Some(authorization) = &record.rule.authorization else { return true };
-        let destination = Destination { name, address, route: route_name(route) };
+        let destination =
+            Destination { name, address: address.tcp_or_unspecified(), route: route_name(route) };
         authorization.judge(self.identity(), destination).permission == Permission::Allow
     }
 
@@ -107,7 +106,8 @@ impl Authenticated {
             let route = route_name(route);
             // Log an explicit deny entry if one matched, even if the default denied other backends.
             let deny_entry = members.iter().find_map(|(name, address)| {
-                let destination = Destination { name, address: *address, route };
+                let destination =
+                    Destination { name, address: address.tcp_or_unspecified(), route };
                 authorization.judge(self.identity(), destination).rule.filter(|_| is_routed(name))
             });
             let denied_by: Box<str> = deny_entry.map_or("default", |rule| &rule.text).into();
