@@ -54,3 +54,23 @@ fn health_check_certificates_and_error_pages_are_reloaded() {
     let (kept, errors) = renewed.reload_material();
     assert_eq!((kept, errors.len()), (renewed, 1));
 }
+
+#[test]
+fn equal_pages_from_different_files_are_all_watched() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b] = ["a.txt", "b.txt"].map(|name| dir.path().join(name));
+    for file in [&a, &b] {
+        std::fs::write(file, "error").unwrap();
+    }
+    let load = |page: &str| {
+        let text = format!(
+            "rules: [{{ listen: \"127.0.0.1:8001\", protocol: http, error_pages: {{ 502: a.txt }}, \
+             routes: [{{ backends: [\"b:1\"], error_pages: {{ 502: {page} }} }}] }}]"
+        );
+        crate::config::parse(&text, "lb.yaml", dir.path()).unwrap().plan
+    };
+    let (running, mut reloaded) = (load("a.txt"), load("b.txt"));
+    assert_eq!(running.rules, reloaded.rules);
+    reloaded.share_unchanged_rules(&running);
+    assert_eq!(reloaded.material_files(), [a, b]);
+}
