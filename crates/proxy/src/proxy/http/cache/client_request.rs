@@ -1,6 +1,6 @@
 //! Derives the cache key and the fetch from a client's request.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::cache::{CacheKey, KeyPrefix, resource_url};
 use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
@@ -74,6 +74,7 @@ pub(super) fn fill_request(
         key,
         requester,
         head,
+        profile: OnceLock::new(),
         started_at: request.started_at,
         client: request.client,
         client_key: request.client_key(&cx.info.private_connections),

@@ -1,6 +1,6 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use crate::base::memory::MemoryAccount;
@@ -34,6 +34,8 @@ pub(super) struct FillRequest {
     pub(super) key: CacheKey,
     pub(super) requester: Requester,
     pub(super) head: BackendHead,
+    /// Set on first use, because a hit that is sent slowly rarely needs it.
+    pub(super) profile: OnceLock<RequestProfile>,
     pub(super) started_at: Instant,
     pub(super) client: ClientAddr,
     pub(super) client_key: ClientKey,
@@ -56,7 +58,8 @@ impl FillRequest {
     }
 
     pub(super) fn profile(&self) -> RequestProfile {
-        RequestProfile::new(self.fields(), self.settings.key_headers.as_deref().unwrap_or_default())
+        let key_headers = self.settings.key_headers.as_deref().unwrap_or_default();
+        *self.profile.get_or_init(|| RequestProfile::new(self.fields(), key_headers))
     }
 
     /// Whether the request has cookies, credentials or an API key.

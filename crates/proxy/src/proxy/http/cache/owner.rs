@@ -18,7 +18,6 @@ use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
 use crate::cache::peer::{CacheNode, PeerKeys, PeerResult, PeerStream};
 use crate::http::cache::status::CacheResult;
 use crate::http::cache::stored_head::StoredHead;
-use crate::http::header_list::HeaderList;
 use crate::net;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 
@@ -162,7 +161,11 @@ async fn receive(
             }
             // The client of a silent stream may have disconnected.
             Message::Heartbeat => Bytes::new(),
-            Message::End(trailers) => return Ok(finish(sink, trailers)),
+            Message::End(trailers) => {
+                sink.finish(Some(trailers).filter(|trailers| !trailers.is_empty()));
+                sink.publish();
+                return Ok(Ending::Complete(PeerResult::Ok));
+            }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };
         sink.append(&data);
@@ -171,12 +174,6 @@ async fn receive(
             return Ok(Ending::Abandoned(PeerResult::Ok));
         }
     }
-}
-
-fn finish(sink: &mut FillSink, trailers: HeaderList) -> Ending {
-    sink.finish(Some(trailers).filter(|trailers| !trailers.is_empty()));
-    sink.publish();
-    Ending::Complete(PeerResult::Ok)
 }
 
 /// Passes the head to `sink`, and returns whether the response may be stored. Returns `None` if this

@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -127,6 +127,7 @@ fn fill_request(
         key: CacheKey { url: fetch.url, context: fetch.context },
         requester: fetch.requester,
         head: BackendHead { path: fetch.path, query: fetch.query, fields: fetch.fields },
+        profile: OnceLock::new(),
         started_at: time::now(),
         client: ClientAddr(fetch.client),
         client_key: ClientKey { connection, address: fetch.client.ip() },
