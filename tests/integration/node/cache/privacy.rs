@@ -209,3 +209,17 @@ async fn default_ttl_keeps_the_responses_of_api_keys_apart() {
         site.hit("GET /logo", "X-Key: bob").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_of_an_extension_is_not_a_restriction() {
+    let site = Site::start("cache: true").await;
+    for extension in ["x-private-ext", "no-store-remote", "edge-max-age=0"] {
+        let (request, header) = (format!("GET /{extension}"), format!("{FRESH}, {extension}"));
+        site.miss(&request, "", (&header, "shared")).await;
+        site.hit(&request, "").await;
+    }
+    for mistake in ["x-ext private", "x-ext.private", "private-no-transform"] {
+        let response = site.miss("GET /a", "", (&format!("{FRESH}, {mistake}"), "mine")).await;
+        assert!(response.cache_status().contains("detail=private"), "{mistake}");
+    }
+}

@@ -11,6 +11,10 @@ use crate::http::header_list::Fields;
 /// Stands in for any larger number of seconds (RFC 9111, section 1.2.2).
 const MAX_SECONDS: u64 = 1 << 31;
 
+/// The words in the names of standard response directives, with and without their hyphens.
+const DIRECTIVE_WORDS: &str = "age cache error if immutable max maxage must no nocache nostore private \
+    proxy public revalidate s smax smaxage stale store transform understand while";
+
 /// The cache directives of a request or a response. Unknown directives are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each field is the directive of the same name")]
@@ -111,7 +115,10 @@ impl Directives {
 
     /// Adds the directives in `text` that restrict reuse, whatever the punctuation around or in them.
     fn add_restrictions(&mut self, text: &[u8]) {
-        let text = text.to_ascii_lowercase();
+        let mut text = text.to_ascii_lowercase();
+        let names = text.split_mut(|byte| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte));
+        // Each extension becomes one unknown word, so that its neighbors stay apart.
+        names.filter(|name| is_extension(name)).for_each(|name| name.fill(b'x'));
         let class = |byte: &u8| (byte.is_ascii_alphabetic(), byte.is_ascii_digit());
         let runs = text.chunk_by(|one, other| class(one) == class(other));
         let words = Vec::from_iter(runs.filter(|run| run[0].is_ascii_alphanumeric()));
@@ -168,6 +175,15 @@ impl Directives {
 /// Converts a number of seconds from a header, which may be arbitrarily large.
 pub(super) fn delta_seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds.min(MAX_SECONDS))
+}
+
+/// Whether a lowercase `name` has a word that no standard directive has, as in `x-private-ext`. Wrong
+/// punctuation alone cannot produce such a name.
+fn is_extension(name: &[u8]) -> bool {
+    let is_known = |word: &[u8]| DIRECTIVE_WORDS.split(' ').any(|known| known.as_bytes() == word);
+    let mut words = name.split(|byte| !byte.is_ascii_alphabetic());
+    name.first().is_some_and(u8::is_ascii_alphabetic)
+        && words.any(|word| !word.is_empty() && !is_known(word))
 }
 
 /// Splits a line at the separators outside quoted strings. Two mistakes must not hide `private` or
