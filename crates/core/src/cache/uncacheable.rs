@@ -2,7 +2,8 @@
 //! other, and so that `tidegate cache explain` can name the reason.
 //!
 //! One client's response says little about those of other clients. It therefore affects only identical
-//! requests, until a different request has also had an uncacheable response.
+//! requests, until a different request has also had an uncacheable response. Even then it affects only
+//! the kinds of client that were observed, because a backend may treat a few crawlers specially.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
@@ -24,6 +25,10 @@ const DURATION: Duration = Duration::from_secs(60);
 
 /// Headers that differ in every request.
 const UNIQUE_HEADERS: [&str; 2] = ["x-request-id", "traceparent"];
+/// Headers that distinguish kinds of client.
+const CLIENT_KIND_HEADERS: [&str; 3] = ["user-agent", "accept", "accept-language"];
+/// Once this many kinds of client have had an uncacheable response, all others are expected to.
+const MAX_CLIENT_KINDS: u32 = 8;
 
 /// The properties of a request that predict whether its response is uncacheable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +39,8 @@ pub struct RequestProfile {
     values: u64,
     /// One bit for each header name. Several names share a bit.
     names: u64,
+    /// A hash of the [`CLIENT_KIND_HEADERS`], or 0 for a personal request.
+    client_kind: u64,
 }
 
 impl RequestProfile {
@@ -50,13 +57,20 @@ impl RequestProfile {
                     && !UNIQUE_HEADERS.iter().any(|known| is_alias(name, known))
             }
         };
-        let mut profile = RequestProfile { is_personal, values: 0, names: 0 };
+        let mut profile = RequestProfile { is_personal, values: 0, names: 0, client_kind: 0 };
         for field in request.filter(|field| is_relevant(field.name)) {
             let name = stable_hash(0, field.name.to_ascii_lowercase().as_bytes());
             profile.values = stable_hash(profile.values ^ name, field.value);
             profile.names |= 1 << (name % 64);
+            if CLIENT_KIND_HEADERS.iter().any(|known| is_alias(field.name, known)) {
+                profile.client_kind ^= stable_hash(name, field.value);
+            }
         }
         profile
+    }
+
+    fn client_kind_bit(self) -> u64 {
+        1 << (self.client_kind % 64)
     }
 }
 
@@ -100,6 +114,8 @@ struct Prediction {
     values: Option<u64>,
     /// The [`RequestProfile::names`] that all observed requests had.
     names: u64,
+    /// One bit for each observed kind of client. Several kinds share a bit.
+    client_kinds: u64,
     until: Instant,
 }
 
@@ -128,6 +144,8 @@ impl UncacheableUrls {
                 context,
                 values: is_same_request.then_some(profile.values),
                 names: earlier.map_or(profile.names, |earlier| earlier.names & profile.names),
+                client_kinds: earlier.map_or(0, |earlier| earlier.client_kinds)
+                    | profile.client_kind_bit(),
                 until: at + DURATION,
             });
         } else if earlier.is_some() {
@@ -149,6 +167,8 @@ impl UncacheableUrls {
                 && now < prediction.until
                 && prediction.values.is_none_or(|values| values == profile.values)
                 && prediction.names & !profile.names == 0
+                && (prediction.client_kinds & profile.client_kind_bit() != 0
+                    || prediction.client_kinds.count_ones() >= MAX_CLIENT_KINDS)
         })
     }
 

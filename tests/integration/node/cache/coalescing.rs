@@ -193,6 +193,7 @@ async fn private_response_does_not_end_coalescing_for_other_clients() {
         ("GET /a", &["Cookie: id=1", "Cookie: id=2"][..], ""),
         ("GET /b", &["Cookie: id=1", "Cookie: id=1"], "Cookie: analytics=1"),
         ("GET /c", &["X-Token: 1", "X-Token: 2"], ""),
+        ("GET /d", &["User-Agent: crawler", "User-Agent: monitor"], "User-Agent: browser"),
     ] {
         for user in users {
             site.miss(request, user, ("Cache-Control: private", "mine")).await;
@@ -221,4 +222,14 @@ async fn body_that_outlasts_its_lifetime_is_followed_by_one_fetch() {
     let _reading = first.head().await;
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_one_fetch_serves(&site, site.send_waiting(3, "GET /a", "").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn url_that_is_private_for_many_kinds_of_client_is_not_coalesced() {
+    let site = Site::start("cache: true").await;
+    for agent in 0..16 {
+        site.miss("GET /a", &format!("User-Agent: {agent}"), ("Cache-Control: private", "")).await;
+    }
+    let _clients = [(); 2].map(|()| site.send("GET /a", "User-Agent: browser"));
+    let _concurrent = [site.origin.next().await, site.origin.next().await];
 }
