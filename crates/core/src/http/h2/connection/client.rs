@@ -305,7 +305,7 @@ impl Role for Client {
     fn window_policy(&self) -> WindowPolicy {
         let size = self.round_trip.as_millis() * WINDOW_PER_MILLISECOND;
         let max_size = size.clamp(NEARBY_WINDOW.into(), MAX_STREAM_WINDOW.into()) as u32;
-        WindowPolicy { round_trip: self.round_trip, max_size }
+        WindowPolicy { round_trip: self.round_trip, max_size, grows_gradually: true }
     }
 
     fn last_processed_id(&self, _: StreamId) -> StreamId {

@@ -294,7 +294,7 @@ impl Role for Server {
     fn window_policy(&self) -> WindowPolicy {
         let is_distant = self.round_trip >= DISTANT_ROUND_TRIP;
         let max_size = if is_distant { DISTANT_STREAM_WINDOW } else { NEARBY_WINDOW };
-        WindowPolicy { round_trip: self.round_trip, max_size }
+        WindowPolicy { round_trip: self.round_trip, max_size, grows_gradually: false }
     }
 
     fn last_processed_id(&self, last_stream_id: StreamId) -> StreamId {

@@ -23,6 +23,8 @@ const SHRINK_FACTOR: u32 = 8;
 pub struct WindowPolicy {
     pub(super) round_trip: Duration,
     pub(super) max_size: u32,
+    /// Each step of growth costs a round trip, which only a large `max_size` justifies.
+    pub(super) grows_gradually: bool,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,7 @@ impl WindowTuner {
         let target = match now.saturating_duration_since(start) {
             elapsed if elapsed > SHRINK_FACTOR * threshold => size / 2,
             elapsed if elapsed > threshold => size,
+            _ if !policy.grows_gradually => policy.max_size,
             _ if size < FAST_GROWTH_LIMIT => 4 * size,
             _ => 2 * size,
         };

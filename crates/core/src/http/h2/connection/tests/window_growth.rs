@@ -118,3 +118,11 @@ fn window_shrinks_under_memory_pressure() {
     sender.burst(&mut harness);
     assert_eq!(sender.burst(&mut harness), 256);
 }
+
+#[test]
+fn upload_gets_its_largest_window_after_one_round_trip() {
+    let mut harness = acknowledge_after(Harness::server(100), DISTANT);
+    let frames = DEFAULT_WINDOW as usize / MAX_PAYLOAD_LEN;
+    let window = Sender::upload(&mut harness, 1).send(&mut harness, frames, Duration::ZERO);
+    assert!(window > 1000, "{window} KiB");
+}
