@@ -13,7 +13,7 @@ use tidegate::node::{MemorySample, MemorySource, ReloadOutcome};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use crate::node::world::{EchoClient, TestNode, is_served, unique_host, wait_until};
+use crate::node::world::{EchoClient, TestNode, is_served, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
 use tidegate_test_support::grpc::GrpcClient;
 
@@ -251,4 +251,45 @@ async fn buffered_request_body_is_charged_to_its_connection() {
         fixture.metric("closed_connections_total").await == 1
     })
     .await;
+}
+
+/// Acts as a distant HTTP/2 backend that sends 2 MiB. Records the largest window that it gets.
+async fn serve_distant_download(socket: TcpStream, max_window: Arc<AtomicU64>) {
+    socket.set_nodelay(true).unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    let mut connection = h2::server::handshake(socket).await.unwrap();
+    let (_, mut respond) = connection.accept().await.unwrap().unwrap();
+    tokio::spawn(async move { connection.accept().await });
+    let response = Response::builder().header("cache-control", "max-age=60").body(()).unwrap();
+    let mut stream = respond.send_response(response, false).unwrap();
+    let mut remaining = 2 * MIB as usize;
+    stream.reserve_capacity(remaining);
+    while remaining > 0 {
+        let window = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await.unwrap().unwrap();
+        max_window.fetch_max(window as u64, SeqCst);
+        remaining -= window;
+        stream.send_data(vec![0; window].into(), remaining == 0).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_fill_keeps_a_small_window_under_pressure() {
+    let (fixture, max_window) = (Fixture::start().await, Arc::<AtomicU64>::default());
+    let recorded = Arc::clone(&max_window);
+    let backend =
+        Backend::start(move |socket| serve_distant_download(socket, Arc::clone(&recorded))).await;
+    let keys = format!(
+        "protocol: http, cache: {{ max_size: 32MiB }}, http: {{ backend_protocol: h2 }}, \
+         health_check: {{ type: none }}, backends: [\"{}\"]",
+        backend.address
+    );
+    let rule = web_rule(fixture.node.host, &keys);
+    fixture.node.reload(&format!("max_memory: 100MiB\n{rule}")).await;
+    fixture.usage.0.store(72, SeqCst);
+    fixture.wait_for_step("stop_compressing", true).await;
+    let mut body = get(&fixture.connect().await, "/").await.into_body();
+    while let Some(data) = body.data().await {
+        let _ = body.flow_control().release_capacity(data.unwrap().len());
+    }
+    assert!((1..=MIB / 4).contains(&max_window.load(SeqCst)), "{max_window:?}");
 }

@@ -208,6 +208,7 @@ impl Caller for FillCaller<'_> {
             if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(reason.into()));
             }
+            attempt.apply_memory_pressure(&self.request.worker);
             let limit = reader.length() + YIELD_BUDGET_BYTES as u64;
             while !reader.has_ended() {
                 if reader.length() >= limit {

@@ -207,6 +207,16 @@ impl<'a> Attempt<'a> {
         let [rule_pacer, route_pacer] = self.bandwidth.map_or([None; 2], ClientBandwidth::download);
         [rule_pacer, route_pacer, self.lease.download()]
     }
+
+    /// Keeps a multiplexed backend from sending far ahead while memory is short. Call this whenever
+    /// the response body is polled.
+    pub(in crate::proxy::http) fn apply_memory_pressure(&mut self, worker: &WorkerContext) {
+        if worker.memory.is_under_pressure()
+            && let Some(stream) = self.backend.outbound()
+        {
+            stream.limit_window();
+        }
+    }
 }
 
 /// How [`Caller::receive_body`] left the connection.

@@ -51,12 +51,8 @@ pub(super) async fn stream_bodies(
                 stream.discard_body(task);
             }
         }
+        attempt.apply_memory_pressure(&cx.session.listener.worker);
         let (source, destination) = (&mut *attempt.backend, &mut *cx.client);
-        if cx.session.listener.worker.memory.is_under_pressure()
-            && let Some(stream) = source.outbound()
-        {
-            stream.limit_window();
-        }
         let polled =
             pump.poll(task, (source, &mut download.reader), (destination, &mut download.writer));
         download.record(&cx.record, cx.request);
