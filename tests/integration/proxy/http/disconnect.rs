@@ -116,3 +116,23 @@ async fn reset_during_upload_and_paused_response_closes_backend_connection() {
     drop(client);
     proxy.wait_for_outcome("client_gone", 1).await;
 }
+
+#[tokio::test]
+async fn reset_is_detected_while_the_backend_does_not_read_the_upload() {
+    for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"] {
+        let backend = ManualBackend::new().await;
+        let proxy = Proxy::start(http_plan(&[backend.address])).await;
+        let mut client = Client::connect(&proxy).await;
+        client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 999999999\r\n\r\n").await;
+        let mut upstream = backend.accept().await;
+        upstream.read_head().await;
+        upstream.send(response).await;
+        let data = vec![0; 64 * 1024];
+        while let Ok(written) = timeout(GIVE_UP_DELAY, client.0.write_all(&data)).await {
+            written.unwrap();
+        }
+        client.0.set_zero_linger().unwrap();
+        drop(client);
+        proxy.wait_for_outcome("client_gone", 1).await;
+    }
+}

@@ -1,6 +1,10 @@
 //! Sends the request of one attempt.
 
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Sleep, sleep};
 
 use crate::http::body::Frame;
 use crate::http::chunked::ChunkedError;
@@ -11,6 +15,8 @@ use crate::traffic::Pacer;
 
 /// Maximum size of a request body that is buffered for a retry.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;
+/// How often the client's socket is checked while its upload is blocked.
+const RESET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of a request on one connection. It persists while the connection is parked.
 #[derive(Default)]
@@ -69,6 +75,8 @@ pub(in crate::proxy::http) struct Upload<'a> {
     backlog: Option<Box<Pump<'a>>>,
     /// The body is still replayable, and waits for the window or the confirmation of an HTTP/2 backend.
     awaits_backend: bool,
+    /// See [`Upload::poll_client_reset`].
+    next_reset_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl<'a> Upload<'a> {
@@ -92,6 +100,7 @@ impl<'a> Upload<'a> {
             pump: is_pending.then(|| Box::new(Pump::new(pacers))),
             backlog: has_backlog.then(|| Box::new(Pump::new([None, None, backend_pacer]))),
             awaits_backend: false,
+            next_reset_check: None,
         }
     }
 
@@ -142,6 +151,36 @@ impl<'a> Upload<'a> {
     /// # Errors
     /// The client disconnected, or the body is invalid.
     pub(in crate::proxy::http) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut MessageStream,
+        backend: &mut MessageStream,
+        body: &mut RequestBody,
+    ) -> Result<bool, UploadError> {
+        let is_active = self.poll_body(cx, client, backend, body)?;
+        let is_blocked = !self.is_complete() && !self.awaits_client();
+        if is_blocked && !client.is_multiplexed() && self.poll_client_reset(cx, client).is_ready() {
+            return Err(UploadError::ClientGone);
+        }
+        Ok(is_active)
+    }
+
+    /// Ready when an HTTP/1 client has reset its connection. Unread data keeps the socket readable, so
+    /// a reset causes no wakeup, and the kernel has to be queried.
+    fn poll_client_reset(&mut self, cx: &mut Context<'_>, client: &MessageStream) -> Poll<()> {
+        let timer =
+            self.next_reset_check.get_or_insert_with(|| Box::pin(sleep(RESET_CHECK_INTERVAL)));
+        loop {
+            ready!(timer.as_mut().poll(cx));
+            if client.is_socket_closed() {
+                return Poll::Ready(());
+            }
+            timer.set(sleep(RESET_CHECK_INTERVAL));
+        }
+    }
+
+    /// Sends the backlog, and then the rest of the body.
+    fn poll_body(
         &mut self,
         cx: &mut Context<'_>,
         client: &mut MessageStream,
