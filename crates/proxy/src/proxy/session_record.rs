@@ -51,6 +51,8 @@ pub(super) struct SessionRecord {
     finished: bool,
     /// Whether the session has started to serve HTTP requests.
     pub(super) serves_requests: bool,
+    /// The client has yet to receive the end of a response whose request is already logged.
+    is_delivering: AtomicBool,
     /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
     down: AtomicU64,
@@ -85,6 +87,7 @@ impl SessionRecord {
             dialed: false,
             finished: false,
             serves_requests: false,
+            is_delivering: AtomicBool::new(false),
             up: AtomicU64::new(0),
             down: AtomicU64::new(0),
             memory: OnceBox::new(),
@@ -103,6 +106,11 @@ impl SessionRecord {
 
     pub(super) fn is_validation_only(&self) -> bool {
         self.is_validation_only.load(Relaxed)
+    }
+
+    /// Records whether finished responses are waiting for the client to read them.
+    pub(super) fn set_delivering(&self, is_delivering: bool) {
+        self.is_delivering.store(is_delivering, Relaxed);
     }
 
     /// The account for the memory that the connection holds. It is created on first use.
@@ -195,9 +203,11 @@ impl SessionRecord {
         if outcome.reason.level() == Level::Fault {
             self.log_failure(outcome);
         }
-        // HTTP requests are logged individually. The connection gets a line only for HTTP/2 errors.
+        // HTTP requests are logged individually. The connection gets a line only for the failures that
+        // their lines do not show.
+        let has_lost_response = self.is_delivering.load(Relaxed) && outcome.reason != Reason::Ok;
         let is_http2_error = matches!(outcome.reason, Reason::Http2Flood | Reason::Http2Broken);
-        if self.serves_requests && !is_http2_error {
+        if self.serves_requests && !is_http2_error && !has_lost_response {
             return;
         }
         if let Some(log) = &self.listener.worker.snapshot.load().access_log {

@@ -29,6 +29,7 @@ pub(super) async fn close(
     outcome: Outcome,
 ) -> Result<Outcome, PendingClose> {
     if stream.has_backlog() {
+        session.set_delivering(true);
         let guard = ResetIfUnsent(&mut stream);
         let timeout = delivery_timeout(&session.rule);
         let delivery = pin!(guard.0.deliver(timeout, MAX_RESPONSE_LINGER_BYTES));
@@ -36,6 +37,7 @@ pub(super) async fn close(
             return Ok(Outcome::new(Reason::IdleTimeout, Side::Proxy));
         }
     }
+    session.set_delivering(false);
     match stream.into_connection() {
         Some((socket, _)) => Err(PendingClose::after_response(socket, outcome)),
         None => Ok(outcome),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidegate::proxy::AccessLogFormat;
 use tokio::net::TcpSocket;
 
 use super::alpn::{alpn_client_config, with_tls};
@@ -76,8 +77,11 @@ async fn late_input_does_not_truncate_a_tls_response() {
 #[tokio::test]
 async fn client_that_never_resumes_ends_with_idle_timeout() {
     let plan = RulePlan { idle_timeout: Duration::from_millis(300), ..closing_plan().await };
-    let proxy = Proxy::start(plan).await;
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = metrics::start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
     let mut client = Client(connect(&proxy).await.0);
     client.send(HTTP1_GET).await;
     proxy.wait_for_outcome("idle_timeout", 1).await;
+    let log = || std::fs::read_to_string(dir.path().join("access.log")).unwrap();
+    wait_until("the lost response is logged", || log().contains("idle_timeout")).await;
 }

@@ -91,6 +91,7 @@ impl Lifecycle {
             return Poll::Ready(outcome);
         }
         let state = connection.state();
+        client.session.set_delivering(self.is_stalled(&state));
         // The phase change has produced a GOAWAY.
         let needs_write = self.blocked_since.is_none() && !state.output().is_empty();
         let head_deadline =
