@@ -144,3 +144,41 @@ async fn slow_reader_keeps_an_invalidated_body() {
     pause().await;
     assert!(site.serving((FRESH, "changed"), read(slow)).await == Some(body));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_reader_of_an_unchanged_body_without_a_validator_delays_no_other() {
+    let (site, body) = (Site::start("cache: { max_size: 1MiB }").await, numbered(2000));
+    let (slow, fast) = (request(&site, "/a").await, site.send("GET /a", ""));
+    let mut fetch = site.origin.next().await;
+    fetch.send_head(200, &format!("{FRESH}|Transfer-Encoding: chunked")).await;
+    let (slow, mut fast) = (slow.await.unwrap().into_body(), fast.head().await);
+    let origin = async {
+        loop {
+            let (received, body) = (site.origin.next().await, body.clone());
+            tokio::spawn(async move { received.respond(200, FRESH, &body).await });
+        }
+    };
+    let clients = async {
+        tokio::join!(send_chunked_body(fetch, &body), fast.read_to_end());
+        assert!(fast.text() == body && read(slow).await.as_ref() == Some(&body));
+    };
+    tokio::select! {
+        () = clients => {}
+        never = origin => never,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_reader_of_an_unchanged_body_without_a_validator_frees_its_memory() {
+    let (site, body) = (Site::start("cache: { max_size: 4MiB }").await, numbered(700));
+    site.miss("GET /a", "", (FRESH, &body)).await;
+    let slow = request(&site, "/a").await.await.unwrap().into_body();
+    site.miss("PUT /a", "", ("", "")).await;
+    site.reload("cache: { max_size: 1MiB }").await;
+    let is_free = || async { metric(&site.node, &["cache_bytes"]).await < 100_000 };
+    let client = async {
+        wait_until("the body is released", is_free).await;
+        read(slow).await
+    };
+    assert!(site.serving((FRESH, &body), client).await.as_ref() == Some(&body));
+}

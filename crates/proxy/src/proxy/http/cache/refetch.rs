@@ -19,7 +19,7 @@ use crate::http::cache::stored_head::StoredHead;
 
 use super::fill;
 use super::fill_request::FillRequest;
-use super::response::CachedResponse;
+use super::response::{Body, CachedResponse};
 use super::sink::{FillPlan, LeaderEvent};
 
 /// The headers that must equal those that the client has received.
@@ -60,7 +60,7 @@ impl RefetchMatch {
 /// The rest of a body. The backend is not contacted before the first read.
 pub(super) struct Refetch {
     state: State,
-    /// The length of the original body, if it is known.
+    /// The length that the new body must turn out to have, if any.
     length: Option<u64>,
     /// The last bytes, which are held back until the new body has ended too.
     last: Option<Bytes>,
@@ -72,6 +72,19 @@ enum State {
     Fetching(Pin<Box<dyn Future<Output = Option<CachedResponse>> + Send>>),
     Reading(Box<CachedResponse>),
     Failed,
+}
+
+impl State {
+    /// Ready with the new response, or with `None` if there is no usable one.
+    fn poll_response(&mut self, task: &mut Context<'_>) -> Poll<Option<&CachedResponse>> {
+        if let State::Fetching(fetch) = self {
+            *self = ready!(fetch.as_mut().poll(task))
+                .map(Box::new)
+                .map_or(State::Failed, State::Reading);
+        }
+        let State::Reading(response) = self else { return Poll::Ready(None) };
+        Poll::Ready(Some(&**response))
+    }
 }
 
 impl Refetch {
@@ -86,7 +99,10 @@ impl Refetch {
         let state = State::Fetching(Box::pin(async move {
             let response =
                 fetch(&request).await.filter(|response| is_same(response, &entry, length))?;
-            skip(&response, &checkpoint).await.then_some(response)
+            let mut skipped = Checkpoint::default();
+            poll_fn(|task| poll_skip(task, &response.body, &mut skipped, checkpoint.length()))
+                .await;
+            (skipped == checkpoint).then_some(response)
         }));
         Refetch { state, length, last: None, cause }
     }
@@ -98,12 +114,7 @@ impl Refetch {
         offset: u64,
         max: usize,
     ) -> Poll<Result<Bytes, ReadError>> {
-        if let State::Fetching(fetch) = &mut self.state {
-            self.state = ready!(fetch.as_mut().poll(task))
-                .map(Box::new)
-                .map_or(State::Failed, State::Reading);
-        }
-        let State::Reading(response) = &self.state else { return Poll::Ready(Err(self.cause)) };
+        let response = ready!(self.state.poll_response(task)).ok_or(self.cause)?;
         let Some(length) = self.length.filter(|_| response.body.length().is_none()) else {
             return response.body.poll_read(task, offset, max);
         };
@@ -117,6 +128,45 @@ impl Refetch {
         }
         let excess = ready!(response.body.poll_read(task, length, 1))?;
         Poll::Ready(self.last.take().filter(|_| excess.is_empty()).ok_or(self.cause))
+    }
+}
+
+/// A refetch that may not match. The client keeps reading its original body until the new one has
+/// caught up, and loses nothing if they differ.
+pub(super) struct TrialRefetch {
+    state: State,
+    /// Covers the bytes of the new body that were read.
+    skipped: Checkpoint,
+}
+
+impl TrialRefetch {
+    /// The arguments are as for [`Refetch::new`].
+    pub(super) fn new(request: Arc<FillRequest>, entry: Arc<Entry>, length: Option<u64>) -> Self {
+        let state = State::Fetching(Box::pin(async move {
+            // Without a declared length, a difference would show only after the original is released.
+            fetch(&request).await.filter(|response| {
+                is_same(response, &entry, length)
+                    && (length.is_none() || response.body.length().is_some())
+            })
+        }));
+        TrialRefetch { state, skipped: Checkpoint::default() }
+    }
+
+    /// Ready when the new body can replace `original`, which the client has read up to `offset`. If
+    /// the bodies differ, this cancels the fetch and stays pending.
+    pub(super) fn poll(
+        &mut self,
+        task: &mut Context<'_>,
+        original: &Body,
+        offset: u64,
+    ) -> Poll<Refetch> {
+        let Some(response) = ready!(self.state.poll_response(task)) else { return Poll::Pending };
+        ready!(poll_skip(task, &response.body, &mut self.skipped, offset));
+        let state = std::mem::replace(&mut self.state, State::Failed);
+        if original.checkpoint(offset).as_ref() != Some(&self.skipped) {
+            return Poll::Pending;
+        }
+        Poll::Ready(Refetch { state, length: None, last: None, cause: ReadError::TooSlow })
     }
 }
 
@@ -155,15 +205,19 @@ fn has_same_headers(new: &StoredHead, old: &StoredHead) -> bool {
     COMPARED_HEADERS.iter().all(|name| new.fields.get(name) == old.fields.get(name))
 }
 
-/// Reads the bytes that `expected` covers, and returns whether they match it.
-async fn skip(response: &CachedResponse, expected: &Checkpoint) -> bool {
-    let mut actual = Checkpoint::default();
-    while actual.length() < expected.length() {
-        let max = usize::try_from(expected.length() - actual.length()).unwrap_or(usize::MAX);
-        match poll_fn(|task| response.body.poll_read(task, actual.length(), max)).await {
-            Ok(data) if !data.is_empty() => actual.append(&data),
-            _ => return false,
+/// Reads `body` into `skipped`. Ready at `offset`, or earlier if the body ends or fails.
+fn poll_skip(
+    task: &mut Context<'_>,
+    body: &Body,
+    skipped: &mut Checkpoint,
+    offset: u64,
+) -> Poll<()> {
+    while skipped.length() < offset {
+        let max = usize::try_from(offset - skipped.length()).unwrap_or(usize::MAX);
+        match ready!(body.poll_read(task, skipped.length(), max)) {
+            Ok(data) if !data.is_empty() => skipped.append(&data),
+            _ => break,
         }
     }
-    actual == *expected
+    Poll::Ready(())
 }

@@ -12,7 +12,7 @@ use crate::base::time;
 use crate::cache::{Entry, Pressure};
 
 use super::fill_request::FillRequest;
-use super::refetch::RefetchMatch;
+use super::refetch::{RefetchMatch, TrialRefetch};
 use super::response::Body;
 
 /// How long a download runs before it can count as slow.
@@ -28,6 +28,8 @@ pub(super) const CUTOFF_TIME: Duration = Duration::from_secs(60);
 pub(super) struct ReleaseWatch {
     /// The request that fetches the body again.
     pub(super) request: Arc<FillRequest>,
+    /// Started at most once, when the memory is needed but releasing the body might truncate it.
+    pub(super) trial: Option<TrialRefetch>,
     next_check: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// The client's offset, and when it was first seen there.
     progress: (u64, Instant),
@@ -40,6 +42,7 @@ impl ReleaseWatch {
     pub(super) fn new(request: Arc<FillRequest>, offset: u64) -> Self {
         ReleaseWatch {
             request,
+            trial: None,
             next_check: Box::pin(sleep(FIRST_CHECK)),
             progress: (offset, time::now()),
             has_read: false,
@@ -53,7 +56,7 @@ impl ReleaseWatch {
         &mut self,
         task: &mut Context<'_>,
         (body, offset): (&Body, u64),
-        entry: Option<&Entry>,
+        entry: Option<&Arc<Entry>>,
     ) -> Poll<()> {
         let FillRequest { store, key, settings, .. } = &*self.request;
         loop {
@@ -76,9 +79,19 @@ impl ReleaseWatch {
                 continue;
             }
             let pressure = store.pressure(settings.max_object);
-            let refetch = RefetchMatch::predict(&self.request, entry);
-            if must_release(pressure, refetch, now - self.progress.1, self.has_read) {
+            let refetch = RefetchMatch::predict(&self.request, entry.map(Arc::as_ref));
+            let stalled_for = now - self.progress.1;
+            if must_release(pressure, refetch, stalled_for, self.has_read) {
                 return Poll::Ready(());
+            }
+            // Other clients may be waiting for the reader of a body that is still being relayed.
+            let is_relayed = matches!(body, Body::Streaming(reader) if reader.has_backlog());
+            let is_memory_needed = is_relayed && pressure != Pressure::None
+                || must_release(pressure, RefetchMatch::Likely, stalled_for, self.has_read);
+            if is_memory_needed && refetch != RefetchMatch::Likely && self.trial.is_none() {
+                self.trial = entry.map(|entry| {
+                    TrialRefetch::new(Arc::clone(&self.request), Arc::clone(entry), body.length())
+                });
             }
         }
     }

@@ -187,11 +187,14 @@ impl BodySender {
         let cause = match self.read_error {
             Some(ReadError::Aborted) => return Poll::Pending,
             Some(cause) => cause,
+            None if release.poll(task, (body, offset), entry).is_ready() => ReadError::TooSlow,
             None => {
-                ready!(release.poll(task, (body, offset), entry.map(Arc::as_ref)));
-                ReadError::TooSlow
+                let Some(trial) = &mut release.trial else { return Poll::Pending };
+                self.source = Source::Refetched(Box::new(ready!(trial.poll(task, body, offset))));
+                return Poll::Ready(Ok(()));
             }
         };
+        release.trial = None;
         let (entry, checkpoint) = entry.zip(body.checkpoint(offset)).ok_or(read_error(cause))?;
         let original = (Arc::clone(entry), body.length());
         let refetch = Refetch::new(Arc::clone(&release.request), original, checkpoint, cause);
