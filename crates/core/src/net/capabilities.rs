@@ -2,19 +2,16 @@
 
 use std::io;
 
-const CAP_NET_ADMIN: u32 = 12;
-const CAP_NET_RAW: u32 = 13;
-/// The header of `capget(2)` and `capset(2)`: version 3, and the calling thread.
-const HEADER: [u32; 2] = [0x2008_0522, 0];
+use rustix::process::{geteuid, getuid};
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 /// Returns the names of the capabilities that floating IPs need and the calling thread lacks.
 pub fn missing_network_capabilities() -> Vec<&'static str> {
-    let (mut header, mut sets) = (HEADER, [0u32; 6]);
-    // SAFETY: version 3 reads the two words of `header` and writes the six words of `sets`. After a
-    // failure, the sets stay empty.
-    unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) };
-    let needed = [(CAP_NET_ADMIN, "CAP_NET_ADMIN"), (CAP_NET_RAW, "CAP_NET_RAW")].into_iter();
-    needed.filter(|(bit, _)| sets[0] & (1 << bit) == 0).map(|(_, name)| name).collect()
+    let effective =
+        thread::capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
+    let needed =
+        [(CapabilitySet::NET_ADMIN, "CAP_NET_ADMIN"), (CapabilitySet::NET_RAW, "CAP_NET_RAW")];
+    needed.into_iter().filter(|(bit, _)| !effective.contains(*bit)).map(|(_, name)| name).collect()
 }
 
 /// Ensures that the programs that the calling thread starts have no capabilities, even if this
@@ -24,21 +21,17 @@ pub fn missing_network_capabilities() -> Vec<&'static str> {
 /// # Errors
 /// A sandbox forbids one of the system calls.
 pub fn drop_thread_capabilities() -> io::Result<()> {
-    let (mut header, sets) = (HEADER, [0u32; 6]);
-    let [none, one]: [libc::c_ulong; 2] = [0, 1];
-    let clear_all = libc::PR_CAP_AMBIENT_CLEAR_ALL as libc::c_ulong;
-    // SAFETY: `prctl` takes no pointers here, and `capset` reads `header` and `sets`, which have the
-    // sizes of version 3.
-    let is_dropped = unsafe {
-        // Without `no_new_privs`, root would regain all capabilities in `execve`.
-        libc::prctl(libc::PR_SET_NO_NEW_PRIVS, one, none, none, none) == 0
-            && libc::prctl(libc::PR_CAP_AMBIENT, clear_all, none, none, none) == 0
-            // The systemd unit forbids `capset`. Only root needs it, because `execve` leaves other
-            // users with just their ambient capabilities.
-            && (libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) == 0
-                || (libc::geteuid() != 0 && libc::getuid() != 0))
-    };
-    if is_dropped { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // Without `no_new_privs`, root would regain all capabilities in `execve`.
+    thread::set_no_new_privs(true)?;
+    thread::clear_ambient_capability_set()?;
+    let none = CapabilitySet::empty();
+    let sets = CapabilitySets { effective: none, permitted: none, inheritable: none };
+    match thread::set_capabilities(None, sets) {
+        // The systemd unit forbids `capset`. Only root needs it, because `execve` leaves other
+        // users with just their ambient capabilities.
+        Err(error) if geteuid().is_root() || getuid().is_root() => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Host information that requires a system call because it is not in `/proc`.
 
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CStr, OsStr};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -25,14 +25,7 @@ pub fn executed_path() -> &'static Path {
 /// # Errors
 /// The path does not exist or is not accessible.
 pub fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    let mut stats = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `path` is NUL-terminated, and `stats` is valid for writing a `statvfs`.
-    if unsafe { libc::statvfs(path.as_ptr(), stats.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded, so it initialized `stats`.
-    let stats = unsafe { stats.assume_init() };
+    let stats = rustix::fs::statvfs(path)?;
     Ok((stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize))
 }
 

@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::ptr;
 use std::time::Duration;
 
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -19,15 +21,8 @@ impl PreciseTimer {
     /// # Errors
     /// No file descriptor is available.
     pub fn new() -> io::Result<PreciseTimer> {
-        // SAFETY: the call takes no pointers.
-        let fd = unsafe {
-            libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC)
-        };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the descriptor is new and has no other owner.
-        let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let fd = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         // SAFETY: the file owns the descriptor and is never replaced, so the descriptor stays open
         // and unchanged while it is registered.
         let timer = unsafe { AsyncFd::register_with_interest(File::from(fd), Interest::READABLE) };
@@ -41,19 +36,9 @@ impl PreciseTimer {
     pub async fn sleep(&mut self, duration: Duration) -> io::Result<()> {
         // A zero value would disarm the timer.
         let duration = duration.max(Duration::from_nanos(1));
-        let one_shot = libc::itimerspec {
-            it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 },
-            it_value: libc::timespec {
-                tv_sec: duration.as_secs().try_into().unwrap_or(libc::time_t::MAX),
-                tv_nsec: duration.subsec_nanos().into(),
-            },
-        };
-        let fd = self.0.get_ref().as_raw_fd();
-        // SAFETY: `self` owns the timer descriptor, `one_shot` is only read, and the old value
-        // pointer may be null.
-        if unsafe { libc::timerfd_settime(fd, 0, &raw const one_shot, ptr::null_mut()) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let it_value = duration.try_into().unwrap_or(Timespec { tv_sec: i64::MAX, tv_nsec: 0 });
+        let one_shot = Itimerspec { it_interval: Timespec::default(), it_value };
+        timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &one_shot)?;
         // The read returns the expiration count, which is always 1.
         let mut count = [0; 8];
         self.0.async_io(Interest::READABLE, |mut file| file.read_exact(&mut count)).await

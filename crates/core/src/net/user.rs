@@ -1,8 +1,6 @@
 //! Dropping privileges and checking file permissions.
 
-use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 /// Permanently switches the process to another user. Does nothing if it already runs as that user.
@@ -14,10 +12,10 @@ pub fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     };
-    // SAFETY: geteuid has no preconditions and cannot fail.
-    if unsafe { libc::geteuid() } == user {
+    if rustix::process::geteuid().as_raw() == user {
         return Ok(());
     }
+    // libc applies these calls to all threads, whereas rustix would change only this one.
     // Change the user last, because changing groups requires root.
     // SAFETY: the pointer and length describe the valid slice `groups`.
     check(unsafe { libc::setgroups(groups.len(), groups.as_ptr()) })?;
@@ -29,9 +27,7 @@ pub fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
 
 /// Whether this process has write permission for the file or directory at `path`.
 pub fn is_writable(path: &Path) -> bool {
-    let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
-    // SAFETY: `path` is a valid NUL-terminated string.
-    unsafe { libc::access(path.as_ptr(), libc::W_OK) == 0 }
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
 #[cfg(test)]
