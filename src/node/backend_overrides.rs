@@ -9,6 +9,7 @@
 //! A reload that changes that backend ends the override on that node.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::iter;
 use std::sync::Arc;
@@ -48,9 +49,26 @@ pub(super) fn pools(rule: &RuleSpec) -> impl Iterator<Item = &PoolPlan> {
     iter::once(&rule.pool).chain(rule.http.iter().flat_map(HttpPlan::pools))
 }
 
+/// A pool whose backends are indexed at the first lookup.
+struct IndexedPool<'a> {
+    plan: &'a PoolPlan,
+    backends: OnceCell<HashMap<&'a Endpoint, &'a BackendPlan>>,
+}
+
+impl<'a> IndexedPool<'a> {
+    fn new(plan: &'a PoolPlan) -> Self {
+        IndexedPool { plan, backends: OnceCell::new() }
+    }
+
+    fn find(&self, backend: &Endpoint) -> Option<&'a BackendPlan> {
+        let index = || self.plan.backends.iter().rev().map(|plan| (&plan.address, plan)).collect();
+        self.backends.get_or_init(index).get(backend).copied()
+    }
+}
+
 /// All pools, by the names that overrides use.
-fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, &PoolPlan> {
-    plan.rules.iter().flat_map(pools).map(|pool| (&pool.rule, pool)).collect()
+fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, IndexedPool<'_>> {
+    plan.rules.iter().flat_map(pools).map(|pool| (&pool.rule, IndexedPool::new(pool))).collect()
 }
 
 /// Finds a pool by the name that overrides use.
@@ -142,7 +160,8 @@ pub(super) fn plan_for_build<'a>(
         if let Some(added) = added.get(&pool.rule)
             && pool.backends.len() > added.len()
         {
-            pool.backends.retain(|backend| !added.contains(backend));
+            // `apply` has appended them.
+            pool.backends.truncate(pool.backends.len() - added.len());
         }
     }
     Cow::Owned(plan)
@@ -158,11 +177,11 @@ pub(super) fn added_backends<'a>(
     let mut added: HashMap<_, Vec<BackendPlan>> = HashMap::new();
     for (target, _, entry, is_drain) in active_overrides(store, now) {
         if let OverrideValue::Add { weight } = entry.value
-            && let Some(&pool) = pools.get(&target.rule).filter(|_| !is_drain)
-            && override_applies(entry.value, find_backend(pool, &target.backend))
+            && let Some(pool) = pools.get(&target.rule).filter(|_| !is_drain)
+            && override_applies(entry.value, pool.find(&target.backend))
         {
-            let backend = added_backend(&target.backend, weight, pool.tls.as_ref());
-            added.entry(&pool.rule).or_default().push(backend);
+            let backend = added_backend(&target.backend, weight, pool.plan.tls.as_ref());
+            added.entry(&pool.plan.rule).or_default().push(backend);
         }
     }
     added.values_mut().for_each(|backends| backends.sort_by(|a, b| a.address.cmp(&b.address)));
@@ -171,27 +190,24 @@ pub(super) fn added_backends<'a>(
 
 /// Applies `changes` to a configured pool.
 fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
-    let mut added = Vec::new();
-    let original = pool.clone();
-    for (backend, value) in changes {
-        if !override_applies(*value, find_backend(&original, backend)) {
-            continue;
-        }
-        match *value {
+    let (mut added, mut changed, original) = (Vec::new(), HashMap::new(), IndexedPool::new(pool));
+    for &(backend, value) in changes {
+        match value {
+            _ if !override_applies(value, original.find(backend)) => {}
             OverrideValue::Add { weight } => {
                 added.push(added_backend(backend, weight, pool.tls.as_ref()));
             }
-            OverrideValue::Remove { .. } => {
-                pool.backends.retain(|existing| existing.address != **backend);
-            }
-            OverrideValue::Weight { weight, .. } => {
-                let changed =
-                    pool.backends.iter_mut().find(|existing| existing.address == **backend);
-                changed.into_iter().for_each(|existing| existing.weight = weight);
-            }
-            _ => {}
+            _ => _ = changed.insert(backend, value),
         }
     }
+    pool.backends.retain_mut(|backend| {
+        let change = changed.get(&backend.address).copied();
+        if let Some(OverrideValue::Weight { weight, .. }) = change {
+            backend.weight = weight;
+            changed.remove(&backend.address);
+        }
+        !matches!(change, Some(OverrideValue::Remove { .. }))
+    });
     // Sort, so that the order is equal on every node regardless of when the overrides arrived.
     added.sort_by(|a: &BackendPlan, b| a.address.cmp(&b.address));
     pool.backends.extend(added);
@@ -209,7 +225,7 @@ pub(super) fn closing_drains(
 ) -> HashMap<BackendRef, u64> {
     let pools = pools_by_name(file_plan);
     let closing_drain = |(target, version, entry, _): (&BackendRef, u64, &Override, bool)| {
-        let configured = find_backend(pools.get(&target.rule)?, &target.backend);
+        let configured = pools.get(&target.rule)?.find(&target.backend);
         let closes_connections =
             matches!(entry.value, OverrideValue::Drain { close_connections: true, .. });
         (closes_connections && override_applies(entry.value, configured))
@@ -229,8 +245,8 @@ pub(super) fn drained_backends<'a>(
         pools.keys().map(|name| (*name, HashSet::new())).collect();
     for (target, _, entry, is_drain) in active_overrides(store, now) {
         let Some(pool) = pools.get(&target.rule).filter(|_| is_drain) else { continue };
-        if override_applies(entry.value, find_backend(pool, &target.backend)) {
-            drained.entry(&pool.rule).or_default().insert(target.backend.clone());
+        if override_applies(entry.value, pool.find(&target.backend)) {
+            drained.entry(&pool.plan.rule).or_default().insert(target.backend.clone());
         }
     }
     drained
@@ -250,9 +266,7 @@ pub(super) fn list_overrides(
                     Some("this node has no rule or route with this name")
                 }
                 None => Some("this node has no rule with this name"),
-                Some(pool)
-                    if !override_applies(entry.value, find_backend(pool, &target.backend)) =>
-                {
+                Some(pool) if !override_applies(entry.value, pool.find(&target.backend)) => {
                     Some("the backend's configuration differs from when the override was issued")
                 }
                 Some(_) => None,
