@@ -15,6 +15,7 @@ mod activation;
 mod apply;
 mod availability;
 mod lifecycle;
+mod overlap_index;
 mod participant;
 mod peers;
 mod proposer;

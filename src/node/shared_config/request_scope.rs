@@ -49,6 +49,24 @@ impl RequestScope {
         })
     }
 
+    /// For each pattern, the host suffix and the path prefix that all of its requests have.
+    pub(super) fn anchors(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.patterns().map(|pattern| {
+            let host = pattern.host.unwrap_or_default();
+            let host = match host.strip_prefix('*') {
+                Some(domain) => domain.find('.').map_or("", |dot| &domain[dot..]),
+                None => host,
+            };
+            let path = match pattern.path {
+                Some(PathMatch::Prefix(path) | PathMatch::Exact(path)) => {
+                    path.trim_end_matches('/')
+                }
+                Some(PathMatch::Regex(_)) | None => "",
+            };
+            (host, path)
+        })
+    }
+
     fn patterns(&self) -> impl Iterator<Item = Pattern<'_>> {
         or_any(&self.matches.hosts).flat_map(move |host| {
             let (host, port) = host.map(|host| split_port(host)).unzip();

@@ -6,6 +6,7 @@ use std::hash::Hash;
 use std::net::SocketAddr;
 
 use super::availability::Availability;
+use super::overlap_index::OverlapIndex;
 use super::request_scope::RequestScope;
 use crate::base::ListenAddr;
 use crate::internal::proxy::http_plan::PathMatch;
@@ -49,8 +50,8 @@ pub(super) fn fail_pending_checks(services: &mut [Service]) {
 
 /// Finds a service that is down and receives requests that were served `before`, and returns its name
 /// and the cause. Removing a service is not a loss, and neither is adding one for new requests.
-pub(super) fn find_lost<'a>(
-    before: &[Service],
+pub(super) fn find_lost<'a: 'b, 'b>(
+    before: &'b [Service],
     after: &'a [Service],
 ) -> Option<(&'a str, &'a str)> {
     let mut down = after.iter().filter(|new| new.failure().is_some()).peekable();
@@ -58,19 +59,19 @@ pub(super) fn find_lost<'a>(
     let (served, unserved): (Vec<_>, Vec<_>) =
         before.iter().partition(|old| old.availability == Availability::Serving);
     let served_names: HashSet<_> = served.iter().map(|old| &old.name).collect();
-    let served_by_route = group_by(served.iter().copied(), Service::route);
-    let (unserved, current) = (ScopeIndex::new(unserved), ScopeIndex::new(after));
+    let served = PortIndex::new(served, |_| ());
+    let remaining = PortIndex::new(after.iter().filter(|new| new.failure().is_none()), |_| ());
+    let (unserved, current) = (ScopeIndex::by_scope(unserved), ScopeIndex::by_scope(after));
     let mut by_address = HashMap::new();
-    let lost = down.find(|new| {
-        let Neighbors { served, removed, remaining } = by_address
+    let lost = down.find(|&new| {
+        let Neighbors { routes, served, removed, remaining } = by_address
             .entry(new.listen.clone())
-            .or_insert_with(|| Neighbors::new(new, &served, after, &current));
-        let mut same_route = served_by_route.get(&new.route()).into_iter().flatten();
+            .or_insert_with(|| Neighbors::new(new, &served, &remaining, &current));
         let loses_requests =
-            |old: &&Service| !old.is_error_page && new.scope.may_precede(&old.scope);
+            |old: &Service| !old.is_error_page && new.scope.may_precede(&old.scope);
         // A route that was already down gains requests only by overtaking an equally specific one.
         let previous = unserved.find(new);
-        let is_new_rival = |old: &&Service| {
+        let is_new_rival = |old: &'b Service| {
             previous.is_none_or(|previous| {
                 old.position < previous.position
                     && current.find(old).is_none_or(|moved| new.position < moved.position)
@@ -78,10 +79,16 @@ pub(super) fn find_lost<'a>(
             })
         };
         served_names.contains(&new.name)
-            || same_route.any(|old| old.shares_address(new))
+            || routes.contains(&new.route())
             || remaining.is_empty() && !served.is_empty()
-            || removed.iter().any(|old| old.may_fall_to(&new.scope, remaining))
-            || served.iter().any(|old| loses_requests(old) && is_new_rival(old))
+            || removed
+                .candidates(&new.scope)
+                .into_iter()
+                .any(|old| old.may_fall_to(&new.scope, &remaining.candidates(old)))
+            || served
+                .candidates(&new.scope)
+                .into_iter()
+                .any(|old| loses_requests(old) && is_new_rival(old))
     })?;
     Some((lost.name.as_str(), lost.failure()?))
 }
@@ -89,47 +96,73 @@ pub(super) fn find_lost<'a>(
 /// The services that share an address with a service that is down.
 struct Neighbors<'a> {
     /// The old services that were serving.
-    served: Vec<&'a Service>,
+    served: OverlapIndex<'a, &'a Service>,
+    /// Their route names.
+    routes: HashSet<Option<&'a str>>,
     /// Their scopes that the new rules no longer have, except for those of error pages.
-    removed: Vec<&'a RequestScope>,
+    removed: OverlapIndex<'a, &'a RequestScope>,
     /// The scopes of the new services that are not down.
-    remaining: Vec<&'a RequestScope>,
+    remaining: OverlapIndex<'a, &'a RequestScope>,
 }
 
 impl<'a> Neighbors<'a> {
     fn new(
         down: &Service,
-        served: &[&'a Service],
-        after: &'a [Service],
+        served: &PortIndex<'a, ()>,
+        remaining: &PortIndex<'a, ()>,
         current: &ScopeIndex<'a>,
     ) -> Self {
-        let served: Vec<_> =
-            served.iter().copied().filter(|old| old.shares_address(down)).collect();
-        let removed = served.iter().filter(|old| !old.is_error_page && current.find(old).is_none());
-        let remaining =
-            after.iter().filter(|new| new.failure().is_none() && new.shares_address(down));
+        let served = served.sharing_address(down, ());
+        let removed =
+            served.iter().copied().filter(|&old| !old.is_error_page && current.find(old).is_none());
+        let scope = |service: &'a Service| (&service.scope, &service.scope);
         Neighbors {
-            removed: removed.map(|old| &old.scope).collect(),
-            remaining: remaining.map(|new| &new.scope).collect(),
-            served,
+            removed: OverlapIndex::new(removed.map(scope)),
+            remaining: OverlapIndex::new(
+                remaining.sharing_address(down, ()).into_iter().map(scope),
+            ),
+            routes: served.iter().map(|&old| old.route()).collect(),
+            served: OverlapIndex::new(served.iter().map(|&old| (&old.scope, old))),
         }
     }
 }
 
-/// Services by their hosts and paths.
-struct ScopeIndex<'a>(HashMap<HostsAndPaths<'a>, Vec<&'a Service>>);
+/// Services by their ports and another key.
+struct PortIndex<'a, K>(HashMap<(u16, K), Vec<&'a Service>>);
 
+type ScopeIndex<'a> = PortIndex<'a, HostsAndPaths<'a>>;
 type HostsAndPaths<'a> = (&'a [String], &'a [PathMatch]);
 
+impl<'a, K: Copy + Eq + Hash> PortIndex<'a, K> {
+    fn new(services: impl IntoIterator<Item = &'a Service>, key: fn(&'a Service) -> K) -> Self {
+        let mut index: HashMap<_, Vec<_>> = HashMap::new();
+        for service in services {
+            for port in service.ports() {
+                index.entry((port, key(service))).or_default().push(service);
+            }
+        }
+        PortIndex(index)
+    }
+
+    fn sharing_address(&self, service: &Service, key: K) -> Vec<&'a Service> {
+        let groups = service.ports().into_iter().filter_map(|port| self.0.get(&(port, key)));
+        let mut found: Vec<_> = groups.flatten().copied().collect();
+        found.sort_by_key(|other| other.position);
+        found.dedup_by_key(|other| other.position);
+        found.retain(|other| other.shares_address(service));
+        found
+    }
+}
+
 impl<'a> ScopeIndex<'a> {
-    fn new(services: impl IntoIterator<Item = &'a Service>) -> Self {
-        ScopeIndex(group_by(services, Service::hosts_and_paths))
+    fn by_scope(services: impl IntoIterator<Item = &'a Service>) -> Self {
+        PortIndex::new(services, Service::hosts_and_paths)
     }
 
     /// The first service with the address and the scope of `service`.
-    fn find<'s>(&'s self, service: &'s Service) -> Option<&'s Service> {
-        let mut candidates = self.0.get(&service.hosts_and_paths())?.iter().copied();
-        candidates.find(|other| other.shares_address(service) && other.scope == service.scope)
+    fn find(&self, service: &'a Service) -> Option<&'a Service> {
+        let candidates = self.sharing_address(service, service.hosts_and_paths());
+        candidates.into_iter().find(|other| other.scope == service.scope)
     }
 }
 
@@ -177,6 +210,10 @@ impl Service {
 
     fn hosts_and_paths(&self) -> HostsAndPaths<'_> {
         (&self.scope.matches.hosts, &self.scope.matches.paths)
+    }
+
+    fn ports(&self) -> HashSet<u16> {
+        self.listen.iter().map(SocketAddr::port).collect()
     }
 
     fn route(&self) -> Option<&str> {
