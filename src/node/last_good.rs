@@ -9,7 +9,7 @@
 mod retry;
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,6 @@ impl LastGoodStore {
         let temp_file = self.dir.join(TEMP_FILE_NAME);
         let (file, text) = (self.dir.join(FILE_NAME), serde_json::to_vec(&saved)?);
         whole_file::replace_by(&temp_file, &file, &text, Access::PRIVATE)?;
-        File::open(&self.dir)?.sync_all()?;
         // The extracted copies are no longer in use.
         match fs::remove_dir_all(self.dir.join(COPIES_DIR)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
