@@ -4,10 +4,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::auth::PeerKeys;
 use crate::base::ListenAddr;
 use crate::base::metrics::Sink;
 use crate::cache::Caches;
-use crate::cache::peer::{PeerKeys, PeerResult};
+use crate::cache::peer::{PROTOCOL, PeerResult};
 use crate::cluster::transport::keyring::Keyring;
 use crate::config::Plan;
 use crate::internal::proxy::{Snapshot, Workers};
@@ -57,7 +58,7 @@ impl PeerListener {
 
 /// Derives the keys for the connections between caches from the cluster's keys.
 pub(super) fn install_keys(caches: &Caches, keyring: &Keyring, label: &str) {
-    let keys = PeerKeys::new(keyring.roots().map(|(_, root)| root), label);
+    let keys = PeerKeys::new(PROTOCOL, keyring.roots().map(|(_, root)| root), label);
     let keys =
         keys.inspect_err(|error| tracing::error!(%error, "cannot derive the cache peer keys"));
     caches.peers.keys.store(keys.ok().map(Arc::new));

@@ -1,4 +1,4 @@
-//! HTTP Basic authentication: credentials, htpasswd files and password verification. This module
+//! HTTP Basic authentication, and the keys with which nodes authenticate each other. This module
 //! uses no sockets, threads or clocks.
 //!
 //! ```text
@@ -10,10 +10,12 @@ pub mod cache;
 pub mod credentials;
 pub mod md5_crypt;
 pub mod password_hash;
+mod peer_keys;
 mod sha_crypt;
 pub mod users;
 
 pub use cache::{CredentialsCache, CredentialsTag, TagKey};
 pub use credentials::Credentials;
 pub use password_hash::PasswordHash;
+pub use peer_keys::PeerKeys;
 pub use users::{HtpasswdError, Users};

@@ -1,7 +1,6 @@
 //! Fetching through the node that owns a URL, for `scope: cluster`.
 
 mod connections;
-mod keys;
 pub mod message;
 mod owners;
 
@@ -10,8 +9,12 @@ use std::sync::atomic::AtomicU64;
 use arc_swap::{ArcSwap, ArcSwapOption};
 
 pub use connections::{PeerConnections, PeerStream};
-pub use keys::PeerKeys;
 pub use owners::{CacheNode, Owners};
+
+use crate::auth::PeerKeys;
+
+/// The HKDF purpose string, and the ALPN name of the protocol in [`message`].
+pub const PROTOCOL: &[u8] = b"tidegate-cache/1";
 
 /// This node's view of the other nodes that share their caches.
 #[derive(Debug, Default)]

@@ -24,7 +24,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::message;
-use crate::cache::peer::PeerKeys;
+use crate::auth::PeerKeys;
 use crate::cluster::transport::keyring::Keyring;
 use crate::cluster::transport::streams::connect;
 
@@ -174,7 +174,7 @@ pub async fn accept(mut incoming: Receiver<std::net::TcpStream>, channels: Arc<[
 }
 
 fn derive_keys(protocol: &[u8], label: &str, keyring: &Keyring) -> Result<PeerKeys, rustls::Error> {
-    PeerKeys::for_protocol(protocol, keyring.roots().map(|(_, root)| root), label)
+    PeerKeys::new(protocol, keyring.roots().map(|(_, root)| root), label)
 }
 
 async fn authenticate(

@@ -6,16 +6,17 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
+use crate::auth::PeerKeys;
 use crate::base::NodeId;
 use crate::cache::peer::message::Message;
-use crate::cache::peer::{CacheNode, Owners, PeerKeys};
+use crate::cache::peer::{CacheNode, Owners, PROTOCOL};
 use crate::http::header_list::HeaderList;
 use crate::http::sink::FieldSink as _;
 
 /// Keys from these one-byte secrets, primary key first.
 fn keys(secrets: &[u8], label: &str) -> PeerKeys {
     let roots = secrets.iter().map(|secret| Salt::new(HKDF_SHA256, b"").extract(&[*secret]));
-    PeerKeys::new(roots, label).unwrap()
+    PeerKeys::new(PROTOCOL, roots, label).unwrap()
 }
 
 /// Sends `message` from a node with the keys `client`, and returns what the owner receives.

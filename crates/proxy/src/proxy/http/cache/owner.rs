@@ -12,10 +12,11 @@ use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::auth::PeerKeys;
 use crate::base::time;
 use crate::cache::FetchTimes;
 use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
-use crate::cache::peer::{CacheNode, PeerKeys, PeerResult, PeerStream};
+use crate::cache::peer::{CacheNode, PeerResult, PeerStream};
 use crate::http::cache::status::CacheResult;
 use crate::http::cache::stored_head::StoredHead;
 use crate::net;

@@ -1,4 +1,4 @@
-//! Authenticates and encrypts the connections between caches with TLS 1.3.
+//! Authenticates and encrypts the connections between nodes with TLS 1.3.
 //!
 //! Each cluster key yields an Ed25519 key pair. Both ends present the pair of their primary key as a
 //! raw public key (RFC 7250), and accept the public key of any installed cluster key. Key rotation
@@ -21,8 +21,6 @@ use rustls::{
 };
 use zeroize::Zeroizing;
 
-/// The HKDF purpose string, and the ALPN name of the protocol in [`super::message`].
-const PROTOCOL: &[u8] = b"tidegate-cache/1";
 /// The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
@@ -31,7 +29,7 @@ const PKCS8_PREFIX: [u8; 16] = [
 /// The TLS settings for one version of the keyring.
 #[derive(Debug)]
 pub struct PeerKeys {
-    /// For connections to an owner.
+    /// For connections to other nodes.
     pub client: Arc<ClientConfig>,
     /// For connections from other nodes.
     pub server: Arc<ServerConfig>,
@@ -40,19 +38,11 @@ pub struct PeerKeys {
 
 impl PeerKeys {
     /// Derives the settings from the HKDF `roots` of the cluster keys, primary key first. Clusters
-    /// with different labels get different keys.
+    /// with different labels get different keys, and so does each `protocol`.
     ///
     /// # Errors
     /// There is no key, or the TLS library rejects one.
-    pub fn new(roots: impl IntoIterator<Item = Prk>, label: &str) -> Result<PeerKeys, Error> {
-        PeerKeys::for_protocol(PROTOCOL, roots, label)
-    }
-
-    /// Like [`PeerKeys::new`], for another `protocol` between nodes. Each protocol has its own keys.
-    ///
-    /// # Errors
-    /// As for [`PeerKeys::new`].
-    pub fn for_protocol(
+    pub fn new(
         protocol: &[u8],
         roots: impl IntoIterator<Item = Prk>,
         label: &str,
