@@ -56,6 +56,9 @@ pub mod internal {
 }
 
 #[cfg(feature = "node")]
+use tidegate_proxy::http_client;
+
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod acme;
 #[cfg(feature = "node")]

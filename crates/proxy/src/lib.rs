@@ -8,5 +8,6 @@
 use tidegate_core::{auth, balance, base, cache, health, http, net, traffic};
 
 pub mod compat;
+pub mod http_client;
 pub mod proxy;
 pub mod upstream;

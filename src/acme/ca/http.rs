@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{AGE, DATE, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, request};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Full, LengthLimitError};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -22,6 +20,7 @@ use crate::acme::order::FailureKind;
 use crate::acme::plan::IssuerPlan;
 use crate::base::text::printable;
 use crate::base::{Endpoint, time};
+use crate::http_client;
 use crate::net::Resolver;
 use crate::net::tls::{HandshakeFault, OriginatePlan, Originator, Trust};
 
@@ -63,7 +62,7 @@ pub(super) struct Client {
 struct Connection {
     server: Endpoint,
     opened: Instant,
-    sender: SendRequest<Full<Bytes>>,
+    sender: http_client::Sender,
 }
 
 impl Client {
@@ -159,8 +158,8 @@ impl Client {
     ) -> Result<Response<Bytes>, RequestError> {
         let (parts, body) = response.into_parts();
         let server = &connection.server;
-        let body = match Limited::new(body, MAX_BODY).collect().await {
-            Ok(body) => body.to_bytes(),
+        let body = match http_client::read_body(body, MAX_BODY).await {
+            Ok(body) => body,
             // The status of an oversized error page is still meaningful.
             Err(_) if !parts.status.is_success() => {
                 return Ok(Response::from_parts(parts, Bytes::new()));
@@ -199,7 +198,7 @@ impl Client {
             };
             unavailable(format!("TLS handshake with {server} failed: {error}{hint}"))
         })?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
+        let (sender, driver) = http_client::open(stream, None)
             .await
             .map_err(|error| unavailable(format!("cannot connect to {server}: {error}")))?;
         // The task ends when `sender` is dropped. The timeout closes a connection that stays idle.

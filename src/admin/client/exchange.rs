@@ -1,21 +1,19 @@
 //! Sends one request on a new connection.
 
-use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::{Client, ClientError, ErrorBody};
 use crate::admin::node_api::HANDED_OVER;
 use crate::base::{Endpoint, Host};
+use crate::http_client;
 use crate::net::Resolver;
 use crate::net::tls::{HandshakeFault, OriginatePlan, Originator};
 
@@ -62,34 +60,16 @@ impl Client {
     ) -> Result<(StatusCode, String), ClientError> {
         let not_tidegate = |reason: String| ClientError::NotTidegate(self.target.clone(), reason);
         let stream = self.connect().await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| not_tidegate(error.to_string()))?;
-        let exchange = async {
-            let request = self.build_request(method, path, body)?;
-            let response = sender
-                .send_request(request)
-                .await
-                .map_err(|error| not_tidegate(error.to_string()))?;
+        let request = self.build_request(method, path, body)?;
+        let exchange = http_client::exchange(stream, None, request, |response| async move {
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-                .collect()
-                .await
-                .map_err(|error| not_tidegate(error.to_string()))?
-                .to_bytes();
-            let text = String::from_utf8(body.into())
-                .map_err(|_| not_tidegate("its response is not UTF-8".to_owned()))?;
-            Ok((status, text))
-        };
-        // hyper's connection must be polled to make progress. Its errors surface in the exchange.
-        let mut connection = std::pin::pin!(connection);
-        let mut connection_closed = false;
-        let mut exchange = std::pin::pin!(exchange);
-        poll_fn(|context| {
-            connection_closed = connection_closed || connection.as_mut().poll(context).is_ready();
-            exchange.as_mut().poll(context)
-        })
-        .await
+            let body = http_client::read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
+            (status, body.map_err(|error| error.to_string()))
+        });
+        let (status, body) = exchange.await.map_err(|error| not_tidegate(error.to_string()))?;
+        let text = String::from_utf8(body.map_err(not_tidegate)?.into())
+            .map_err(|_| not_tidegate("its response is not UTF-8".to_owned()))?;
+        Ok((status, text))
     }
 
     fn build_request(

@@ -22,6 +22,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("traffic", 1),
     ("crdt", 1),
     ("cache", 2),
+    ("http_client", 2),
     ("net", 2),
     ("upstream", 3),
     ("cluster", 3),

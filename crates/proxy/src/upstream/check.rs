@@ -10,17 +10,16 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Bytes};
-use hyper::client::conn::http1;
 use hyper::{Request, Response, header};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::plan::BackendProtocol;
 use crate::base::BackendSocket;
 use crate::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
+use crate::http_client;
 use crate::net::tls::Originator;
 use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
 
@@ -293,25 +292,11 @@ impl HttpCheck<'_> {
             .header(header::USER_AGENT, concat!("tidegate/", env!("CARGO_PKG_VERSION"), " check"))
             .header(header::ACCEPT, "*/*")
             .header(header::CONNECTION, "close")
-            .body(Empty::<Bytes>::new())
+            .body(Full::default())
             .map_err(|error| format!("cannot build the request for `{}`: {error}", self.path))?;
-        let (mut sender, connection) = http1::Builder::new()
-            .max_buf_size(MAX_HEADER_BYTES)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| format!("http: {error}"))?;
-        let exchange = async {
-            let response =
-                sender.send_request(request).await.map_err(|error| format!("http: {error}"))?;
-            self.evaluate(response).await
-        };
-        tokio::pin!(exchange, connection);
-        // Drive the connection here, so that a check leaves no task behind.
-        tokio::select! {
-            biased;
-            result = &mut exchange => result,
-            _ = &mut connection => exchange.await,
-        }
+        let evaluate = |response| self.evaluate(response);
+        let exchange = http_client::exchange(stream, Some(MAX_HEADER_BYTES), request, evaluate);
+        exchange.await.map_err(|error| format!("http: {error}"))?
     }
 
     /// Compares `response` with the expected status and body. `Ok` means healthy and `Err`

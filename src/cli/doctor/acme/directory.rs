@@ -4,18 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
+use http_body_util::Full;
 use hyper::header::{HOST, USER_AGENT};
 use hyper::{Request, Uri};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::acme::IssuerPlan;
 use crate::base::Endpoint;
+use crate::http_client;
 use crate::net::Resolver;
 use crate::net::tls::{OriginatePlan, Originator, Trust};
 
@@ -45,22 +43,20 @@ pub(super) async fn fetch(
         Originator::new(&OriginatePlan { trust, server_name: None, certificate: None }, &server);
     let stream =
         tls.connect_plainly(stream).await.map_err(|error| FetchError::Tls(error.to_string()))?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(response_error)?;
-    // The task ends when `sender` and the response are dropped.
-    tokio::spawn(connection);
 
     let request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()))
         .header(HOST, uri.authority().map_or("", |authority| authority.as_str()))
         .header(USER_AGENT, concat!("tidegate/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())
+        .body(Full::default())
         .map_err(response_error)?;
-    let response = sender.send_request(request).await.map_err(response_error)?;
-    if !response.status().is_success() {
-        return Err(response_error(format!("the server returned {}", response.status())));
-    }
-    let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
-    let directory = serde_json::from_slice::<Value>(&body.map_err(response_error)?.to_bytes()).ok();
+    let exchange = http_client::exchange(stream, None, request, |response| async move {
+        if !response.status().is_success() {
+            return Err(response_error(format!("the server returned {}", response.status())));
+        }
+        http_client::read_body(response.into_body(), MAX_BODY_BYTES).await.map_err(response_error)
+    });
+    let body = Box::pin(exchange).await.map_err(response_error)??;
+    let directory = serde_json::from_slice::<Value>(&body).ok();
     let directory = directory.filter(|directory| directory["newOrder"].is_string());
     directory.ok_or_else(|| response_error("the response is not an ACME directory"))
 }
