@@ -30,14 +30,13 @@ async fn stopped_backend_is_marked_down_and_recovers() {
         Some(Verdict::Up)
     );
     a.stop().await;
-    let started_at = time::now();
-    wait_until("it is down", || backend_state(&pool, address) == BackendState::Down).await;
-    // Three failed checks, plus a margin for a loaded host.
-    assert!(
-        started_at.elapsed() < Duration::from_millis(3 * 50 + 2000),
-        "{:?}",
-        started_at.elapsed()
-    );
+    // Three failed checks take 15 polls. Unlike the elapsed time, the count does not grow in a stall.
+    let mut polls = 0;
+    while backend_state(&pool, address) != BackendState::Down {
+        polls += 1;
+        assert!(polls < 200, "the backend is still up");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     assert_eq!(
         verdicts.of(&"web".into(), address).map(|local| local.report.verdict),
         Some(Verdict::Down)

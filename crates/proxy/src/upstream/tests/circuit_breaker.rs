@@ -188,19 +188,20 @@ async fn probe_is_not_delayed_without_retryable_requests() {
         let params = SelectionParams { retryable: false, ..SelectionParams::for_client(client()) };
         pool.select(params, WaitContext::default()).unwrap().next().await.unwrap()
     };
+    let started_at = time::now();
     while !is_circuit_open(&pool, failing.1) {
         let lease = select_for_post().await;
         report_status(&lease, if lease.address().tcp().unwrap() == failing.1 { 500 } else { 200 });
     }
-    let started_at = time::now();
+    // Unlike the elapsed time, the sum of the pauses does not grow in a stall.
+    let mut paused = Duration::ZERO;
     while select_for_post().await.address().tcp().unwrap() != failing.1 {
+        assert!(paused < open_for + 10 * SHORT_DELAY, "the probe is delayed");
         tokio::time::sleep(SHORT_DELAY / 10).await;
+        paused += SHORT_DELAY / 10;
     }
     let latency = started_at.elapsed();
-    assert!(
-        latency >= open_for - SHORT_DELAY && latency < open_for + 10 * SHORT_DELAY,
-        "{latency:?}"
-    );
+    assert!(latency >= open_for - SHORT_DELAY, "{latency:?}");
 }
 
 #[tokio::test]

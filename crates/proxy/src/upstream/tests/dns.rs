@@ -203,12 +203,13 @@ async fn first_check_waits_of_several_pools_overlap() {
     let deps = PoolDeps { resolver, ..deps() };
     let mut plan = plan_with_host_name(80);
     plan.check.timeout = Duration::from_millis(200);
-    let started_at = time::now();
     let pools = [1, 2, 3, 4].map(|seed| Pool::start(plan.clone(), deps.clone(), None, seed));
-    for pool in &pools {
-        pool.first_checks().await;
+    pools[3].first_checks().await;
+    // The earlier pools' deadlines have passed, so their timers fire before any new timer.
+    for pool in &pools[..3] {
+        let wait = tokio::time::timeout(Duration::from_millis(10), pool.first_checks());
+        wait.await.expect("the pool started another wait");
     }
-    assert!(started_at.elapsed() < Duration::from_millis(900), "waited {:?}", started_at.elapsed());
 }
 
 #[tokio::test]
