@@ -22,6 +22,7 @@ mod context;
 pub mod cors;
 mod grpc;
 mod headers;
+mod hooks;
 mod kind;
 mod rate_limit;
 mod response;
@@ -31,9 +32,6 @@ mod sticky;
 
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 
-use super::error::ProxyError;
-use super::reply::Reply;
-use super::request::Request;
 use super::route::{InheritedLimits, RouteParts, RuleCache};
 use access::AccessFilter;
 use auth::AuthFilter;
@@ -76,19 +74,6 @@ impl RuleFilters {
             cache,
             inherited: InheritedLimits::new(plan),
         }
-    }
-
-    /// Inspects a request after the route lookup, whether or not a route matched.
-    ///
-    /// # Errors
-    /// The request ends with this response, which passes through the filters of `request.route`.
-    #[inline]
-    pub(super) fn on_route(
-        &self,
-        cx: &RoutingContext<'_>,
-        request: &mut Request,
-    ) -> Result<(), ProxyError> {
-        self.preflights.as_ref().map_or(Ok(()), |preflights| preflights.on_route(cx, request))
     }
 }
 
@@ -147,58 +132,5 @@ impl Filter {
             FilterKind::Grpc => Some(Filter::Grpc),
         };
         FilterKind::ALL.into_iter().filter_map(build).collect()
-    }
-
-    /// Inspects the head, and stores the state for later hooks in `request`.
-    ///
-    /// # Errors
-    /// The request is rejected. It does not count against rate limits.
-    pub(super) fn on_headers(
-        &self,
-        cx: &HeadersContext<'_>,
-        request: &mut Request,
-    ) -> Result<(), ProxyError> {
-        match self {
-            Filter::Access(filter) => filter.on_headers(cx)?,
-            Filter::RateLimit(filter) => filter.on_headers(cx, request)?,
-            Filter::Auth(filter) => filter.on_headers(cx, request),
-            Filter::Sticky => sticky::on_headers(cx, request),
-            Filter::Headers => headers::on_headers(cx, request)?,
-            Filter::Compression(filter) => filter.on_headers(cx, request),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Admits the request. A filter must box any large future that it rarely awaits.
-    ///
-    /// # Errors
-    /// The request ends with this reply.
-    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-        match self {
-            Filter::RateLimit(filter) => filter.on_request(cx).await,
-            Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
-            Filter::Concurrency(filter) => filter.on_request(cx).await,
-            Filter::ClientCert => client_cert::on_request(cx),
-            _ => Ok(()),
-        }
-    }
-
-    /// Edits a final response before its head is encoded.
-    pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
-        match self {
-            Filter::RateLimit(filter) => filter.on_response(request, response),
-            Filter::Auth(filter) => filter.on_response(request, response),
-            Filter::Sticky => sticky::on_response(request, response),
-            Filter::Headers => headers::on_response(response),
-            Filter::ClientCert => client_cert::on_response(response),
-            Filter::RewriteResponses(filter) => filter.on_response(request, response),
-            Filter::Cache(filter) => filter.on_response(request, response),
-            Filter::Compression(filter) => filter.on_response(request, response),
-            Filter::Cors(filter) => filter.on_response(request, response),
-            Filter::AutoBan(filter) => filter.on_response(request, response),
-            Filter::Grpc => grpc::on_response(request, response),
-            _ => {}
-        }
     }
 }
