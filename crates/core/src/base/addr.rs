@@ -6,8 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::released_unix_names;
+
 macro_rules! role {
-    ($(#[$doc:meta])* $name:ident) => {
+    ($(#[$doc:meta])* $name:ident $(, displayed_as $alias:path)?) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub struct $name(pub SocketAddr);
@@ -21,6 +23,9 @@ macro_rules! role {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                $(if let Some(alias) = $alias(self.0) {
+                    return f.pad(&alias);
+                })?
                 // Rebuild only mapped addresses, because rebuilding would drop an IPv6 scope ID.
                 match self.ip() == self.0.ip() {
                     true => self.0.fmt(f),
@@ -40,8 +45,10 @@ role!(
     ListenAddr
 );
 role!(
-    /// The resolved address of a backend.
-    BackendAddr
+    /// The resolved address of a backend. A Unix socket has a stand-in address with port 0, and is
+    /// displayed as `unix:PATH`.
+    BackendAddr,
+    displayed_as released_unix_names::name_of
 );
 role!(
     /// A node's gossip address (UDP).

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::addr::{BackendAddr, Endpoint};
 use super::id::stable_hash;
+use super::released_unix_names;
 
 /// The socket to which the connections of a backend go.
 #[doc(hidden)]
@@ -47,6 +48,20 @@ impl BackendSocket {
             (Ipv6Addr::from((0x100 << 112) | u128::from(hash)), 0).into()
         })
     }
+
+    /// The address for the library API, which [`BackendAddr`] displays with the socket's name.
+    pub fn to_released(&self) -> SocketAddr {
+        let address = self.to_wire();
+        if let BackendSocket::Unix(path) = self {
+            released_unix_names::register(address, path);
+        }
+        address
+    }
+
+    /// Reverses [`Self::to_released`].
+    pub fn from_released(address: SocketAddr) -> Self {
+        released_unix_names::path_of(address).map_or(Self::Tcp(address), Self::Unix)
+    }
 }
 
 impl fmt::Display for BackendSocket {
@@ -69,6 +84,14 @@ mod tests {
         let hash = u128::from(stable_hash(0, b"unix:/run/a.sock"));
         let prefix: Ipv6Addr = "100::".parse().unwrap();
         assert_eq!(socket.to_wire(), SocketAddr::from((prefix | Ipv6Addr::from(hash), 0)));
+    }
+
+    #[test]
+    fn library_address_of_a_unix_socket_keeps_its_name() {
+        let socket = BackendSocket::Unix("/run/b.sock".into());
+        let address = socket.to_released();
+        assert_eq!(BackendAddr(address).to_string(), "unix:/run/b.sock");
+        assert_eq!(BackendSocket::from_released(address), socket);
     }
 
     #[test]

@@ -24,6 +24,7 @@ pub(crate) mod percent;
 pub mod ratio;
 #[doc(hidden)]
 pub mod redact;
+mod released_unix_names;
 mod renamed;
 pub mod secrecy;
 #[doc(hidden)]

@@ -29,7 +29,7 @@ impl ConnectionFilter {
             backends: self
                 .backends
                 .as_ref()
-                .map(|list| list.iter().copied().map(BackendSocket::Tcp).collect()),
+                .map(|list| list.iter().copied().map(BackendSocket::from_released).collect()),
             rule: self.rule.clone(),
         }
     }
@@ -105,7 +105,7 @@ impl LiveConnection {
             backends: connection
                 .backends
                 .iter()
-                .map(|address| BackendAddr(address.to_wire()))
+                .map(|address| BackendAddr(address.to_released()))
                 .collect(),
             protocol: connection.protocol,
             activity: connection.activity,

@@ -54,7 +54,7 @@ pub struct Lease(internal::Lease);
 impl Lease {
     /// The backend's address.
     pub fn address(&self) -> BackendAddr {
-        BackendAddr(self.0.address().to_wire())
+        BackendAddr(self.0.address().to_released())
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.
@@ -142,15 +142,17 @@ impl DialError {
             internal::DialError::Deadline => DialError::Deadline,
             internal::DialError::Connect { address, error, attempts, took_us } => {
                 DialError::Connect {
-                    address: BackendAddr(address.to_wire()),
+                    address: BackendAddr(address.to_released()),
                     error,
                     attempts,
                     took_us,
                 }
             }
-            internal::DialError::Timeout { address, attempts, took_us } => {
-                DialError::Timeout { address: BackendAddr(address.to_wire()), attempts, took_us }
-            }
+            internal::DialError::Timeout { address, attempts, took_us } => DialError::Timeout {
+                address: BackendAddr(address.to_released()),
+                attempts,
+                took_us,
+            },
         }
     }
 
@@ -169,14 +171,14 @@ impl DialError {
                 let error =
                     error.raw_os_error().map_or(error.kind().into(), io::Error::from_raw_os_error);
                 internal::DialError::Connect {
-                    address: BackendSocket::Tcp(address.0),
+                    address: BackendSocket::from_released(address.0),
                     error,
                     attempts,
                     took_us,
                 }
             }
             DialError::Timeout { address, attempts, took_us } => internal::DialError::Timeout {
-                address: BackendSocket::Tcp(address.0),
+                address: BackendSocket::from_released(address.0),
                 attempts,
                 took_us,
             },

@@ -76,7 +76,7 @@ impl Pool {
     ) -> impl Future<Output = Result<Dialed, DialError>> + use<'a> {
         async move {
             let filter = filter.map(|filter| {
-                move |name: &Endpoint, address: &BackendSocket| filter(name, address.to_wire())
+                move |name: &Endpoint, address: &BackendSocket| filter(name, address.to_released())
             });
             let filter = filter.as_ref().map(|filter| filter as internal::BackendFilter<'_>);
             let dialed = self.inner.dial_with(client, filter, preamble).await;
@@ -117,7 +117,11 @@ impl Pool {
 
     /// The name and address of every backend. An unresolved name has the unspecified address.
     pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
-        self.inner.members().into_iter().map(|(name, address)| (name, address.to_wire())).collect()
+        self.inner
+            .members()
+            .into_iter()
+            .map(|(name, address)| (name, address.to_released()))
+            .collect()
     }
 
     /// Stops health checks, DNS lookups and vote processing. Call this once a replacement has been

@@ -80,7 +80,7 @@ impl BackendStatus {
     pub(in crate::compat) fn from_internal(status: internal::BackendStatus) -> Self {
         BackendStatus {
             name: status.name,
-            address: status.address.map(|address| BackendAddr(address.to_wire())),
+            address: status.address.map(|address| BackendAddr(address.to_released())),
             state: status.state,
             weight: status.weight,
             backup: status.backup,

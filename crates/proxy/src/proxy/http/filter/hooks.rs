@@ -49,7 +49,10 @@ impl Filter {
     ///
     /// # Errors
     /// The request ends with this reply.
-    pub(in crate::proxy::http) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+    pub(in crate::proxy::http) async fn on_request(
+        &self,
+        cx: &mut RequestContext<'_>,
+    ) -> Result<(), Reply> {
         match self {
             Filter::RateLimit(filter) => filter.on_request(cx).await,
             Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
@@ -60,7 +63,11 @@ impl Filter {
     }
 
     /// Edits a final response before its head is encoded.
-    pub(in crate::proxy::http) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
+    pub(in crate::proxy::http) fn on_response<'r>(
+        &'r self,
+        request: &Request,
+        response: &mut Response<'r>,
+    ) {
         match self {
             Filter::RateLimit(filter) => filter.on_response(request, response),
             Filter::Auth(filter) => filter.on_response(request, response),
