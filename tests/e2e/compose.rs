@@ -172,7 +172,7 @@ impl AdminClient {
         let token = "Authorization: Bearer try-it";
         let url = format!("http://127.0.0.1:9900/api/v1/{name}");
         let mut curl = Command::new("curl");
-        curl.args(["--silent", "--fail", "--max-time", "2", "--header", token, &url]);
+        curl.args(["--silent", "--fail", "--max-time", "8", "--header", token, &url]);
         let response = self.0.run_inside(|| try_run(&mut curl, DEFAULT_TIMEOUT));
         serde_json::from_slice(&response.map(|response| response.stdout).unwrap_or_default())
             .unwrap_or_default()
