@@ -8,5 +8,6 @@ mod fuzzed;
 mod library;
 mod node;
 mod proxy;
+mod released_api;
 mod run;
 mod support;
