@@ -9,7 +9,7 @@ use super::replay::{Replay, Timeline};
 use super::{start_node, wait_for_metric};
 use crate::harness::backend::Backend;
 use crate::harness::load::send_request;
-use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::run;
 use crate::harness::server::free_loopback_addr;
 use crate::namespace::isolated;
