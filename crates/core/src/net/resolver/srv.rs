@@ -66,6 +66,7 @@ impl SrvError {
 
 /// Looks up `name` in each search domain until one has records. Addresses that `is_usable` rejects
 /// are left out. If the `owner` of the previous records is known, only its absence is a denial.
+/// Otherwise, as after an upgrade, every possible owner must be absent.
 pub(super) async fn lookup(
     settings: &Settings,
     name: &str,
@@ -90,8 +91,11 @@ pub(super) async fn lookup(
                 has_outage |= is_relevant && !is_reliable;
             }
             Err(failure) => {
-                // A server refuses the names outside its zones.
-                has_outage |= is_relevant && failure.code != Some(ResponseCode::Refused);
+                // A name without a domain, such as `_web._tcp`, is outside every zone, so servers
+                // refuse it. Any other name may be the owner.
+                let is_expected = failure.code == Some(ResponseCode::Refused)
+                    && candidate.iter().all(|label| label.starts_with(b"_"));
+                has_outage |= is_relevant && !is_expected;
                 search.record_failure(&candidate, failure);
             }
         }

@@ -412,3 +412,15 @@ async fn srv_denial_is_distinguished_from_an_outage() {
         assert_eq!(error.is_denied, is_denied, "{codes:?} {owner:?}");
     }
 }
+
+#[tokio::test]
+async fn refusal_of_any_possible_srv_owner_is_an_outage() {
+    for refused in ["_web._tcp.app.", "_web._tcp.app.a.test."] {
+        let (port, [server]) = start_name_servers();
+        let reply = Reply::Code(ResponseCode::Refused);
+        server.0.lock().replies.insert((refused.to_owned(), RecordType::SRV), reply);
+        let fixture = Fixture::new(port, "search a.test\nnameserver 127.0.0.1");
+        let error = fixture.resolver.resolve_srv("_web._tcp.app", None).await.unwrap_err();
+        assert!(!error.is_denied, "{refused}");
+    }
+}
