@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hickory_resolver::net::runtime::{DnsUdpSocket, RuntimeProvider, TokioRuntimeProvider};
+use hickory_resolver::proto::op::ResponseCode;
 use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
 
@@ -66,7 +67,10 @@ impl DnsUdpSocket for ConnectedUdp {
         buf: &mut [u8],
     ) -> Poll<io::Result<(usize, SocketAddr)>> {
         let mut buf = ReadBuf::new(buf);
-        self.0.poll_recv_from(cx, &mut buf).map_ok(|from| (buf.filled().len(), from))
+        self.0.poll_recv_from(cx, &mut buf).map_ok(|from| {
+            mark_lame_as_refused(buf.filled_mut());
+            (buf.filled().len(), from)
+        })
     }
 
     /// The default implementation uses Tokio's `poll_recv_from`, which a socket error does not
@@ -80,7 +84,11 @@ impl DnsUdpSocket for ConnectedUdp {
         'buf: 'both,
         Self: 'both,
     {
-        Box::pin(self.0.recv_from(buf))
+        Box::pin(async move {
+            let (len, from) = self.0.recv_from(buf).await?;
+            mark_lame_as_refused(&mut buf[..len]);
+            Ok((len, from))
+        })
     }
 
     fn poll_send_to(
@@ -90,5 +98,19 @@ impl DnsUdpSocket for ConnectedUdp {
         target: SocketAddr,
     ) -> Poll<io::Result<usize>> {
         self.0.poll_send_to(cx, buf, target)
+    }
+}
+
+/// Turns an empty NOERROR from a server that is neither authoritative nor recursive into REFUSED,
+/// so that the next server is tried, as in glibc. hickory would discard the flags and report NODATA.
+fn mark_lame_as_refused(response: &mut [u8]) {
+    const AA_AND_TC: u8 = 0x06;
+    const RA_AND_RCODE: u8 = 0x8f;
+    // The zeros are the counts of answer and authority records (RFC 1035, section 4.1.1).
+    if let [_, _, high_flags, low_flags, _, _, 0, 0, 0, 0, ..] = response
+        && *high_flags & AA_AND_TC == 0
+        && *low_flags & RA_AND_RCODE == 0
+    {
+        *low_flags |= ResponseCode::Refused.low();
     }
 }

@@ -161,11 +161,17 @@ fn inconclusive_reason(response: &Message) -> Option<String> {
     let is_referral = response.answers.is_empty()
         && has_authority(RecordType::NS)
         && !has_authority(RecordType::SOA);
+    let is_lame = response.answers.is_empty()
+        && response.authorities.is_empty()
+        && !response.metadata.authoritative
+        && !response.metadata.recursion_available;
     match response.metadata.response_code {
         ResponseCode::NoError if response.metadata.truncation => {
             Some("the response is truncated".to_owned())
         }
-        ResponseCode::NoError if is_referral => Some("it does not serve the name".to_owned()),
+        ResponseCode::NoError if is_referral || is_lame => {
+            Some("it does not serve the name".to_owned())
+        }
         ResponseCode::NoError | ResponseCode::NXDomain => None,
         code => Some(code.to_string()),
     }

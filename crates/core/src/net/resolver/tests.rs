@@ -17,6 +17,8 @@ enum Reply {
     Code(ResponseCode),
     /// A referral to other servers.
     Referral,
+    /// An empty NOERROR without the AA and RA flags.
+    Lame,
     Timeout,
 }
 
@@ -79,6 +81,7 @@ impl MockNameServer {
                 let other = RData::NS(NS(Name::from_ascii("ns.test.").unwrap()));
                 response.add_authority(Record::from_rdata(question.name().clone(), 60, other));
             }
+            Reply::Lame => response.metadata.recursion_available = false,
             Reply::Timeout => return None,
         }
         response.add_query(question);
@@ -423,4 +426,18 @@ async fn refusal_of_any_possible_srv_owner_is_an_outage() {
         let error = fixture.resolver.resolve_srv("_web._tcp.app", None).await.unwrap_err();
         assert!(!error.is_denied, "{refused}");
     }
+}
+
+#[tokio::test]
+async fn lame_name_server_is_skipped() {
+    let (port, [first, second]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
+    let name = "_web._tcp.test.";
+    first.0.lock().replies.insert((name.to_owned(), RecordType::SRV), Reply::Lame);
+    assert!(!fixture.resolver.resolve_srv(name, Some(name)).await.unwrap_err().is_denied);
+    assert_eq!(second.take_queried_names(), [format!("tcp {name}")]);
+
+    first.set_replies("app.test", Reply::Lame, Reply::Lame);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
 }
