@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum polling interval for a queue that drains slowly.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for a peer that makes no progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Closes both connections and drops the guard paired with each. A failed side is closed
 /// immediately, and the other side once its send queue has drained.

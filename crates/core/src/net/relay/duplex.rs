@@ -13,7 +13,7 @@ use crate::base::time;
 use crate::net::Keepalive;
 use crate::traffic::Pacer;
 
-use super::closing::reset_aborted_sockets;
+use super::closing::{STALL_TIMEOUT, reset_aborted_sockets};
 use super::direction::{Direction, TransferError, is_reset};
 use super::liveness::{self, Liveness};
 use super::transport::RelayIo;
@@ -24,6 +24,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before keepalive is enabled on the backend socket. Many relays end sooner.
 const KEEPALIVE_DELAY: Duration = Duration::from_secs(5);
+
+/// Interval between checks while the remaining data of a failed side is forwarded.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Both directions of one relay.
 pub(super) struct Duplex<'a, M: ByteCounter> {
@@ -115,7 +118,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         cx: &mut Context<'_>,
         client: &mut C,
         upstream: &mut U,
-        timer: Pin<&mut Option<Sleep>>,
+        mut timer: Pin<&mut Option<Sleep>>,
     ) -> Poll<RelayEnd> {
         if self.counter.is_over() {
             return Poll::Ready(RelayEnd::Idle);
@@ -133,6 +136,9 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         let down = self.record_write_failure(Side::Client, down);
         if active {
             self.record_activity();
+            if self.is_write_blocked() {
+                self.advance_peer_check(timer.as_mut());
+            }
         }
         self.record_first_eof();
         match self.check_finished(up, down) {
@@ -264,6 +270,21 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
+    fn is_write_blocked(&self) -> bool {
+        self.up.is_write_blocked() || self.down.is_write_blocked()
+    }
+
+    /// Brings the next check forward, because a blocked direction does not read and would miss a reset.
+    fn advance_peer_check(&mut self, timer: Pin<&mut Option<Sleep>>) {
+        let deadline = self.last_active_at + STALL_TIMEOUT;
+        if let Some(timer) = timer.as_pin_mut()
+            && timer.deadline().into_std() > deadline
+        {
+            timer.reset(deadline.into());
+            self.timer_has_waker = self.timer_has_waker.map(|_| false);
+        }
+    }
+
     /// Polls the timer for the idle timeout and the dead-peer checks, and is ready if either ends
     /// the relay. Activity does not reset the timer. Instead, it is rearmed when it fires.
     fn poll_timer(
@@ -318,15 +339,17 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             let _ = keepalive.apply(&SockRef::from(upstream));
         }
         let keepalive = keepalive.effective();
-        let is_idle = now.duration_since(self.last_active_at) >= keepalive.interval;
-        let reads_paused = [&self.up, &self.down]
-            .iter()
-            .any(|direction| direction.is_finished() || direction.is_write_blocked());
+        let stall_timeout = keepalive.interval.min(STALL_TIMEOUT);
+        let is_idle = now.duration_since(self.last_active_at) >= stall_timeout;
         let mut next_check = keepalive.idle;
-        if reads_paused {
+        if self.is_write_blocked() {
+            next_check = next_check.min(stall_timeout);
+        } else if self.up.is_finished() || self.down.is_finished() {
             next_check = next_check.min(keepalive.interval);
         }
-        for (side, socket) in [(Side::Client, client), (Side::Upstream, upstream)] {
+        for (side, socket, other) in
+            [(Side::Client, client, upstream), (Side::Upstream, upstream, client)]
+        {
             let Some(socket) = socket else { continue };
             let state = liveness::check(socket, &keepalive);
             let error = match state {
@@ -344,6 +367,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             // The peer closed cleanly, and its remaining data may still be in the receive queue.
             if state == Liveness::Closed
                 && !is_reset(&error)
+                && !self.direction_from(side).was_reset()
                 && !self.direction_from(side).is_finished()
             {
                 next_check = next_check.min(keepalive.interval);
@@ -353,12 +377,15 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             let direction = self.direction_from(side);
             // Keep forwarding a complete stream. Forward the rest of a truncated stream only while
             // the other side keeps reading.
-            let truncated = direction.was_reset()
-                && (state == Liveness::Dead || is_idle && direction.is_write_blocked());
+            let is_stalled = is_idle
+                && direction.is_write_blocked()
+                && !other.is_some_and(|other| liveness::is_reading(other, stall_timeout));
+            let truncated = direction.was_reset() && (state == Liveness::Dead || is_stalled);
             if direction.is_finished() || truncated {
                 return Err(self.failure_result(side, error));
             }
             self.write_failure.get_or_insert_with(|| Box::new((side, error)));
+            next_check = next_check.min(DRAIN_CHECK_INTERVAL);
         }
         Ok(next_check)
     }

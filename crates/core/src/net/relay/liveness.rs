@@ -72,6 +72,15 @@ pub(super) fn is_open(socket: &TcpStream) -> bool {
     tcp_info(socket).is_ok_and(|info| info.tcpi_state == ESTABLISHED)
 }
 
+/// Whether the peer has accepted data within `period`. A slow reader does so long before the socket
+/// becomes writable again.
+pub(super) fn is_reading(socket: &TcpStream, period: Duration) -> bool {
+    tcp_info(socket).is_ok_and(|info| {
+        let is_retransmitting = info.tcpi_unacked > 0 && info.tcpi_backoff > 0;
+        !is_retransmitting && Duration::from_millis(info.tcpi_last_data_sent.into()) < period
+    })
+}
+
 /// Returns the period of silence after which keepalive declares a peer dead.
 fn keepalive_timeout(Keepalive { idle, interval, count }: &Keepalive) -> Duration {
     *idle + *interval * *count

@@ -264,6 +264,25 @@ async fn reset_is_forwarded() {
     }
 }
 
+/// The first liveness check consumes the socket's error before the relay counts as stalled.
+#[tokio::test]
+async fn reset_ends_a_relay_whose_backend_is_not_reading() {
+    let keepalive =
+        Keepalive { idle: Duration::from_secs(1), interval: Duration::from_secs(3), count: 6 };
+    let options = RelayOptions { keepalive: Some(&keepalive), ..RelayOptions::default() };
+    let (end, _, _server) = run_scripted_relay(options, async |mut client, server| {
+        let chunk = vec![0; 64 * 1024];
+        while let Ok(sent) = timeout(Duration::from_millis(300), client.write_all(&chunk)).await {
+            sent.unwrap();
+        }
+        reset_on_close(&client);
+        drop(client);
+        server
+    })
+    .await;
+    assert!(matches!(end, RelayEnd::Failed { side: Side::Client, .. }), "{end:?}");
+}
+
 /// The kernel reports a reset only to the first call on the socket, which here is a write.
 #[tokio::test]
 async fn reset_seen_by_a_write_still_counts_as_truncation() {
