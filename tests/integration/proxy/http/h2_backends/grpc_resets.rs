@@ -3,7 +3,7 @@
 use super::super::http2::H2Client;
 use super::*;
 
-const STATUSES: [(Reason, &str); 7] = [
+const STATUSES: [(Reason, &str); 8] = [
     (Reason::NO_ERROR, "13"),
     (Reason::PROTOCOL_ERROR, "13"),
     (Reason::INTERNAL_ERROR, "13"),
@@ -11,6 +11,7 @@ const STATUSES: [(Reason, &str); 7] = [
     (Reason::CANCEL, "1"),
     (Reason::ENHANCE_YOUR_CALM, "8"),
     (Reason::INADEQUATE_SECURITY, "7"),
+    (Reason::HTTP_1_1_REQUIRED, "13"),
 ];
 
 /// Calls a backend that responds with `data`, if any, and then resets the stream with `code`.

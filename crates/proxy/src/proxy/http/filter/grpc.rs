@@ -18,8 +18,9 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
         status => status,
     };
     let status = GrpcStatus::from_local_error(status, error.has_reason(Reason::ConnectTimeout));
-    let was_interrupted =
-        error.reason == RequestReason::NoResponse || error.has_reason(Reason::AnswerTruncated);
+    let was_interrupted = error.reason == RequestReason::NoResponse
+        || error.has_reason(Reason::AnswerTruncated)
+        || error.has_reason(Reason::BackendHttp2);
     let status = call.reset_status().filter(|_| was_interrupted).unwrap_or(status);
     call.set_status(status);
     response.grpc_status = Some(status);
