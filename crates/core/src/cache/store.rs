@@ -69,6 +69,9 @@ impl Store {
             .estimated_items_capacity(1024)
             .weight_capacity(1024)
             .hot_allocation(HOT_SHARE)
+            // A full cache keeps a new response only if its URL is still remembered when it is
+            // requested again. Remember as many evicted URLs as there are stored ones.
+            .ghost_allocation(1.0)
             .build()
             .expect("the options are constant and valid");
         let store = Store {

@@ -20,6 +20,19 @@ fn popular_response_survives_a_scan_of_ten_times_the_limit() {
 }
 
 #[test]
+fn repeated_responses_displace_those_requested_once() {
+    let (_caches, store) = new_store(4 * MIB);
+    (0..90).for_each(|index| get(&format!("a/once{index}")).store(&store, "", 50_000));
+    let pages = Vec::from_iter((0..55).map(|index| format!("a/page{index}")));
+    for page in pages.iter().cycle().take(10 * pages.len()) {
+        if !get(page).is_stored(&store) {
+            get(page).store(&store, "", 50_000);
+        }
+    }
+    assert_eq!(pages.iter().filter(|page| get(page).is_stored(&store)).count(), pages.len());
+}
+
+#[test]
 fn response_of_a_quarter_of_the_limit_is_stored_in_a_full_cache() {
     let (_caches, store) = new_store(4 * MIB);
     (0..500).for_each(|index| get(&format!("a/{index}")).store(&store, "", 10_000));
