@@ -204,13 +204,14 @@ impl StreamWriter {
         size > charged
     }
 
-    /// Switches to relaying, and releases the reservation.
-    pub fn stop_retaining(&self) {
+    /// Switches to relaying, and releases the reservation. If nothing was written yet, the buffered
+    /// data counts toward `client` instead of the store.
+    pub fn stop_retaining(&self, client: Option<&MemoryAccount>) {
         let state = &mut *self.0.state.lock();
         state.phase = Phase::Relaying;
         match state.blocks.end() {
             // The body only passes through, so any number of stalled clients leave the store alone.
-            0 => state.charge = MemoryAccount::default().charge(0),
+            0 => state.charge = client.cloned().unwrap_or_default().charge(0),
             _ => state.consumed = Some(Checkpoint::default()),
         }
         state.blocks.close_block();

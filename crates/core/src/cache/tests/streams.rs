@@ -5,6 +5,7 @@ use std::task::{Context, Poll, Waker};
 use proptest::prelude::*;
 
 use super::*;
+use crate::base::memory::MemoryAccount;
 
 fn poll_read(reader: &StreamReader, offset: u64, max: usize) -> Poll<Result<Vec<u8>, ReadError>> {
     reader.poll_read(&mut Context::from_waker(Waker::noop()), offset, max).map_ok(Vec::from)
@@ -31,7 +32,7 @@ fn relayed_body_follows_its_fastest_reader() {
     let (writer, fast) = get("a/").lead(&store).new_body(None);
     let slow = writer.stream().join().unwrap();
     writer.append(&[1; 1000]);
-    writer.stop_retaining();
+    writer.stop_retaining(None);
     assert!(writer.stream().join().is_none());
     assert!(poll_read(&fast, 0, 1000).is_ready() && poll_read(&fast, 1000, 1).is_pending());
     assert_eq!((demand(&writer), writer.backlog()), (Poll::Ready(true), 1000));
@@ -45,6 +46,18 @@ fn relayed_body_follows_its_fastest_reader() {
     assert_eq!((demand(&writer), store.usage().bytes), (Poll::Ready(true), 0));
     drop(fast);
     assert_eq!(demand(&writer), Poll::Ready(false));
+}
+
+#[test]
+fn relayed_body_charges_its_client_only_for_unread_data() {
+    let ((_caches, store), client) = (new_store(MIB), MemoryAccount::default());
+    let (writer, reader) = get("a/").lead(&store).new_body(None);
+    writer.stop_retaining(Some(&client));
+    assert_eq!(client.used(), 0);
+    writer.append(&[1; 1000]);
+    assert!(client.used() >= 1000 && store.usage().bytes == 0);
+    assert!(poll_read(&reader, 0, 1000).is_ready());
+    assert_eq!((demand(&writer), client.used()), (Poll::Ready(true), 0));
 }
 
 proptest! {
@@ -64,7 +77,7 @@ proptest! {
         let (mut rest, mut received) = (&body[..], Vec::new());
         for (index, length) in writes.iter().enumerate() {
             if index == relays_after {
-                writer.stop_retaining();
+                writer.stop_retaining(None);
             }
             prop_assert_eq!(demand(&writer), Poll::Ready(true));
             writer.append(rest.split_off(..*length).unwrap());

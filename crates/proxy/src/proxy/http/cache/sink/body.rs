@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
 
-use crate::base::memory::MemoryCharge;
 use crate::base::time;
 use crate::cache::{BodyStream, Entry, Fill, Stored, StreamReader, StreamWriter};
 use crate::http::cache::storable::Uncacheable;
@@ -35,8 +34,6 @@ pub(super) struct IncomingBody {
     arrival: Option<Instant>,
     /// Runs from the first wait for a slow client until all clients have caught up.
     catch_up: Option<Pin<Box<Sleep>>>,
-    /// The relay buffer counts toward the memory of the leader's connection.
-    _client_charge: Option<MemoryCharge>,
 }
 
 impl IncomingBody {
@@ -51,7 +48,6 @@ impl IncomingBody {
             slowest: None,
             arrival: None,
             catch_up: None,
-            _client_charge: None,
         };
         (body, reader)
     }
@@ -85,9 +81,7 @@ impl IncomingBody {
 
     pub(super) fn stop_retaining(&mut self, request: &FillRequest) {
         self.unstored_entry = self.entry.take();
-        self.writer.stop_retaining();
-        let connection = request.connection.as_ref();
-        self._client_charge = connection.map(|client| client.memory.charge(RELAY_READ_SIZE));
+        self.writer.stop_retaining(request.connection.as_ref().map(|client| &client.memory));
     }
 
     pub(super) fn max_read(&self) -> usize {
