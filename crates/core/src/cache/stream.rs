@@ -218,6 +218,12 @@ impl StreamWriter {
         state.charge.set(state.blocks.size());
     }
 
+    /// Makes [`StreamReader::checkpoint`] available for a body that is relayed from its start. Call
+    /// this before any data is written.
+    pub fn enable_checkpoints(&self) {
+        self.0.state.lock().consumed.get_or_insert_default();
+    }
+
     /// Ready with `true` when more data may be appended, or with `false` when the data is no longer
     /// needed. A relayed body also wakes the task when its last reader leaves.
     pub fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<bool> {
@@ -333,7 +339,7 @@ impl StreamReader {
                 .is_none_or(|cursor| cursor.offset + MIN_BACKLOG < state.blocks.end())
     }
 
-    /// The checkpoint for the bytes that this reader has read, unless the body was never retained.
+    /// The checkpoint for the bytes that this reader has read, unless they were freed unhashed.
     pub fn checkpoint(&self) -> Option<Checkpoint> {
         let state = self.stream.state.lock();
         let Some(cursor) = state.readers.get(&self.id) else {

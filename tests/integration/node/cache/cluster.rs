@@ -24,14 +24,18 @@ struct CacheCluster {
 impl CacheCluster {
     /// Starts one node for each of `rules`, which are the further keys of its rule.
     async fn start(rules: &[&str]) -> CacheCluster {
+        CacheCluster::start_with("scope: cluster", rules).await
+    }
+
+    /// `cache` has the keys of every rule's cache.
+    async fn start_with(cache: &str, rules: &[&str]) -> CacheCluster {
         let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start().await);
         let keys_file = dir.path().join("keys");
         keys::generate(&keys_file).unwrap();
         let hosts = Vec::from_iter(rules.iter().map(|_| unique_host()));
         let mut nodes = Vec::new();
         for (index, (host, keys)) in hosts.iter().zip(rules).enumerate() {
-            let rule =
-                web_rule(*host, &origin.rule_keys(&format!("cache: {{ scope: cluster }}, {keys}")));
+            let rule = web_rule(*host, &origin.rule_keys(&format!("cache: {{ {cache} }}, {keys}")));
             let cluster = format!(
                 "cluster: {{ node_name: n{index}, bind_addr: \"{host}:9090\", cache_addr: \"{host}:0\", \
                  peers: [\"{}:9090\"], keys_file: \"{}\" }}",
@@ -252,4 +256,49 @@ async fn long_uncacheable_response_is_relayed_by_the_owner() {
         response.text() == body && cluster.fallbacks().await == fallbacks
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_for_an_event_stream_bypasses_the_owner() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    cluster.purge(&path).await;
+    let (address, accept) = (cluster.nodes[0].address(8001), "Accept: a/b, Text/Event-Stream;q=1");
+    let client = Pending::start(address, &format!("GET {path}"), accept);
+    // Only the status of a cacheable response shows where it came from.
+    let response = cluster.complete(client, (FRESH, "a")).await;
+    assert!(response.cache_status().ends_with("stored"), "{response:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn download_above_max_object_continues_without_its_owner() {
+    let mut cluster =
+        CacheCluster::start_with("scope: cluster, max_object: 128KiB", &["", ""]).await;
+    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    cluster.purge(&path).await;
+    let (client, owner) = (cluster.send(0, &path), cluster.nodes.pop().unwrap());
+    let (stopped, has_stopped) = tokio::sync::watch::channel(false);
+    let origin = async {
+        loop {
+            let (mut request, mut has_stopped) = (cluster.origin.next().await, has_stopped.clone());
+            tokio::spawn(async move {
+                request.send_head(200, &format!("{FRESH}|Content-Length: 200000")).await;
+                request.send(&"a".repeat(100_000)).await;
+                let _ = has_stopped.wait_for(|has_stopped| *has_stopped).await;
+                request.send(&"b".repeat(100_000)).await;
+            });
+        }
+    };
+    let download = async {
+        let mut response = client.head().await;
+        assert!(response.read_to(100_000).await);
+        drop(owner);
+        stopped.send_replace(true);
+        assert!(response.read_to_end().await);
+        assert!(response.text() == "a".repeat(100_000) + &"b".repeat(100_000));
+    };
+    tokio::select! {
+        () = download => {}
+        never = origin => never,
+    }
 }

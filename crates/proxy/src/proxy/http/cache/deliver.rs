@@ -81,7 +81,9 @@ fn start(
     let (encoded, final_status, mut range) =
         encode_head(cx, route, (&head, &body), headers, (status.result, now));
     let mut sharing = match head {
-        Head::Shared(entry) => Sharing::Original(entry),
+        Head::Shared(entry) | Head::Private { resumable: Some(entry), .. } => {
+            Sharing::Original(entry)
+        }
         Head::Private { .. } => Sharing::Private,
     };
     let EncodedHead { head, framing, coding, mut compressor } = encoded;

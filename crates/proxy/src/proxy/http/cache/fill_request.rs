@@ -106,7 +106,9 @@ impl FillRequest {
 
     /// The node that a shared fill for this request goes through, if that is not this node.
     pub(super) fn remote_owner(&self) -> Option<CacheNode> {
-        let is_eligible = self.settings.is_cluster_wide && self.connection.is_some();
+        let is_eligible = self.settings.is_cluster_wide
+            && self.connection.is_some()
+            && !self.accepts_event_stream();
         let cache = self.route.cache.as_ref().filter(|_| is_eligible)?;
         let owner = *cache.node.peers.owners.load().owner_of(&self.key.url)?;
         (!owner.is_local).then_some(owner)
@@ -121,5 +123,13 @@ impl FillRequest {
             first_byte: self.route.options.first_byte_timeout,
             idle: self.rule.plan.idle_timeout,
         }
+    }
+
+    /// An event stream is never stored and cannot be resumed, so it must not depend on another node.
+    fn accepts_event_stream(&self) -> bool {
+        self.fields()
+            .filter(|field| field.name.eq_ignore_ascii_case("accept"))
+            .flat_map(|field| field.value.split(|byte| matches!(byte, b',' | b';')))
+            .any(|media_type| media_type.trim_ascii().eq_ignore_ascii_case(b"text/event-stream"))
     }
 }

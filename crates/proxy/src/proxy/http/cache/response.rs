@@ -29,6 +29,8 @@ pub(super) enum Head {
         framing: Framing,
         /// The backend has already applied the client's conditions and range.
         is_passthrough: bool,
+        /// Set if a backend can continue the body after the node that relays it has gone.
+        resumable: Option<Arc<Entry>>,
     },
 }
 

@@ -142,11 +142,11 @@ impl FillSink {
             Ok(_) if head.body == Framing::UntilClose => Err(Uncacheable::UnknownLength),
             // Some backends apply a range without saying so in the status.
             Ok(_) if self.is_ranged() => Err(Uncacheable::Range),
-            verdict => {
-                verdict.and_then(|freshness| body.reserve(&self.request).map(|()| freshness))
-            }
+            verdict => verdict,
         };
-        let entry = match verdict {
+        let reserved =
+            verdict.and_then(|freshness| body.reserve(&self.request).map(|()| freshness));
+        let entry = match reserved {
             Ok(freshness) => {
                 let entry = self.new_entry(stored_head, freshness, times);
                 let shared = SharedBody::Streaming(Arc::clone(body.stream()));
@@ -156,7 +156,13 @@ impl FillSink {
             }
             Err(reason) => {
                 body.stop_retaining(&self.request);
-                let private = self.private_head(StoredHead::verbatim(head), head.body);
+                // A response that is unstored only because of its size is safe to request again.
+                let resumable =
+                    verdict.ok().filter(|_| result == CacheResult::Peer).map(|freshness| {
+                        body.enable_checkpoints();
+                        self.new_entry(self.request.stored_head(head), freshness, times)
+                    });
+                let private = self.private_head(StoredHead::verbatim(head), head.body, resumable);
                 self.keep_private(private, Body::Streaming(reader), reason, head.status);
                 if head.status == 206 || reason == Uncacheable::Range {
                     self.check_range(stored_head, length);
@@ -193,7 +199,7 @@ impl FillSink {
                 self.fill.commit(Stored { entry, content }, &self.request.fields());
             }
             Err(reason) => {
-                let private = self.private_head(head, framing_of(Some(content.length())));
+                let private = self.private_head(head, framing_of(Some(content.length())), None);
                 self.keep_private(private, body, reason, 304);
             }
         }
@@ -280,8 +286,14 @@ impl FillSink {
         self.plan.is_passthrough && self.request.head.fields.get("range").is_some()
     }
 
-    fn private_head(&self, head: StoredHead, framing: Framing) -> Head {
-        Head::Private { head: Box::new(head), framing, is_passthrough: self.plan.is_passthrough }
+    fn private_head(
+        &self,
+        head: StoredHead,
+        framing: Framing,
+        resumable: Option<Arc<Entry>>,
+    ) -> Head {
+        let is_passthrough = self.plan.is_passthrough;
+        Head::Private { head: Box::new(head), framing, is_passthrough, resumable }
     }
 
     fn new_entry(&self, head: StoredHead, freshness: Freshness, times: FetchTimes) -> Arc<Entry> {

@@ -84,6 +84,11 @@ impl IncomingBody {
         self.writer.stop_retaining(request.connection.as_ref().map(|client| &client.memory));
     }
 
+    /// See [`StreamWriter::enable_checkpoints`].
+    pub(super) fn enable_checkpoints(&self) {
+        self.writer.enable_checkpoints();
+    }
+
     pub(super) fn max_read(&self) -> usize {
         if self.entry.is_some() { usize::MAX } else { RELAY_READ_SIZE }
     }
