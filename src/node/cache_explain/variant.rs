@@ -26,8 +26,11 @@ pub(super) fn describe<'a>(
 ) -> StoredVariant {
     let Stored { entry, content } = stored;
     let (key, header_lines) = KeyPrefix::decode(entry.context()).unwrap_or_default();
-    let route =
-        routes.find(|route| route.cache().is_some_and(|cache| cache.digest == key.route_digest));
+    let route = routes.find(|route| {
+        route.cache().is_some_and(|cache| {
+            cache.digest == key.route_digest && cache.rewrites_responses == key.rewrites_responses
+        })
+    });
     let (age, fields) = (entry.age(now), &entry.head.fields);
     let encodings = ContentEncoding::ALL.into_iter().filter_map(|encoding| {
         let bytes = content.encoded(encoding)?.length();

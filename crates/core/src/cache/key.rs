@@ -30,6 +30,9 @@ pub struct KeyPrefix<'a> {
     pub raw_path: &'a str,
     /// The client's port, or nothing if the backend does not learn it.
     pub port: &'a str,
+    /// Whether the route has `rewrite_responses`, which changes the stored headers. It is not part of
+    /// the digest, because nodes of different versions must agree on that.
+    pub rewrites_responses: bool,
 }
 
 impl<'a> KeyPrefix<'a> {
@@ -42,6 +45,9 @@ impl<'a> KeyPrefix<'a> {
             context.extend_from_slice(part.as_bytes());
             context.push(b' ');
         }
+        if self.rewrites_responses {
+            context.push(b'r');
+        }
         context.push(b'\n');
         context
     }
@@ -53,9 +59,18 @@ impl<'a> KeyPrefix<'a> {
         let mut parts = std::str::from_utf8(line).ok()?.split(' ');
         let [scheme, host, forwarded_host, raw_path, port] =
             [(); 5].map(|()| parts.next().unwrap_or_default());
+        let rewrites_responses = parts.next() == Some("r");
         let route_digest = u64::from_be_bytes(*digest);
         Some((
-            KeyPrefix { route_digest, scheme, host, forwarded_host, raw_path, port },
+            KeyPrefix {
+                route_digest,
+                scheme,
+                host,
+                forwarded_host,
+                raw_path,
+                port,
+                rewrites_responses,
+            },
             &headers[1..],
         ))
     }

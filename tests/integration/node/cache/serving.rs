@@ -208,6 +208,26 @@ async fn stored_redirect_stays_public_after_its_backend_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changing_rewrite_responses_discards_stored_redirects() {
+    let keys = |is_on: bool| {
+        format!(
+            "cache: true, routes: [{{ match: {{ path_prefix: /wiki }}, strip_prefix: /wiki, \
+             rewrite_responses: {is_on}, backends: [ORIGIN] }}]"
+        )
+    };
+    let site = Site::start(&keys(false)).await;
+    let internal = format!("http://{}/login", site.origin.address());
+    let location_on_miss = || async {
+        let pending = site.send("GET /wiki/a", "");
+        site.origin.next().await.respond(301, &format!("{FRESH}|Location: {internal}"), "").await;
+        pending.complete().await.header("location")
+    };
+    assert_eq!(location_on_miss().await, internal);
+    site.reload(&keys(true)).await;
+    assert_eq!(location_on_miss().await, "/wiki/login");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn expired_responses_give_way_to_live_ones() {
     let body = "x".repeat(100_000);
     for stale in ["|ETag: \"a\"", ", stale-if-error=600"] {

@@ -27,6 +27,7 @@ pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) ->
         forwarded_host: origin.host.unwrap_or_default(),
         raw_path: if is_normal { "" } else { head.path() },
         port: if route.options.disclosure.forwarded_port { digits.format(origin.port) } else { "" },
+        rewrites_responses: cache.rewrites_responses,
     };
     let mut context = prefix.encode();
     if let Some(query) = head.query().filter(|query| !query.is_ascii()) {

@@ -18,7 +18,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::base::{ClientAddr, time};
 use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
-use crate::cache::{CacheKey, Caches};
+use crate::cache::{CacheKey, Caches, KeyPrefix};
 use crate::http::cache::status::CacheResult;
 use crate::net::h2::ClientKey;
 use crate::net::{self, PauseCause};
@@ -118,6 +118,11 @@ fn fill_request(
         let cache = route.cache.as_ref().filter(|cache| cache.digest == fetch.route_digest)?;
         cache.settings.is_cluster_wide.then_some((route, cache))
     })?;
+    let (key, _) = KeyPrefix::decode(&fetch.context).unwrap_or_default();
+    // Older nodes never set the flag, so a key without it is always accepted.
+    if key.rewrites_responses && !cache.rewrites_responses {
+        return None;
+    }
     Some(Arc::new(FillRequest {
         worker: Arc::clone(worker),
         rule: Arc::clone(rule),

@@ -35,6 +35,8 @@ pub struct RouteCache {
     pub digest: u64,
     /// Whether the backends learn who the client is, and may tailor their responses.
     pub identifies_clients: bool,
+    /// Whether the route has `rewrite_responses`.
+    pub rewrites_responses: bool,
     pub(in crate::proxy::http) node: Arc<Caches>,
 }
 
@@ -64,6 +66,7 @@ impl RouteCache {
             counters: rule.store.route_counters(&plan.name),
             digest: stable_hash(0, relevant.as_bytes()),
             identifies_clients,
+            rewrites_responses: options.rewrites_responses,
             node: Arc::clone(&rule.node),
         }
     }
