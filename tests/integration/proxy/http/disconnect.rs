@@ -124,10 +124,11 @@ async fn reset_is_detected_while_the_backend_does_not_read_the_upload() {
         let proxy = Proxy::start(http_plan(&[backend.address])).await;
         let mut client = Client::connect(&proxy).await;
         client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 999999999\r\n\r\n").await;
+        let data = vec![0; 64 * 1024];
+        client.0.write_all(&data).await.unwrap();
         let mut upstream = backend.accept().await;
         upstream.read_head().await;
         upstream.send(response).await;
-        let data = vec![0; 64 * 1024];
         while let Ok(written) = timeout(GIVE_UP_DELAY, client.0.write_all(&data)).await {
             written.unwrap();
         }
