@@ -92,7 +92,11 @@ fn curl_downloads_and_uploads_large_bodies() {
 #[test]
 #[ignore = "needs iperf3: run with cargo test --test e2e -- --ignored"]
 fn iperf3_transfers_in_both_directions() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("iperf3", "iperf3")]) else { return };
+    let Some(_permit) =
+        acquire_permit(&[Requirement::Tool("iperf3", "iperf3"), Requirement::IdleHost])
+    else {
+        return;
+    };
     let split_args = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     // The server logs every probe of its port as an error, which is harmless.
     let server = Server::start("iperf3", |port| {

@@ -48,5 +48,5 @@ fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
 #[test]
 #[ignore = "needs root and Pebble"]
 fn benchmark_runs_with_a_few_names() {
-    scenario(&[], || measurements::run(2));
+    scenario(&[Requirement::IdleHost], || measurements::run(2));
 }

@@ -50,7 +50,10 @@ impl Browser {
         let host_ip = external_address();
         let resolver_rules =
             format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {host_ip}");
-        let mut command = Command::new("chromedriver");
+        // As root, Chromium would raise its priority and starve the other tests.
+        let mut command = Command::new("setpriv");
+        command.args(rustix::process::geteuid().is_root().then_some("--bounding-set=-sys_nice"));
+        command.arg("chromedriver");
         command.arg(format!("--port={}", address.port())).env("TMPDIR", directory.path());
         let driver = Server::launch(command, address, directory);
         let mut browser = Browser { driver, session: String::new() };

@@ -22,7 +22,7 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::server::temp_dir;
-use crate::harness::{acquire_permit, free_port, report};
+use crate::harness::{Requirement, acquire_permit, free_port, report};
 
 /// How long traffic runs before a screenshot for the docs.
 const WARMUP_DURATION: Duration = Duration::from_secs(120);
@@ -136,7 +136,9 @@ fn screenshot_small_cluster_with_failures() {
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn screenshot_ten_nodes_with_200_backends() {
-    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], Requirement::IdleHost]) else {
+        return;
+    };
     let any_ip = IpAddr::from([0, 0, 0, 0]);
     let port = free_port(any_ip);
     let _server = Backend::start(Host::local(), SocketAddr::new(any_ip, port), "b", &["--http"]);

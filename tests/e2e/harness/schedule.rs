@@ -1,8 +1,8 @@
 //! Decides which tests may run at the same time.
 //!
 //! Most tests spend their time waiting, so several run in parallel. A test that uses a fixed name or
-//! a heavy tool runs one at a time with the others that use it. A test that measures rates runs alone,
-//! after all other waiting tests have finished.
+//! a heavy tool runs one at a time with the others that use it. A test that measures rates or
+//! saturates the CPUs runs alone, after all other waiting tests have finished.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

@@ -20,7 +20,10 @@ pub(super) fn load_duration() -> Duration {
 #[test]
 #[ignore = "needs wrk: run with cargo test --test e2e -- --ignored"]
 fn reloads_under_load_drop_no_requests_or_connections() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("wrk", "wrk")]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("wrk", "wrk"), Requirement::IdleHost])
+    else {
+        return;
+    };
     let backends = ["b1", "b2", "b3"].map(Backend::http);
     let address = |index: usize| backends[index % 3].address();
     let (mut node, web) = start_node(&[address(0), address(1)], &[]);

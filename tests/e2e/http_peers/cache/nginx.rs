@@ -168,7 +168,9 @@ fn compressed_form_is_stored_and_sent_with_its_length() {
 #[ignore = "needs nginx and h2load: run with cargo test --test e2e -- --ignored"]
 fn concurrent_http2_streams_cause_one_origin_request() {
     let h2load = Requirement::Tool("h2load", "nghttp2-client");
-    let Some(_permit) = acquire_permit(&[h2load, NGINX[0], NGINX[1]]) else { return };
+    let Some(_permit) = acquire_permit(&[h2load, NGINX[0], NGINX[1], Requirement::IdleHost]) else {
+        return;
+    };
     for origin in [Http1, Http2] {
         let site = Site::start(origin, &[CACHE]);
         site.publish("/file", 1, 40_000);
