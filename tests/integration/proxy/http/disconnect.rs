@@ -123,7 +123,7 @@ async fn reset_is_detected_while_the_backend_does_not_read_the_upload() {
         let backend = ManualBackend::new().await;
         let proxy = Proxy::start(http_plan(&[backend.address])).await;
         let mut client = Client::connect(&proxy).await;
-        client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 999999999\r\n\r\n").await;
+        client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 99999999\r\n\r\n").await;
         let data = vec![0; 64 * 1024];
         client.0.write_all(&data).await.unwrap();
         let mut upstream = backend.accept().await;
