@@ -1242,7 +1242,7 @@ components:
         kind: {type: string, description: The affected part of the node.}
         text: {type: string}
         help: {type: string, description: The runbook heading.}
-        since: {type: number, description: Unix time.}
+        since: {type: string, description: RFC 3339.}
 
     ConfigStatus:
       type: object

@@ -19,6 +19,7 @@ use super::api_types::{
     AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus, StatusProblem,
 };
 use super::limited_clients::{LimitedClient, LimitedClients};
+use crate::base::time;
 use cache::CacheRow;
 use history::backends::BackendReport;
 use history::{SeriesKey, TimeSeries, TrafficRates};
@@ -345,6 +346,7 @@ pub struct NodeProblem {
 
 impl From<StatusProblem> for NodeProblem {
     fn from(StatusProblem { text, help, since, .. }: StatusProblem) -> Self {
+        let since = since.as_deref().and_then(time::of_rfc3339).map(|ms| ms as f64 / 1000.0);
         NodeProblem { text, help, since }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::admin::api_types::{ProblemKind, StatusProblem};
 use crate::base::text::first_fault;
+use crate::base::time;
 
 /// Points to the full list of errors, in messages that may be read on another node.
 pub(super) const LIST_ERRORS_HINT: &str = "run `tidegate status` on that node to list them";
@@ -28,7 +29,8 @@ impl ProblemTimes {
             let (kind, description, error, help) = cause;
             *since = since.or(Some(now)).filter(|_| error.is_some());
             let text = format!("{description}: {}", first_fault(&error?, LIST_ERRORS_HINT));
-            Some(StatusProblem { kind, text, help: help.to_owned(), since: *since })
+            let since = since.map(|seconds| time::rfc3339((seconds * 1000.0) as u64));
+            Some(StatusProblem { kind, text, help: help.to_owned(), since })
         };
         causes.into_iter().zip(&mut self.start_times).filter_map(to_problem).collect()
     }
@@ -53,7 +55,10 @@ mod tests {
                 (ProblemKind::Keys, "keys", keys.map(str::to_owned), "b"),
             ];
             let problems = times.update(causes, now).into_iter();
-            problems.map(|problem| (problem.text, problem.since.unwrap())).collect::<Vec<_>>()
+            let seconds = |since: String| time::of_rfc3339(&since).unwrap() as f64 / 1000.0;
+            problems
+                .map(|problem| (problem.text, seconds(problem.since.unwrap())))
+                .collect::<Vec<_>>()
         };
         assert_eq!(poll(None, None, 1.0), []);
         assert_eq!(poll(None, Some("old"), 2.0), [("keys: old".to_owned(), 2.0)]);

@@ -78,8 +78,8 @@ pub struct StatusProblem {
     pub text: String,
     /// The runbook heading.
     pub help: String,
-    /// When the problem began, in Unix seconds.
-    pub since: Option<f64>,
+    /// When the problem began (RFC 3339).
+    pub since: Option<String>,
 }
 
 /// The kinds of problems, in display order. Except for `Other`, each has its details in another

@@ -519,7 +519,7 @@ fn host_and_file_are_checked_without_a_node() {
 #[test]
 fn problem_of_an_unknown_kind_appears_in_doctor_and_status() {
     let mut facts = healthy_facts();
-    let problem = r#"{"kind": "newer", "text": "cannot fetch keys", "help": "h", "since": 1.0}"#;
+    let problem = r#"{"kind": "newer", "text": "cannot fetch keys", "help": "h", "since": "2026-12-01T00:00:00.000Z"}"#;
     let status = &mut node_mut(&mut facts).status;
     status.problems.push(serde_json::from_str(problem).unwrap());
     assert!(crate::admin::tables::render_status(status).contains("cannot fetch keys"));
