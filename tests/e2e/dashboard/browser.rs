@@ -19,7 +19,7 @@ pub(crate) const CHROMIUM: [Requirement; 2] = [
 /// How long to wait for a page state. A browser is slow while other tests occupy every CPU.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a page is loaded again after the browser has aborted one of its scripts.
+/// How often a page is loaded again after the browser has aborted one of its files.
 const MAX_RELOADS: usize = 20;
 
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
@@ -107,12 +107,12 @@ impl Browser {
     /// Navigates the current page to `url`.
     pub(super) fn navigate(&self, url: &str) {
         self.session_command("POST", "/url", &json!({ "url": url }));
-        // Chromium aborts all requests when an address of the host changes, as it does while other
-        // tests remove their containers. A page that has lost a script never starts.
-        let has_lost_script = "return performance.getEntriesByType('resource')\
-            .some((entry) => entry.name.endsWith('.js') && entry.responseStatus === 0)";
+        // Chromium aborts all requests when an address of the host changes, as it can shortly after
+        // a test with containers. A page does not recover from a lost script or style sheet.
+        let has_lost_file = "return performance.getEntriesByType('resource')\
+            .some((entry) => /[.](js|css)$/.test(entry.name) && entry.responseStatus === 0)";
         for _ in 0..MAX_RELOADS {
-            if self.run_script(has_lost_script) != true {
+            if self.run_script(has_lost_file) != true {
                 return;
             }
             // Discard the errors of the aborted load.

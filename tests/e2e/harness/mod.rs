@@ -76,10 +76,9 @@ impl Requirement {
     fn lane(self) -> Lane {
         match self {
             Requirement::Exclusive(resource) => Lane::Serial(resource),
-            // Images and containers have fixed names.
-            Requirement::Docker => Lane::Serial("docker"),
-            // Several browsers would starve the other tests of CPU.
-            Requirement::Tool(browser @ "chromium", _) => Lane::Serial(browser),
+            // Images and containers have fixed names, and several browsers would starve the other
+            // tests of CPU. Chromium also aborts its requests when Docker changes a host address.
+            Requirement::Docker | Requirement::Tool("chromium", _) => Lane::Serial("host network"),
             Requirement::IdleHost => Lane::Isolated,
             _ => Lane::Shared,
         }
