@@ -202,14 +202,10 @@ fn long_and_rtl_names_do_not_break_the_layout() {
     browser.run_script("document.querySelectorAll('details:not([open]) > summary').forEach(summary => summary.click())");
     for width in [1400, 1024, 360] {
         set_viewport(&browser, [width, 0], "light");
+        let fits = "document.documentElement.scrollWidth <= innerWidth && \
+             [...document.querySelectorAll('.scroll')].every(one => one.scrollWidth <= one.clientWidth + 1)";
+        browser.wait_until(&format!("the content fits in {width} pixels"), fits);
         assert_legible(&browser, &format!("{width} pixels"));
-        let scrolls = "return document.documentElement.scrollWidth > innerWidth || \
-             [...document.querySelectorAll('.scroll')].some(one => one.scrollWidth > one.clientWidth + 1)";
-        assert_eq!(
-            browser.run_script(scrolls),
-            false,
-            "{width} pixels: content overflows horizontally"
-        );
     }
     // A right-to-left name keeps its direction and does not displace the address after it.
     set_viewport(&browser, [1400, 0], "light");
