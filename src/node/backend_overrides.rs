@@ -127,6 +127,18 @@ fn active_overrides(
 
 /// Returns `plan` with backends added, removed and reweighted by the overrides.
 pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
+    apply_with(plan, store, now, AddTo::AllPools)
+}
+
+/// The pools that receive their added backends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddTo {
+    AllPools,
+    /// Only pools that have no configured backend left.
+    EmptyPools,
+}
+
+fn apply_with(plan: &Plan, store: &OverrideStore, now: Instant, add_to: AddTo) -> Plan {
     let mut changes: HashMap<&RuleName, Vec<(&Endpoint, OverrideValue)>> = HashMap::new();
     for (target, _, entry, is_drain) in active_overrides(store, now) {
         if !is_drain {
@@ -136,7 +148,7 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     let mut plan = plan.clone();
     for pool in plan.rules.iter_mut().flat_map(RuleSpec::pools_mut) {
         if let Some(changes) = changes.get(&pool.rule) {
-            apply_to_pool(pool, changes);
+            apply_to_pool(pool, changes, add_to);
         }
     }
     plan
@@ -154,17 +166,7 @@ pub(super) fn plan_for_build<'a>(
     if active_overrides(store, now).all(|(.., is_drain)| is_drain) {
         return Cow::Borrowed(file_plan);
     }
-    let added = added_backends(file_plan, store, now);
-    let mut plan = apply(file_plan, store, now);
-    for pool in plan.rules.iter_mut().flat_map(RuleSpec::pools_mut) {
-        if let Some(added) = added.get(&pool.rule)
-            && pool.backends.len() > added.len()
-        {
-            // `apply` has appended them.
-            pool.backends.truncate(pool.backends.len() - added.len());
-        }
-    }
-    Cow::Owned(plan)
+    Cow::Owned(apply_with(file_plan, store, now, AddTo::EmptyPools))
 }
 
 /// The backends that `tidegate backend add` has added to each pool of `file_plan`, sorted by address.
@@ -189,14 +191,12 @@ pub(super) fn added_backends<'a>(
 }
 
 /// Applies `changes` to a configured pool.
-fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
+fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)], add_to: AddTo) {
     let (mut added, mut changed, original) = (Vec::new(), HashMap::new(), IndexedPool::new(pool));
     for &(backend, value) in changes {
         match value {
             _ if !override_applies(value, original.find(backend)) => {}
-            OverrideValue::Add { weight } => {
-                added.push(added_backend(backend, weight, pool.tls.as_ref()));
-            }
+            OverrideValue::Add { weight } => added.push((backend, weight)),
             _ => _ = changed.insert(backend, value),
         }
     }
@@ -208,9 +208,14 @@ fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
         }
         !matches!(change, Some(OverrideValue::Remove { .. }))
     });
+    if add_to == AddTo::EmptyPools && !pool.backends.is_empty() {
+        return;
+    }
     // Sort, so that the order is equal on every node regardless of when the overrides arrived.
-    added.sort_by(|a: &BackendPlan, b| a.address.cmp(&b.address));
-    pool.backends.extend(added);
+    added.sort();
+    for (backend, weight) in added {
+        pool.backends.push(added_backend(backend, weight, pool.tls.as_ref()));
+    }
 }
 
 fn added_backend(backend: &Endpoint, weight: u32, tls: Option<&Arc<OriginatePlan>>) -> BackendPlan {

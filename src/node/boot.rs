@@ -21,9 +21,9 @@ use super::shared_config::{plan_without_revision, select_first_plan};
 use super::startup_wait::wait_for_peers;
 use super::tickets::rotate_tickets;
 use super::upgrade::Takeover;
-use super::{backend_overrides, build, state_owner};
+use super::{build, state_owner};
 use crate::admin::{self, ServerPlan};
-use crate::base::{Draining, spawn_supervised, time};
+use crate::base::{Draining, spawn_supervised};
 use crate::config::{AdminPlan, Plan};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
@@ -191,9 +191,7 @@ impl Node {
         };
         self.services.prepare(self, &plan, Prepare::Reserve)?;
         plan.share_unchanged_rules(&self.plan());
-        let running_plan = self
-            .overrides
-            .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
+        let running_plan = self.plan_for_build(&plan);
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
         drop(running_plan);
         self.update_added_backends(&plan, &next);

@@ -126,7 +126,7 @@ impl Node {
 
     /// The plan from which pools are built: the configuration file with the operator's backend
     /// removals and weight changes applied.
-    fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+    pub(super) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         self.overrides
             .with_store(|store| backend_overrides::plan_for_build(plan, store, time::now()))
     }

@@ -12,11 +12,10 @@ use super::link::CallError;
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::Request;
-use crate::base::time;
 use crate::config::{ExportedSource, NodeSettings, Plan};
 use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
-use crate::node::{backend_overrides, build, cache};
+use crate::node::{build, cache};
 
 /// Maximum time by which an old process can delay a reload or a command.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,9 +93,7 @@ impl Node {
         let plan = Plan { node, ..loaded };
         let _carryover = self.carry_over(Carryover::default());
         let previous = self.snapshot.current();
-        let with_overrides = self
-            .overrides
-            .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
+        let with_overrides = self.plan_for_build(&plan);
         let next = build::build_snapshot(&with_overrides, &previous, &self.rule_deps);
         let next = next.map_err(|error| error.to_string())?;
         self.update_added_backends(&plan, &next);
