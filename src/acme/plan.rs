@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::order::ChallengeKind;
 use super::secret::Secret;
-use crate::base::{Endpoint, RuleName};
+use crate::base::Endpoint;
 use crate::net::tls::Roots;
 
 /// The directory URL of `directory: letsencrypt`.
@@ -24,8 +24,6 @@ pub struct AcmePlan {
     /// The issuer of each name. A name is a lowercase ASCII host name without a trailing dot, a
     /// wildcard (`*.example.com`), or an IP address in canonical form. Each gets one certificate.
     pub names: BTreeMap<String, Arc<IssuerPlan>>,
-    /// The names that each rule serves, in file order.
-    pub rules: BTreeMap<RuleName, Vec<String>>,
     /// The program of each of this node's DNS hooks.
     pub dns_hooks: BTreeMap<String, PathBuf>,
 }

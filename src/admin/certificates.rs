@@ -12,9 +12,9 @@ use super::api_types::{
     OrderError,
 };
 use super::humanize::short_list;
-use crate::acme::{AcmePlan, CertificateStatus, RenewalSource, ServedCertificate};
+use crate::acme::{CertificateStatus, RenewalSource, ServedCertificate};
 use crate::base::text::printable;
-use crate::base::time;
+use crate::base::{RuleName, time};
 use crate::net::tls::{Expiring, ExpiringKind};
 
 /// Maximum length of the CA's error in a summary, in characters.
@@ -34,11 +34,11 @@ pub fn file_certificate(item: Expiring, rules: Vec<String>, now_ms: u64) -> Opti
 /// Describes the certificate of each ACME name.
 pub fn acme_certificates(
     statuses: Vec<CertificateStatus>,
-    plan: &AcmePlan,
+    names_by_rule: BTreeMap<&RuleName, &[String]>,
     now_ms: u64,
 ) -> Vec<Certificate> {
     let mut rules: HashMap<&str, Vec<String>> = HashMap::new();
-    for (rule, names) in &plan.rules {
+    for (rule, names) in names_by_rule {
         for name in names {
             rules.entry(name.as_str()).or_default().push(rule.to_string());
         }

@@ -1,11 +1,13 @@
 //! The rules of a plan.
 
+use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::{iter, slice};
 
 use ipnet::IpNet;
 
+use crate::base::RuleName;
 use crate::internal::proxy::RuleSpec;
 
 /// The rules in file order. Copies of a plan and the running rules share each rule's specification,
@@ -41,6 +43,12 @@ impl RuleSet {
     /// All rules.
     pub fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
         self.into_iter()
+    }
+
+    /// The ACME names of each rule that has any.
+    pub(crate) fn acme_names(&self) -> BTreeMap<&RuleName, &[String]> {
+        let rules = self.iter().filter(|rule| !rule.acme_names.is_empty());
+        rules.map(|rule| (&rule.name, rule.acme_names.as_slice())).collect()
     }
 
     /// All rules, for editing.

@@ -58,8 +58,11 @@ impl Node {
     /// Reports all expiring ACME certificates together if there are more than `reported`, and
     /// returns their number.
     fn report_expiring_acme(&self, now_ms: u64, reported: usize) -> usize {
-        let mut certificates: Vec<Certificate> =
-            acme_certificates(self.services.acme.statuses(), &self.plan().acme, now_ms);
+        let mut certificates: Vec<Certificate> = acme_certificates(
+            self.services.acme.statuses(),
+            self.plan().rules.acme_names(),
+            now_ms,
+        );
         certificates.retain(|certificate| certificate.warning.is_some());
         if certificates.len() > reported {
             for problem in acme_status(&certificates).into_iter().flat_map(|acme| acme.problems) {

@@ -42,10 +42,10 @@ pub(crate) fn failing(status: CertificateStatus, message: &str) -> CertificateSt
 
 /// Describes the names of the rule `site`, `hours` after `START_MS`.
 pub(crate) fn describe(statuses: Vec<CertificateStatus>, hours: u64) -> Vec<Certificate> {
-    let names = statuses.iter().map(|status| status.name.clone()).collect();
-    let rules = BTreeMap::from([(crate::base::RuleName::from("site"), names)]);
-    let plan = AcmePlan { rules, ..AcmePlan::default() };
-    acme_certificates(statuses, &plan, START_MS + hours * HOUR_MS)
+    let names: Vec<String> = statuses.iter().map(|status| status.name.clone()).collect();
+    let rule = RuleName::from("site");
+    let names_by_rule = BTreeMap::from([(&rule, names.as_slice())]);
+    acme_certificates(statuses, names_by_rule, START_MS + hours * HOUR_MS)
 }
 
 fn problems(statuses: Vec<CertificateStatus>, hours: u64) -> Vec<(bool, String)> {

@@ -35,7 +35,7 @@ fn names_are_normalized_and_defaults_apply() {
     assert!(summary(&loaded, "lb.yaml").contains("TLS termination (2 ACME certificates)"));
     let acme = loaded.plan.acme;
     assert_eq!(acme.state_dir.as_deref(), Some(Path::new("/nowhere/state")));
-    assert_eq!(acme.rules[&loaded.plan.rules[0].name], ["www.example.com", "example.com"]);
+    assert_eq!(loaded.plan.rules[0].acme_names, ["www.example.com", "example.com"]);
     assert_eq!(acme.names["example.com"].directory, LETSENCRYPT);
     let plan = load_valid(&site("domains: \"2001:DB8:0::1\", directory: letsencrypt-staging")).plan;
     assert_eq!(plan.acme.names["2001:db8::1"].directory, LETSENCRYPT_STAGING);

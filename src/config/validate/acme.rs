@@ -33,15 +33,16 @@ pub(super) fn plan(
     let listeners = Listeners::new(rules);
     let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
     let mut rule_by_name: HashMap<&str, usize> = HashMap::new();
-    for (index, rule) in &*rules {
+    let mut is_first = true;
+    for (index, rule) in rules {
         let tls = file.rules[*index].as_ref().and_then(|rule| rule.tls.as_ref());
         let tls = tls.filter(|tls| tls.mode == Mode::Terminate);
         let Some(acme) = tls.and_then(|tls| tls.acme.as_ref()) else { continue };
         let field = format!("rules[{index}].tls.acme");
-        if plan.rules.is_empty() {
+        if is_first {
             check_prerequisites(file, &field, diagnostics);
         }
-        plan.rules.insert(rule.name.clone(), Vec::new());
+        is_first = false;
         let dns = acme
             .dns
             .as_ref()
@@ -75,10 +76,7 @@ pub(super) fn plan(
             diagnostics.error(&format!("{field}.domains"), message, hint);
         }
         listeners.check(&issuer, &names, &field, diagnostics);
-        plan.rules.insert(rule.name.clone(), names);
-    }
-    for (_, rule) in rules {
-        rule.acme_names = plan.rules.get(&rule.name).cloned().unwrap_or_default();
+        rule.acme_names = names;
     }
     plan
 }

@@ -53,7 +53,7 @@ impl Service for Arc<Acme> {
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         match step {
-            Reload::Load => return Box::pin(self.configure(&plan.acme)),
+            Reload::Load => return Box::pin(self.configure(plan)),
             Reload::Switch => {}
             Reload::Release => self.release_removed_names(&plan.acme),
         }

@@ -7,10 +7,12 @@ use tokio::task::spawn_blocking;
 use super::state::Acme;
 use crate::acme::{AcmePlan, DnsProvider, RecordId, RecordKey, Store};
 use crate::base::time;
+use crate::config::Plan;
 
 impl Acme {
     /// Manages the names of `plan`. On return, each has a stored or a self-signed certificate.
-    pub(super) async fn configure(self: &Arc<Self>, plan: &AcmePlan) {
+    pub(super) async fn configure(self: &Arc<Self>, plan: &Plan) {
+        let (rules, plan) = (&plan.rules, &plan.acme);
         let is_used = !plan.names.is_empty() || !plan.dns_hooks.is_empty();
         if let Some(state_dir) = plan.state_dir.as_ref().filter(|_| is_used) {
             self.store.get_or_init(|| Store::new(state_dir));
@@ -20,7 +22,8 @@ impl Acme {
             let added = state.replica.configure(plan, time::unix_ms());
             let hooks = plan.dns_hooks.clone().into_iter();
             let hooks = hooks.map(|(name, program)| DnsProvider::Hook { name, program });
-            let issuers = plan.rules.values().filter_map(|names| plan.names.get(names.first()?));
+            let name_lists = rules.acme_names().into_values();
+            let issuers = name_lists.filter_map(|names| plan.names.get(names.first()?));
             let used = issuers.filter_map(|issuer| Some(issuer.dns.as_ref()?.provider.clone()));
             state.dns_providers.extend(hooks.chain(used).map(|provider| (provider.id(), provider)));
             // A name must not be ordered before its stored certificate has been read.

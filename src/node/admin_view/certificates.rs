@@ -20,5 +20,6 @@ pub(super) fn view(node: &Node) -> Certificates {
 
 /// The ACME certificates, sorted by name.
 pub(in crate::node) fn acme_view(node: &Node) -> Vec<Certificate> {
-    acme_certificates(node.services.acme.statuses(), &node.plan().acme, time::unix_ms())
+    let plan = node.plan();
+    acme_certificates(node.services.acme.statuses(), plan.rules.acme_names(), time::unix_ms())
 }
