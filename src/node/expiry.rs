@@ -56,13 +56,15 @@ impl Node {
     }
 
     /// Reports all expiring ACME certificates together if there are more than `reported`, and
-    /// returns their number.
+    /// returns their number. Also records the start times of new ACME problems.
     fn report_expiring_acme(&self, now_ms: u64, reported: usize) -> usize {
         let mut certificates: Vec<Certificate> = acme_certificates(
             self.services.acme.statuses(),
             self.plan().rules.acme_names(),
             now_ms,
         );
+        let status = acme_status(&certificates);
+        self.problem_times.lock().update_acme(status.as_ref(), now_ms / 1000);
         certificates.retain(|certificate| certificate.warning.is_some());
         if certificates.len() > reported {
             for problem in acme_status(&certificates).into_iter().flat_map(|acme| acme.problems) {

@@ -12,7 +12,7 @@ use tokio::time::{interval_at, sleep};
 use super::admin_view::{cache_stats, current_problems, limits_view, local_views, status_view};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
-use crate::admin::api_types::NodeResponses;
+use crate::admin::api_types::{NodeResponses, ProblemKind};
 use crate::admin::overview::aggregate::{
     MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys, merge_time_series,
 };
@@ -101,8 +101,11 @@ impl Node {
             .then(|| history.series_within_budget(MAX_SERIES_BYTES))
             .into_iter()
             .flatten();
+        // The overview shows ACME problems once for the cluster, not once for each node.
+        let problems =
+            status.problems.into_iter().filter(|problem| problem.kind != ProblemKind::Acme);
         NodeReport {
-            faults: status.problems.into_iter().map(NodeProblem::from).collect(),
+            faults: problems.map(NodeProblem::from).collect(),
             config_since: Some(config_since),
             down: snapshot.rules.iter().flat_map(|rule| down_backends(rule)).collect(),
             // An empty report still distinguishes this node from an older one.

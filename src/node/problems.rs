@@ -1,7 +1,7 @@
 //! Tracks when each of this node's problems started. The sources report only their current state,
 //! so they are polled.
 
-use crate::admin::api_types::{ProblemKind, StatusProblem};
+use crate::admin::api_types::{AcmeProblemKind, AcmeStatus, ProblemKind, StatusProblem};
 use crate::base::text::first_fault;
 use crate::base::time;
 
@@ -13,6 +13,8 @@ pub(super) const LIST_ERRORS_HINT: &str = "run `tidegate status` on that node to
 pub(super) struct ProblemTimes {
     /// Indexed like the causes passed to `update`.
     start_times: Vec<Option<f64>>,
+    /// The current ACME problems.
+    acme: Vec<(AcmeProblemKind, u64)>,
     /// The running configuration's digest and start time.
     config: Option<(String, f64)>,
 }
@@ -35,6 +37,29 @@ impl ProblemTimes {
         causes.into_iter().zip(&mut self.start_times).filter_map(to_problem).collect()
     }
 
+    /// Like `update`, for the ACME problems. They are polled less often, because finding them visits
+    /// every name. Problems of the same kind share a start time.
+    pub(super) fn update_acme(
+        &mut self,
+        acme: Option<&AcmeStatus>,
+        now: u64,
+    ) -> Vec<StatusProblem> {
+        let previous = std::mem::take(&mut self.acme);
+        let mut problems = Vec::new();
+        for problem in acme.into_iter().flat_map(|acme| &acme.problems) {
+            let known = previous.iter().find(|(kind, _)| *kind == problem.kind);
+            let since = known.map_or(now, |(_, since)| *since);
+            self.acme.push((problem.kind, since));
+            problems.push(StatusProblem {
+                kind: ProblemKind::Acme,
+                text: problem.text.clone(),
+                help: problem.kind.runbook_heading().to_owned(),
+                since: Some(time::rfc3339(since * 1000)),
+            });
+        }
+        problems
+    }
+
     /// Returns when the configuration with this digest became active.
     pub(super) fn config_since(&mut self, digest: &str, now: f64) -> f64 {
         let unchanged = self.config.take().filter(|(current, _)| current == digest);
@@ -45,6 +70,8 @@ impl ProblemTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::certificates::acme_status;
+    use crate::admin::certificates::tests::{describe, failing, issued, placeholder};
 
     #[test]
     fn problem_keeps_its_start_time_until_it_clears() {
@@ -72,6 +99,20 @@ mod tests {
         );
         assert_eq!(poll(None, None, 4.8), []);
         assert_eq!(poll(Some("no"), None, 5.0), [("file: no".to_owned(), 5.0)]);
+    }
+
+    #[test]
+    fn acme_problem_keeps_its_start_time_until_it_clears() {
+        let mut times = ProblemTimes::default();
+        let mut poll = |status, now| -> Vec<String> {
+            let acme = acme_status(&describe(vec![status], 0));
+            let problems = times.update_acme(acme.as_ref(), now);
+            problems.into_iter().filter_map(|problem| problem.since).collect()
+        };
+        assert_eq!(poll(placeholder("a.test"), 1), [time::rfc3339(1000)]);
+        assert_eq!(poll(failing(placeholder("a.test"), "no"), 2), [1000, 2000].map(time::rfc3339));
+        assert!(poll(issued("a.test"), 3).is_empty());
+        assert_eq!(poll(placeholder("a.test"), 4), [time::rfc3339(4000)]);
     }
 
     #[test]

@@ -142,3 +142,14 @@ pub enum AcmeProblemKind {
     /// The latest order failed.
     OrderFailed,
 }
+
+impl AcmeProblemKind {
+    pub(crate) fn runbook_heading(self) -> &'static str {
+        match self {
+            AcmeProblemKind::Placeholder => "TidegateAcmePlaceholder",
+            AcmeProblemKind::OrderFailed => "TidegateAcmeOrderFailed",
+            AcmeProblemKind::Expiring => "TidegateCertificateExpires",
+            AcmeProblemKind::Expired => "TidegateCertificateEnds",
+        }
+    }
+}

@@ -91,6 +91,7 @@ pub enum ProblemKind {
     Config,
     SharedConfig,
     Certificates,
+    Acme,
     Gossip,
     FloatingIp,
     LimitTable,

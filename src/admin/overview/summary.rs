@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::api_types::{AcmeProblem, AcmeProblemKind};
+use super::super::api_types::AcmeProblem;
 use super::super::humanize;
 use super::history::ERROR_RATE_THRESHOLD;
 use super::{BackendRow, NodeReport, NodeRow, Overview, RuleRow};
@@ -188,12 +188,7 @@ fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
 
 fn acme_problem(problem: &AcmeProblem) -> Problem {
     let level = if problem.critical { Severity::Bad } else { Severity::Warn };
-    let help = match problem.kind {
-        AcmeProblemKind::Placeholder => "TidegateAcmePlaceholder",
-        AcmeProblemKind::OrderFailed => "TidegateAcmeOrderFailed",
-        AcmeProblemKind::Expiring => "TidegateCertificateExpires",
-        AcmeProblemKind::Expired => "TidegateCertificateEnds",
-    };
+    let help = problem.kind.runbook_heading();
     Problem::new(level, format!("ACME: {}", problem.text), None, "certificates", help)
 }
 

@@ -6,7 +6,7 @@ use crate::base::time;
 use crate::cluster::Cluster;
 use crate::node::instance::Node;
 
-/// Returns the current problems, and records the start time of each new one.
+/// Returns the current problems other than ACME's, and records the start time of each new one.
 pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
     let config = node.reload_status.status().error;
     let certificates = node.certificates_error.lock().clone();

@@ -25,7 +25,10 @@ const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file clus
 pub(in crate::node) fn view(node: &Node) -> api_types::Status {
     let ready = node.check_ready();
     let members = super::members::view(node);
-    let problems = super::problems::current_problems(node);
+    let acme = acme_status(&super::certificates::acme_view(node));
+    let mut problems = super::problems::current_problems(node);
+    problems.extend(node.problem_times.lock().update_acme(acme.as_ref(), time::unix_ms() / 1000));
+    problems.sort_by_key(|problem| problem.kind);
     api_types::Status {
         node: node.name.to_string(),
         version: crate::base::version::version().to_owned(),
@@ -42,7 +45,7 @@ pub(in crate::node) fn view(node: &Node) -> api_types::Status {
         certificates_fault: node.certificates_error.lock().clone(),
         problems,
         certificates: certificate_statuses(node),
-        acme: acme_status(&super::certificates::acme_view(node)),
+        acme,
         connections: node.open_connections(),
         bans: node.ban_count(),
         overlay: node.backend_overrides().into_iter().map(api_backend_override).collect(),

@@ -1,7 +1,9 @@
 //! The list of certificates, the status and the renewal command, while the CA is unreachable.
 
 use serde_json::json;
-use tidegate::admin::api_types::{CertificateSource, CertificateState, Certificates, Status};
+use tidegate::admin::api_types::{
+    CertificateSource, CertificateState, Certificates, ProblemKind, Status,
+};
 use tidegate::admin::commands::CommandKind;
 use tidegate::admin::{Client, tables};
 
@@ -38,7 +40,11 @@ async fn lists_files_and_acme_names_and_reports_the_failed_order() {
     assert_eq!((file.source, file.state), (CertificateSource::File, CertificateState::Valid));
     assert_eq!(file.rules, ["old", "site"]);
 
-    let status = tables::render_status(&node.get_json::<Status>("/api/v1/status").await);
+    let status = node.get_json::<Status>("/api/v1/status").await;
+    let problems = status.problems.iter().filter(|problem| problem.kind == ProblemKind::Acme);
+    let headings: Vec<&str> = problems.map(|problem| problem.help.as_str()).collect();
+    assert_eq!(headings, ["TidegateAcmePlaceholder", "TidegateAcmeOrderFailed"]);
+    let status = tables::render_status(&status);
     assert!(status.contains("rule site serves a self-signed placeholder for a.test"), "{status}");
     assert!(status.contains("the order for a.test failed: "), "{status}");
 
