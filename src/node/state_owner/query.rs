@@ -14,7 +14,8 @@ use crate::config::bundle::REPLICATION_PROTOCOL;
 const PROTOCOL: &[u8] = b"tidegate-owner/1";
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces `QUERY_TIMEOUT` where no join is possible without a response, to allow for a busy host.
-/// It must not exceed the channel's handshake timeout, because a failed handshake means an older version.
+/// This timeout must not exceed the channel's handshake timeout, because a failed handshake is
+/// interpreted as a peer with an older version.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the channel if the cluster has keys.

@@ -11,11 +11,11 @@ use crate::base::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lifecycle {
-    /// It stays a voter, but does not become one, because its startup can still fail.
+    /// The node can remain a voter but cannot become one, because its startup can still fail.
     Starting,
-    /// It should be a voter.
+    /// The node should be a voter.
     Running,
-    /// It should no longer be a voter.
+    /// The node should no longer be a voter.
     Stopping,
 }
 
