@@ -41,6 +41,7 @@ mod connected_socket;
 mod families;
 mod hosts;
 mod interfaces;
+mod lame;
 mod name_servers;
 mod search;
 mod settings;

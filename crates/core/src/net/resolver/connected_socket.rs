@@ -8,10 +8,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use hickory_resolver::net::runtime::iocompat::AsyncIoTokioAsStd;
 use hickory_resolver::net::runtime::{DnsUdpSocket, RuntimeProvider, TokioRuntimeProvider};
-use hickory_resolver::proto::op::ResponseCode;
-use tokio::io::ReadBuf;
+use tokio::io::{Join, ReadBuf};
 use tokio::net::UdpSocket;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+use super::lame::{LameFilter, mark_lame_as_refused};
 
 type BoxedIoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
@@ -27,7 +30,7 @@ impl RuntimeProvider for ConnectedProvider {
     type Handle = <TokioRuntimeProvider as RuntimeProvider>::Handle;
     type Timer = <TokioRuntimeProvider as RuntimeProvider>::Timer;
     type Udp = ConnectedUdp;
-    type Tcp = <TokioRuntimeProvider as RuntimeProvider>::Tcp;
+    type Tcp = AsyncIoTokioAsStd<Join<LameFilter<OwnedReadHalf>, OwnedWriteHalf>>;
 
     fn create_handle(&self) -> Self::Handle {
         self.tokio.create_handle()
@@ -39,7 +42,11 @@ impl RuntimeProvider for ConnectedProvider {
         local: Option<SocketAddr>,
         timeout: Option<Duration>,
     ) -> BoxedIoFuture<'static, Self::Tcp> {
-        self.tokio.connect_tcp(self.server, local, timeout)
+        let connecting = self.tokio.connect_tcp(self.server, local, timeout);
+        Box::pin(async move {
+            let (reader, writer) = connecting.await?.0.into_split();
+            Ok(AsyncIoTokioAsStd(tokio::io::join(LameFilter::new(reader), writer)))
+        })
     }
 
     fn bind_udp(
@@ -98,19 +105,5 @@ impl DnsUdpSocket for ConnectedUdp {
         target: SocketAddr,
     ) -> Poll<io::Result<usize>> {
         self.0.poll_send_to(cx, buf, target)
-    }
-}
-
-/// Turns an empty NOERROR from a server that is neither authoritative nor recursive into REFUSED,
-/// so that the next server is tried, as in glibc. hickory would discard the flags and report NODATA.
-fn mark_lame_as_refused(response: &mut [u8]) {
-    const AA_AND_TC: u8 = 0x06;
-    const RA_AND_RCODE: u8 = 0x8f;
-    // The zeros are the counts of answer and authority records (RFC 1035, section 4.1.1).
-    if let [_, _, high_flags, low_flags, _, _, 0, 0, 0, 0, ..] = response
-        && *high_flags & AA_AND_TC == 0
-        && *low_flags & RA_AND_RCODE == 0
-    {
-        *low_flags |= ResponseCode::Refused.low();
     }
 }

@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 
 use super::ResolveError;
 use super::answer::sort_and_dedup;
+use super::lame::mark_lame_as_refused;
 use super::search::{QueryFailure, Search};
 use super::settings::Settings;
 
@@ -147,6 +148,7 @@ async fn exchange(server: SocketAddr, name: &Name) -> io::Result<Message> {
     stream.write_all(&[&length.to_be_bytes()[..], &bytes[..]].concat()).await?;
     let mut bytes = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut bytes).await?;
+    mark_lame_as_refused(&mut bytes);
     let response = Message::from_vec(&bytes).map_err(io::Error::other)?;
     match response.metadata.id == query.metadata.id {
         true => Ok(response),
@@ -161,17 +163,11 @@ fn inconclusive_reason(response: &Message) -> Option<String> {
     let is_referral = response.answers.is_empty()
         && has_authority(RecordType::NS)
         && !has_authority(RecordType::SOA);
-    let is_lame = response.answers.is_empty()
-        && response.authorities.is_empty()
-        && !response.metadata.authoritative
-        && !response.metadata.recursion_available;
     match response.metadata.response_code {
         ResponseCode::NoError if response.metadata.truncation => {
             Some("the response is truncated".to_owned())
         }
-        ResponseCode::NoError if is_referral || is_lame => {
-            Some("it does not serve the name".to_owned())
-        }
+        ResponseCode::NoError if is_referral => Some("it does not serve the name".to_owned()),
         ResponseCode::NoError | ResponseCode::NXDomain => None,
         code => Some(code.to_string()),
     }

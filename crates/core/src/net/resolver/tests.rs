@@ -441,3 +441,15 @@ async fn lame_name_server_is_skipped() {
     second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
 }
+
+#[tokio::test]
+async fn lame_name_server_is_skipped_over_tcp() {
+    let (port, [first, second]) = start_name_servers();
+    // The mock server handles one connection at a time, so only one family is queried.
+    let resolv_conf = "options use-vc no-aaaa\nnameserver 127.0.0.1\nnameserver 127.0.0.2";
+    let fixture = Fixture::new(port, resolv_conf);
+    first.set_replies("app.test", Reply::Lame, Reply::Lame);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
+    assert_eq!(first.take_queried_names(), ["tcp app.test."]);
+}
