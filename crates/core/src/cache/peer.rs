@@ -5,6 +5,7 @@ pub mod message;
 mod owners;
 
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 
@@ -25,6 +26,32 @@ pub struct Peers {
     pub keys: ArcSwapOption<PeerKeys>,
     /// This node's fetches through owners, indexed by [`PeerResult`].
     pub fetches: [AtomicU64; PeerResult::ALL.len()],
+    /// Only tests change these.
+    pub timeouts: ArcSwap<PeerTimeouts>,
+}
+
+/// The time limits of a fetch through an owner, before a client has received anything.
+#[derive(Clone, Copy, Debug)]
+pub struct PeerTimeouts {
+    /// How long the owner may take to accept a request, including the connection and its handshake.
+    pub accept: Duration,
+    /// How long the owner may be silent. It sends a heartbeat every 250 ms.
+    pub silence: Duration,
+    /// An uncacheable body of unknown length counts as a stream if it takes longer than this.
+    pub short_body: Duration,
+    /// How long a backend may take to respond to the second request for a stream.
+    pub reopen: Duration,
+}
+
+impl Default for PeerTimeouts {
+    fn default() -> Self {
+        PeerTimeouts {
+            accept: Duration::from_millis(250),
+            silence: Duration::from_secs(1),
+            short_body: Duration::from_millis(200),
+            reopen: Duration::from_secs(1),
+        }
+    }
 }
 
 /// How a fetch through an owner ended.

@@ -1,19 +1,22 @@
 //! `scope: cluster`, and purges of responses that the data plane has stored.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate::admin::purge::PurgeRequest;
+use tidegate::cache::peer::PeerTimeouts;
+use tidegate::cache::resource_url;
 use tidegate::cli::keys;
-use tidegate_test_support::wait::wait_within_async;
 
 use super::*;
 use crate::node::purges::purge;
 
-/// The limit for a round without a fallback. Each round contains several waits of its own.
-const ROUNDS_TIMEOUT: Duration = Duration::from_secs(180);
+/// Replaces the timeouts that are not under test, so that they do not expire on a stalled host.
+const LONG: Duration = Duration::from_secs(15);
+const CHUNKED_NO_STORE: &str = "Cache-Control: no-store|Transfer-Encoding: chunked";
 
 struct CacheCluster {
     nodes: Vec<TestNode>,
@@ -44,7 +47,29 @@ impl CacheCluster {
             );
             nodes.push(TestNode::start(*host, &format!("{rule}{cluster}")).await);
         }
-        CacheCluster { nodes, origin, _dir: dir }
+        let cluster = CacheCluster { nodes, origin, _dir: dir };
+        cluster.set_timeouts(PeerTimeouts::default().short_body);
+        for node in &cluster.nodes {
+            let owner_count = || node.node.cache_peers().owners.load().0.len();
+            wait_until("the node knows all owners", || async { owner_count() == rules.len() })
+                .await;
+        }
+        cluster
+    }
+
+    fn set_timeouts(&self, short_body: Duration) {
+        let timeouts = PeerTimeouts { accept: LONG, silence: LONG, reopen: LONG, short_body };
+        for node in &self.nodes {
+            node.node.cache_peers().timeouts.store(Arc::new(timeouts));
+        }
+    }
+
+    /// A path that the first node does not own.
+    fn remote_path(&self) -> String {
+        let owners = self.nodes[0].node.cache_peers().owners.load();
+        let mut paths = (0..1000).map(|index| format!("/remote{index}"));
+        let owner = |path: &str| *owners.owner_of(&resource_url("site.test", path, None)).unwrap();
+        paths.find(|path| !owner(path).is_local).unwrap()
     }
 
     fn send(&self, node: usize, path: &str) -> Pending {
@@ -89,44 +114,43 @@ impl CacheCluster {
         wait_until("all nodes confirm the purge", is_confirmed).await;
     }
 
-    /// Fetches through an owner that did not return its response.
-    async fn fallbacks(&self) -> u64 {
-        let mut total = 0;
+    /// The number of fetches through an owner that ended with `result`.
+    async fn peer_fetches(&self, result: &str) -> u64 {
+        let (label, mut total) = (format!("\"{result}\""), 0);
         for node in &self.nodes {
-            for result in ["\"failed\"", "\"declined\"", "\"skipped\""] {
-                total += metric(node, &["peer_fetches_total", result]).await;
-            }
+            total += metric(node, &["peer_fetches_total", label.as_str()]).await;
         }
         total
+    }
+
+    /// Requests `path` ten times from each of three nodes, and checks that all clients receive `body`.
+    /// Returns the number of origin requests.
+    async fn get_everywhere(&self, path: &str, body: &str) -> u64 {
+        let clients = (0..30).map(|index| self.send(index % 3, path).complete());
+        let (mut responses, mut requests) = (pin!(join_all(clients)), 0);
+        let responses = loop {
+            tokio::select! {
+                responses = &mut responses => break responses,
+                request = self.origin.next() => {
+                    requests += 1;
+                    request.respond(200, FRESH, body).await;
+                }
+            }
+        };
+        assert!(responses.iter().all(|response| response.text() == body), "{responses:?}");
+        requests
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
     let cluster = CacheCluster::start(&["", "", ""]).await;
-    let path = cluster.fetch_through_owner(1, "a", FRESH).await;
-    // On a busy host, an owner can miss its 250 ms. Such a round proves nothing, and is repeated.
-    let version = AtomicU32::new(0);
-    wait_within_async(ROUNDS_TIMEOUT, "one origin request serves all nodes", || async {
-        cluster.purge(&path).await;
-        let body = format!("version {}", version.fetch_add(1, Relaxed));
-        let fallbacks = cluster.fallbacks().await;
-        let clients = Vec::from_iter((0..30).map(|index| cluster.send(index % 3, &path)));
-        let responses = join_all(clients.into_iter().map(Pending::complete));
-        let (mut responses, mut requests) = (pin!(responses), 0);
-        let responses = loop {
-            tokio::select! {
-                responses = &mut responses => break responses,
-                request = cluster.origin.next() => {
-                    requests += 1;
-                    request.respond(200, FRESH, &body).await;
-                }
-            }
-        };
-        assert!(responses.iter().all(|response| response.text() == body), "{responses:?}");
-        requests == 1 && cluster.fallbacks().await == fallbacks
-    })
-    .await;
+    let path = cluster.remote_path();
+    let requests = cluster.get_everywhere(&path, "old").await;
+    // A node skips an owner that gossip suspects, which can happen on a stalled host.
+    assert_eq!(requests, 1 + cluster.peer_fetches("skipped").await);
+    cluster.purge(&path).await;
+    cluster.get_everywhere(&path, "new").await;
     for node in 0..3 {
         let is_hit = || async {
             cluster.get(node, &path, (FRESH, "")).await.cache_status().contains("; hit")
@@ -194,10 +218,10 @@ async fn owner_with_other_settings_declines() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_the_owner_cuts_no_stream_of_another_node() {
-    for headers in ["Content-Type: text/event-stream", "Cache-Control: no-store", FRESH] {
+    let page = "Content-Type: text/html; charset=utf-8";
+    for headers in ["Content-Type: text/event-stream", "Cache-Control: no-store", page, FRESH] {
         let mut cluster = CacheCluster::start(&["", ""]).await;
-        let path = cluster.fetch_through_owner(0, "a", FRESH).await;
-        cluster.purge(&path).await;
+        let path = cluster.remote_path();
         let (client, owner) = (cluster.send(0, &path), cluster.nodes.pop().unwrap());
         let (stopped, has_stopped) = tokio::sync::watch::channel(false);
         let origin = async {
@@ -216,10 +240,8 @@ async fn stopping_the_owner_cuts_no_stream_of_another_node() {
         let download = async {
             let mut response = client.head().await;
             assert!(response.read_to(5).await);
-            if headers == FRESH {
-                drop(owner);
-            } else {
-                // An uncacheable response is not requested again, so the owner must finish it.
+            if headers == page {
+                // A page is not requested again, so the owner must finish it.
                 let address = owner.address(8001);
                 tokio::spawn(async move {
                     owner.node.drain().await;
@@ -227,6 +249,11 @@ async fn stopping_the_owner_cuts_no_stream_of_another_node() {
                 });
                 let is_closed = || async { tokio::net::TcpStream::connect(address).await.is_err() };
                 wait_until("the owner is shutting down", is_closed).await;
+            } else {
+                if headers != FRESH {
+                    owner.node.drain().await;
+                }
+                drop(owner);
             }
             stopped.send_replace(true);
             assert_eq!(
@@ -245,17 +272,47 @@ async fn stopping_the_owner_cuts_no_stream_of_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_uncacheable_response_is_relayed_by_the_owner() {
     let (cluster, body) = (CacheCluster::start(&["", ""]).await, "x".repeat(1_100_000));
-    let round = AtomicU32::new(0);
-    // On a busy host, an owner can miss its 250 ms. Such a round is repeated.
-    wait_within_async(ROUNDS_TIMEOUT, "the request is not repeated", || async {
-        let prefix = format!("{}-", round.fetch_add(1, Relaxed));
-        let path = cluster.fetch_through_owner(0, &prefix, FRESH).await;
-        cluster.purge(&path).await;
-        let fallbacks = cluster.fallbacks().await;
-        let response = cluster.get(0, &path, ("Cache-Control: no-store", &body)).await;
-        response.text() == body && cluster.fallbacks().await == fallbacks
-    })
-    .await;
+    let client = cluster.send(0, &cluster.remote_path());
+    // The origin responds only once, so a second request would fail the test.
+    let origin = cluster.origin.next().await.respond(200, "Cache-Control: no-store", &body);
+    let (response, ()) = tokio::join!(client.complete(), origin);
+    assert!(response.text() == body);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_uncacheable_response_of_unknown_length_is_requested_once() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    cluster.set_timeouts(LONG);
+    let client = cluster.send(0, &cluster.remote_path());
+    let mut request = cluster.origin.next().await;
+    request.send_head(200, CHUNKED_NO_STORE).await;
+    for chunk in ["first", "-last", ""] {
+        request.send_chunk(chunk).await;
+    }
+    assert_eq!(client.complete().await.text(), "first-last");
+    assert!(cluster.origin.is_idle().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_with_a_single_use_url_is_relayed_by_the_owner() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let client = cluster.send(0, &cluster.remote_path());
+    let mut first = cluster.origin.next().await;
+    first.send_head(200, CHUNKED_NO_STORE).await;
+    first.send_chunk("first").await;
+    let origin = async {
+        loop {
+            cluster.origin.next().await.respond(410, "", "already used").await;
+        }
+    };
+    let mut response: Response = tokio::select! {
+        response = client.head() => response,
+        never = origin => never,
+    };
+    first.send_chunk("-last").await;
+    first.send_chunk("").await;
+    assert!(response.read_to_end().await);
+    assert_eq!((response.status, response.text()), (200, "first-last"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

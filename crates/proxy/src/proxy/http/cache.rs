@@ -20,6 +20,7 @@ mod peer_server;
 mod recording;
 mod refetch;
 mod release;
+mod reopen;
 mod resolve;
 mod response;
 mod send_body;

@@ -33,6 +33,16 @@ use super::sink::FillSink;
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
+    fetch_into(sink, false).await;
+}
+
+/// Like [`fetch_from_backend`], but leaves `sink` unpublished if the backend fails or rejects the
+/// request.
+pub(super) async fn try_fetch_from_backend(sink: &mut FillSink) {
+    fetch_into(sink, true).await;
+}
+
+async fn fetch_into(sink: &mut FillSink, has_fallback: bool) {
     let request = Arc::clone(&sink.request);
     let Action::Forward(groups) = &request.route.action else { return };
     let retries = request.route.options.retries.as_deref();
@@ -46,6 +56,7 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
         private_connections: PrivateConnections::default(),
         timeouts: request.timeouts(now),
         sent_at: now,
+        has_fallback,
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -53,6 +64,9 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
             Some(pool) => fetch(pool, &mut caller, policy).await.map(drop),
             None => Err(ProxyError::upstream(503, Reason::NoBackend)),
         };
+        if has_fallback && !caller.sink.is_published() {
+            return;
+        }
         if let Err(error) = result {
             caller.sink.fail(error);
         }
@@ -73,6 +87,8 @@ struct FillCaller<'a> {
     timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
+    /// The owner's response is still available, and only a successful response may replace it.
+    has_fallback: bool,
 }
 
 impl<'a> FillCaller<'a> {
@@ -172,7 +188,13 @@ impl Caller for FillCaller<'_> {
             }
             return Ok(None);
         }
-        self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
+        let is_wanted = head.status == 200 || !self.has_fallback;
+        if is_wanted {
+            self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
+        } else {
+            // The sink then ignores the body, and reports no demand for the rest.
+            self.sink.discard_response();
+        }
         let rules =
             BodyRules { max_header: self.request().response_limits.head, ..BodyRules::default() };
         let mut reader = BodyReader::new(head.body, &start, rules);
@@ -184,7 +206,7 @@ impl Caller for FillCaller<'_> {
                 read.map_err(|_| RequestReason::BadResponseChunk)?;
             }
         }
-        if !self.sink.should_hold_head() {
+        if is_wanted && !self.sink.should_hold_head() {
             self.sink.publish();
         }
         Ok(reader.filter(|reader| !reader.has_ended()))

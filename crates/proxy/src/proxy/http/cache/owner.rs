@@ -1,5 +1,6 @@
 //! Fetches the response of a fill through the node that owns its URL.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -16,32 +18,34 @@ use crate::auth::PeerKeys;
 use crate::base::time;
 use crate::cache::FetchTimes;
 use crate::cache::peer::message::{Message, PeerRequest, PeerResponse};
-use crate::cache::peer::{CacheNode, PeerResult, PeerStream};
+use crate::cache::peer::{CacheNode, PeerResult, PeerStream, PeerTimeouts};
 use crate::http::cache::status::CacheResult;
 use crate::http::cache::stored_head::StoredHead;
 use crate::net;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 
 use super::fill_request::FillRequest;
+use super::reopen;
 use super::sink::FillSink;
 
 const LOG_TARGET: &str = "tidegate::proxy::http::cache::owner";
 
-/// How long the owner may take to accept a request, including the connection and its handshake.
-const ACCEPT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long the owner may be silent while the request can still go to a backend instead. It sends a
-/// heartbeat four times as often.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the owner may be silent once clients are receiving the body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a head without a body is held back. Only then can later requests see that it has stalled.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
+/// A connection on which the owner has accepted a request.
+struct Relay {
+    stream: PeerStream,
+    _permit: OwnedSemaphorePermit,
+}
+
 /// How the owner ended an exchange.
 enum Ending {
     /// The connection can carry another fetch.
-    Complete(PeerResult),
+    Complete(PeerResult, PeerStream),
     /// The rest of the response was not wanted.
     Abandoned(PeerResult),
 }
@@ -54,22 +58,23 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
     let (peers, worker) = (&cache.node.peers, &request.worker);
     let (address, keys) = (owner.address, peers.keys.load_full());
     let permit = worker.http.lock().cache_peers.start_fetch(address, sent_at);
-    let Some((_permit, keys)) = permit.zip(keys).filter(|_| !owner.is_suspect) else {
+    let Some((permit, keys)) = permit.zip(keys).filter(|_| !owner.is_suspect) else {
         peers.fetches[PeerResult::Skipped as usize].fetch_add(1, Relaxed);
         return false;
     };
     let message = Message::Fetch(Box::new(peer_request(&request, cache.digest)));
+    let timeouts = **peers.timeouts.load();
     let exchange = async {
-        let (mut stream, reply) =
-            timeout(ACCEPT_TIMEOUT, send(&request, address, &keys, &message)).await??;
-        io::Result::Ok((receive(sink, &mut stream, reply, sent_at).await?, stream))
+        let (stream, reply) =
+            timeout(timeouts.accept, send(&request, address, &keys, &message)).await??;
+        receive(sink, Relay { stream, _permit: permit }, reply, sent_at, timeouts).await
     };
     let result = match exchange.await {
-        Ok((Ending::Complete(result), stream)) => {
+        Ok(Ending::Complete(result, stream)) => {
             worker.http.lock().cache_peers.put(address, stream, time::now());
             result
         }
-        Ok((Ending::Abandoned(result), _)) => result,
+        Ok(Ending::Abandoned(result)) => result,
         Err(error) => {
             tracing::debug!(target: LOG_TARGET, owner = %address, %error, "cannot fetch through the cache owner");
             if sink.is_published() {
@@ -125,22 +130,36 @@ async fn send(
 /// Passes the owner's response to `sink`. `message` is its first reply.
 async fn receive(
     sink: &mut FillSink,
-    stream: &mut PeerStream,
+    mut relay: Relay,
     mut message: Message,
     sent_at: Instant,
+    timeouts: PeerTimeouts,
 ) -> io::Result<Ending> {
     while message == Message::Heartbeat {
-        message = timeout(HEAD_TIMEOUT, Message::read(stream)).await??;
+        message = timeout(timeouts.silence, Message::read(&mut relay.stream)).await??;
     }
     let response = match message {
         Message::Head(response) => *response,
-        Message::Declined => return Ok(Ending::Complete(PeerResult::Declined)),
+        Message::Declined => return Ok(Ending::Complete(PeerResult::Declined, relay.stream)),
         Message::TimedOut => {
             sink.fail(ProxyError::upstream(504, RequestReason::FirstByteTimeout));
-            return Ok(Ending::Complete(PeerResult::Ok));
+            return Ok(Ending::Complete(PeerResult::Ok, relay.stream));
         }
         _ => return Err(io::ErrorKind::InvalidData.into()),
     };
+    let mut held = VecDeque::new();
+    // After a slow head, as in long polling, a second request would only time out.
+    if time::now() < sent_at + timeouts.reopen
+        && reopen::may_be_stream(sink, &response)
+        && reopen::detect_stream(&mut relay.stream, &mut held, timeouts).await?
+        && sink.is_leader_waiting()
+    {
+        // Boxed, because the future is large and rarely needed.
+        match Box::pin(reopen::replace_relay(sink, (relay, held), timeouts.reopen)).await {
+            Some(kept) => (relay, held) = kept,
+            None => return Ok(Ending::Abandoned(PeerResult::Declined)),
+        }
+    }
     let Some(is_storable) = start(sink, response, sent_at) else {
         return Ok(Ending::Abandoned(PeerResult::Declined));
     };
@@ -151,8 +170,12 @@ async fn receive(
     // Any other head is held back until the body starts, so that the request can still go to a backend.
     let publish_at = time::now() + MAX_HOLD;
     loop {
-        let silence = if sink.is_published() { BODY_TIMEOUT } else { HEAD_TIMEOUT };
-        let data = match timeout(silence, Message::read(stream)).await?? {
+        let silence = if sink.is_published() { BODY_TIMEOUT } else { timeouts.silence };
+        let message = match held.pop_front() {
+            Some(message) => message,
+            None => timeout(silence, Message::read(&mut relay.stream)).await??,
+        };
+        let data = match message {
             Message::Data(data) => data,
             Message::Heartbeat if is_storable => {
                 if time::now() >= publish_at {
@@ -165,7 +188,7 @@ async fn receive(
             Message::End(trailers) => {
                 sink.finish(Some(trailers).filter(|trailers| !trailers.is_empty()));
                 sink.publish();
-                return Ok(Ending::Complete(PeerResult::Ok));
+                return Ok(Ending::Complete(PeerResult::Ok, relay.stream));
             }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };

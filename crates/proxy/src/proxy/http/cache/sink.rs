@@ -134,16 +134,8 @@ impl FillSink {
         let stored_head = self.request.stored_head(head);
         let (mut body, reader) = IncomingBody::new(&self.fill, length);
         let is_covered = is_error_status(head.status) && self.record_failure();
-        let verdict = match self.request.evaluate(&stored_head) {
-            _ if is_covered => Err(Uncacheable::Status),
-            Ok(_) if head.fields.iter().any(|field| field.name.eq_ignore_ascii_case("trailer")) => {
-                Err(Uncacheable::Trailers)
-            }
-            Ok(_) if head.body == Framing::UntilClose => Err(Uncacheable::UnknownLength),
-            // Some backends apply a range without saying so in the status.
-            Ok(_) if self.is_ranged() => Err(Uncacheable::Range),
-            verdict => verdict,
-        };
+        let verdict =
+            if is_covered { Err(Uncacheable::Status) } else { self.evaluate(head, &stored_head) };
         let reserved =
             verdict.and_then(|freshness| body.reserve(&self.request).map(|()| freshness));
         let entry = match reserved {
@@ -172,6 +164,37 @@ impl FillSink {
         };
         self.body = Some(body);
         entry
+    }
+
+    /// Decides whether a response may be stored, regardless of its size.
+    pub(super) fn evaluate(
+        &self,
+        head: &ResponseHead<'_>,
+        stored_head: &StoredHead,
+    ) -> Result<Freshness, Uncacheable> {
+        match self.request.evaluate(stored_head) {
+            Ok(_) if head.fields.iter().any(|field| field.name.eq_ignore_ascii_case("trailer")) => {
+                Err(Uncacheable::Trailers)
+            }
+            Ok(_) if head.body == Framing::UntilClose => Err(Uncacheable::UnknownLength),
+            // Some backends apply a range without saying so in the status.
+            Ok(_) if self.is_ranged() => Err(Uncacheable::Range),
+            verdict => verdict,
+        }
+    }
+
+    /// Forgets an unpublished response, and the backend that sent it.
+    pub(super) fn discard_response(&mut self) {
+        if let Some((result, outcome)) = &mut self.pending {
+            **result = FillResult::new(&self.request, Err(ProxyError::CLIENT_GONE));
+            *outcome = FillOutcome::NotShared;
+            self.body = None;
+        }
+    }
+
+    /// Whether the request that started the fill is still waiting for the response head.
+    pub(super) fn is_leader_waiting(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| !leader.is_closed())
     }
 
     /// Applies a 304 to the stale response. Returns `false` if the 304 is about another response, in
