@@ -187,11 +187,9 @@ impl Site {
     /// Starts `size` nodes without rules, and waits until they have formed a cluster.
     pub(super) fn start(size: usize) -> Site {
         let switch = Namespace::new();
-        for command in
-            ["link add br0 type bridge", "address add 10.0.0.254/24 dev br0", "link set br0 up"]
-        {
-            switch.ip(command);
-        }
+        // Without a fixed MAC address, a new port could change the address that nodes have cached.
+        switch.ip("link add br0 address 02:00:00:00:00:fe up type bridge");
+        switch.ip("address add 10.0.0.254/24 dev br0");
         let backends = [("blue", 81), ("green", 82)].map(|(name, port)| {
             Backend::start(switch.host(), ([10, 0, 0, 254], port).into(), name, &["--http"])
         });
