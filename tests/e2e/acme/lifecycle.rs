@@ -89,7 +89,14 @@ fn upgrade_keeps_certificates_and_finishes_the_order_in_flight() {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
         site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
         let serial = site.wait_for_certificate(&ca, "a.test");
-        wait_for("the certificate is stored", || site.nodes[0].log().find("certificate issued"));
+        // The node serves and logs a certificate before it has stored it.
+        let store = site.nodes[0].config_path().with_file_name("state/acme");
+        wait_for("the certificate is stored", || {
+            let ca_dir = fs::read_dir(&store).ok()?.next()?.ok()?.path();
+            let text = fs::read(ca_dir.join("certificates/a.test.json")).ok()?;
+            let file: serde_json::Value = serde_json::from_slice(&text).ok()?;
+            file["record"]["certificate"].is_object().then_some(())
+        });
         let mut command = Command::new(binary());
         command.process_group(0);
         let _group = ProcessGroup(site.nodes[0].relaunch_with(command));

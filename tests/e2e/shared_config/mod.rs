@@ -132,6 +132,7 @@ fn joining_node_serves_the_current_revision_as_soon_as_it_is_ready() {
     lb2.wait_for(|_| fs::read_dir(&payloads).unwrap().count() == 2);
 
     // The last good configuration restores the node's own file, and the revision adds the rules.
+    lb2.wait_for(|_| lb2.dir.path().join("last-good/last-good.json").exists());
     lb2.kill();
     fs::write(&file, "nonsense").unwrap();
     lb2.start();

@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::TcpListener;
 
-use super::site::{REQUIREMENTS, Site, rules, runs};
-use crate::harness::acquire_permit;
+use super::site::{REQUIREMENTS, Site, TIMEOUT, rules, runs};
+use crate::harness::{acquire_permit, wait_until};
 
 #[test]
 #[ignore = "needs root"]
@@ -23,7 +23,12 @@ fn node_with_outdated_rules_is_not_ready() {
     lb3.start();
     lb3.wait_for(|status| status["shared_config"]["revision"] == 1);
     lb3.wait_for_output("health", "cannot store revision 2");
-    assert!(lb3.try_upgrade().is_err_and(|output| output.text.contains("is not stored")));
+    // The node never becomes ready here, so only the command shows when its startup has ended.
+    let (rejection, _) = wait_until("the node has started", TIMEOUT, || {
+        Some(lb3.try_upgrade().unwrap_err())
+            .filter(|output| !output.text.contains("still starting"))
+    });
+    rejection.expect(false, &["is not stored"]);
     lb3.set_store_writable(true);
     lb3.wait_for_output("health", "cannot activate revision 2");
     lb3.wait_for(|_| lb3.backend().as_deref() == Ok("blue"));
