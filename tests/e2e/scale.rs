@@ -77,7 +77,10 @@ fn lists_and_kills_thousands_of_connections_while_serving() {
             let mut times = Vec::new();
             for _ in 0..20 {
                 let started_at = Instant::now();
-                let listing = list();
+                // A listing omits the connections that a stalled worker has not reported in time.
+                let (listing, _) = wait_until("the worker reports", DEFAULT_TIMEOUT, || {
+                    Some(list()).filter(|listing| listing["total"].as_u64() > Some(10))
+                });
                 times.push(started_at.elapsed());
                 // All connections are counted, but the response size stays bounded.
                 assert_eq!(
@@ -107,7 +110,7 @@ fn lists_and_kills_thousands_of_connections_while_serving() {
         run(&mut kill, DEFAULT_TIMEOUT);
         (killed_count()? == CONNECTION_COUNT as f64).then_some(())
     });
-    assert_eq!(list()["total"], 1);
+    wait_until("one connection is left", DEFAULT_TIMEOUT, || (list()["total"] == 1).then_some(()));
     connection.check_alive().unwrap();
     drop(idle_connections);
 }

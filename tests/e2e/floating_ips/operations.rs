@@ -54,9 +54,12 @@ fn operator_moves_an_address_through_any_node_and_every_view_shows_it() {
     site.wait_holder(V6, |holder| holder == 0);
     site.wait_settled();
 
-    let table = site.cli(1, "ips").1;
-    let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!(row, [V4, "n2", "n0,n1", &site.term(2).to_string(), "standby", "eth0"], "{table}");
+    // A stalled standby is missing from the table until its next heartbeat.
+    site.wait("the table shows the move", || {
+        let (table, term) = (site.cli(1, "ips").1, site.term(2).to_string());
+        let expected = [V4, "n2", "n0,n1", term.as_str(), "standby", "eth0"];
+        table.lines().nth(1).is_some_and(|row| row.split_whitespace().eq(expected))
+    });
     let held = [0, 2].map(|node| site.nodes[node].metric("tidegate_floating_ip_held", &[V4]));
     assert_eq!(held, [Some(0.0), Some(1.0)]);
     site.wait("the events and the overview show the move", || {
