@@ -3,14 +3,18 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::host::Host;
+use super::node::IO_TIMEOUT;
+use super::poll_for;
 
 /// The timeout of each client operation.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = IO_TIMEOUT;
+/// The number of requests per target that [`Records::assert_no_failures`] requires.
+const MIN_REQUESTS: usize = 11;
 
 /// The outcome of one request.
 #[derive(Clone, Debug)]
@@ -57,6 +61,8 @@ pub(crate) fn send_request(address: SocketAddr, path: &str) -> Result<String, St
 /// Clients that run until [`Load::stop`] or until dropped.
 pub(crate) struct Load {
     stopped: Arc<AtomicBool>,
+    /// The number of requests started for each target.
+    request_counts: Arc<[AtomicUsize]>,
     clients: Vec<JoinHandle<Vec<Record>>>,
 }
 
@@ -69,14 +75,18 @@ impl Load {
         interval: Duration,
     ) -> Load {
         let stopped = Arc::new(AtomicBool::new(false));
+        let request_counts: Arc<[AtomicUsize]> =
+            targets.iter().map(|_| AtomicUsize::new(0)).collect();
         let client = |target: usize, offset: Duration| {
             let ((host, address), stopped) = (targets[target].clone(), Arc::clone(&stopped));
+            let request_counts = Arc::clone(&request_counts);
             thread::spawn(move || {
                 host.enter();
                 let mut records = Vec::new();
                 let mut next_send = Instant::now() + offset;
                 while !stopped.load(Ordering::Relaxed) {
                     thread::sleep(next_send.saturating_duration_since(Instant::now()));
+                    request_counts[target].fetch_add(1, Ordering::Relaxed);
                     let start = Instant::now();
                     let result = send_request(address, "/");
                     records.push(Record { target, start, result });
@@ -92,11 +102,14 @@ impl Load {
                 client(index % targets.len(), interval * index as u32 / client_count as u32)
             })
             .collect();
-        Load { stopped, clients }
+        Load { stopped, request_counts, clients }
     }
 
-    /// Stops the clients and returns their records.
+    /// Waits up to [`TIMEOUT`] for [`MIN_REQUESTS`] requests per target, then stops the clients and
+    /// returns their records.
     pub(crate) fn stop(mut self) -> Records {
+        let is_enough = |count: &AtomicUsize| count.load(Ordering::Relaxed) >= MIN_REQUESTS;
+        let _ = poll_for(TIMEOUT, || self.request_counts.iter().all(is_enough).then_some(()));
         self.stop_and_join()
     }
 
@@ -164,7 +177,7 @@ impl Records {
         );
         for target in 0..target_count {
             assert!(
-                self.request_count_for(target) > 10,
+                self.request_count_for(target) >= MIN_REQUESTS,
                 "no load on target {target}: the result is meaningless"
             );
         }

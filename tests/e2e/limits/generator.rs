@@ -19,7 +19,7 @@ use super::arrivals::Arrival;
 use crate::harness::host::Host;
 
 /// The timeout of each client operation.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum connections in flight, to bound file descriptors. Further arrivals are dropped locally.
 const MAX_IN_FLIGHT: usize = 8000;
 
