@@ -69,7 +69,7 @@ fn gunicorn_on_a_unix_socket_serves_http_and_tcp_rules_across_a_restart() {
         });
         wait_for_backends(&node, 0, 2);
     }
-    assert!(node.log().contains(&format!("address={name}")));
+    node.wait_for_log(&format!("address={name}"));
 }
 
 /// Starts dnsmasq with these records of `_web._tcp.app.test`, given as `target,port,priority,weight`.
@@ -120,7 +120,7 @@ fn srv_records_from_dnsmasq_set_ports_weights_and_priorities() {
         let listen = free_loopback_addr();
         let config = format!(
             "rules: [{{ listen: \"{listen}\", protocol: http, backends: [{{ srv: _web._tcp }}], \
-             health_check: {{ interval: 300ms, fall: 1 }} }}]"
+             health_check: {{ interval: 300ms, timeout: 10s, fall: 1 }} }}]"
         );
         let node = Node::start(Host::local(), "n", &config);
         wait_for_backends(&node, 3, 63);

@@ -73,7 +73,8 @@ impl Site {
             assert!(text.contains(placeholder), "{placeholder} is not in the example");
             text = text.replace(placeholder, &replacement);
         }
-        run_htpasswd(&users, &["-cbB", "-C", "10"], "alice", "open sesame: ä");
+        // Use the minimum cost, because hashing runs at low priority and other tests can starve it.
+        run_htpasswd(&users, &["-cbB", "-C", "4"], "alice", "open sesame: ä");
         let log = "access_log: { output: stdout, format: combined }\n";
         let node = Node::start(Host::local(), "n", &(text + log));
         Site { node, listen, users, _backend: backend }

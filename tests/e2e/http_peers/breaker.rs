@@ -139,6 +139,7 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     });
     let records = load.stop();
     for node in &cluster.nodes {
+        node.wait_for_log("backend circuit closed");
         let count_in_log = |message: &str| node.log().matches(message).count();
         let log_counts = ["backend circuit opened", "backend circuit closed"].map(count_in_log);
         assert_eq!(log_counts, [1, 1], "{}", node.log());
