@@ -5,6 +5,11 @@ use serde_json::{Value, json};
 
 use super::browser::Browser;
 
+/// Tests whether the open view has rendered. The overview is drawn in one pass, and the detail view
+/// receives its settings last.
+const IS_RENDERED: &str = "[...document.querySelectorAll('#rules tbody tr, #detail .card')]\
+    .some(element => element.checkVisibility())";
+
 /// Returns the number of texts, then each text that is clipped, overlaps other text or has a
 /// contrast ratio below 4.5 (WCAG 2.2, 1.4.3).
 const FIND_ILLEGIBLE_SCRIPT: &str = r#"
@@ -62,25 +67,25 @@ const FIND_MISSING_TOOLTIPS_SCRIPT: &str = r#"
     const all = [...document.querySelectorAll('th'), ...figures];
     return [all.length, all.filter(element => !element.closest('[title]:not([title=""])')).map(element => element.outerHTML)];"#;
 
-/// Asserts that `script` finds no problems. It must examine at least `min_examined` items, which
-/// proves that the page has rendered.
+/// Waits until the page has rendered, and asserts that `script` finds no problems.
 #[track_caller]
-fn assert_no_findings(browser: &Browser, script: &str, min_examined: u64, context: &str) {
+fn assert_no_findings(browser: &Browser, script: &str, context: &str) {
+    browser.wait_until("the page has rendered", IS_RENDERED);
     let found = browser.run_script(script);
-    assert!(found[0].as_u64() >= Some(min_examined), "only {}", found[0]);
+    assert!(found[0].as_u64() > Some(0), "{context}: the script examined nothing");
     assert_eq!(found[1], json!([]), "{context}");
 }
 
 /// Asserts that no text on the current page is clipped, overlapping or low in contrast.
 #[track_caller]
 pub(super) fn assert_legible(browser: &Browser, context: &str) {
-    assert_no_findings(browser, FIND_ILLEGIBLE_SCRIPT, 100, context);
+    assert_no_findings(browser, FIND_ILLEGIBLE_SCRIPT, context);
 }
 
 /// Checks that every column header and figure has a tooltip.
 #[track_caller]
 pub(super) fn assert_has_tooltips(browser: &Browser) {
-    assert_no_findings(browser, FIND_MISSING_TOOLTIPS_SCRIPT, 50, "elements without a tooltip");
+    assert_no_findings(browser, FIND_MISSING_TOOLTIPS_SCRIPT, "elements without a tooltip");
 }
 
 /// Sets the window size and color scheme, and returns the page height. A `height` of 0 fits the
