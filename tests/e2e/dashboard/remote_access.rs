@@ -172,9 +172,8 @@ fn check_keyboard_navigation(browser: &Browser) {
 fn check_phone_layout(browser: &Browser) {
     let screen = json!({ "width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": true });
     browser.devtools("Emulation.setDeviceMetricsOverride", &screen);
-    let overflow =
-        "return document.documentElement.scrollWidth - document.documentElement.clientWidth";
-    assert_eq!(browser.run_script(overflow), 0, "a phone scrolls sideways");
+    let fits = "document.documentElement.scrollWidth === document.documentElement.clientWidth";
+    browser.wait_until("a phone does not scroll sideways", fits);
     browser.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
 }
 

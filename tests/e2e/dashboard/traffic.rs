@@ -18,6 +18,7 @@ use crate::harness::{acquire_permit, free_port, wait_until};
 
 const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
+const END: &str = "\u{e010}";
 const LEFT: &str = "\u{e012}";
 const SECRET: &str = "correct-horse-battery";
 const MARKUP: &str = "<img src=x onerror=hacked=1>";
@@ -200,7 +201,14 @@ fn check_charts(browser: &Browser) {
     browser.wait_until("the selection ends", "document.querySelector('.cursor').hidden");
 
     browser.run_script("document.querySelector('.area').focus()");
-    browser.press(LEFT);
     let announced = "/^\\d\\d:\\d\\d:\\d\\d: Total [\\d.]+\\/s, Errors 0\\/s$/.test(document.activeElement.ariaValueText)";
-    browser.wait_until("screen readers get the selected values", announced);
+    // A step that the page missed has no values, and only a key press updates the announcement.
+    wait_until("screen readers get the selected values", 3 * DEFAULT_TIMEOUT, || {
+        browser.press(END);
+        let position = "return Number(document.activeElement.ariaValueNow)";
+        let latest = browser.run_script(position).as_u64();
+        browser.press(LEFT);
+        let has_moved = browser.run_script(position).as_u64() < latest;
+        (has_moved && browser.run_script(&format!("return {announced}")) == true).then_some(())
+    });
 }
