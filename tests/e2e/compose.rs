@@ -88,6 +88,15 @@ impl ComposeCluster {
         let _ = try_run(&mut down, Duration::from_secs(60));
     }
 
+    /// Waits until every node proxies requests. A node can join before it has a healthy backend.
+    fn wait_serving(&self) {
+        for address in &self.published {
+            wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || {
+                load::send_request(*address, "/").ok()
+            });
+        }
+    }
+
     /// Starts clients for these nodes. Their total rate is well below the example's limit of 300/s.
     fn start_load(&self, nodes: &[usize]) -> Load {
         let target = |node: &usize| (Host::local(), self.published[*node]);
@@ -205,11 +214,7 @@ fn cluster_survives_node_kill_and_pause() {
     let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
     let startup_time = wait_converged(&nodes);
-    for address in &cluster.published {
-        wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || {
-            load::send_request(*address, "/").ok()
-        });
-    }
+    cluster.wait_serving();
     for address in &cluster.http {
         for (path, backends) in
             [("/apiA/users", &["backend1", "backend2"][..]), ("/apiB", &["backend3"])]
@@ -273,6 +278,7 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
     wait_converged(&nodes);
+    cluster.wait_serving();
     let start = Instant::now();
     let load = cluster.start_load(&[0, 1, 2]);
 
