@@ -70,19 +70,22 @@ function confirmAction({ title, text, verb, path, body, fields = [] }) {
   let sent = body;
   // Editing the form discards the second confirmation.
   form.oninput = () => ([sent, yes.textContent, output.textContent] = [body, verb, ""]);
-  form.onsubmit = async (event) => {
+  form.onsubmit = async function submit(event) {
     event.preventDefault();
     yes.disabled = true;
     const filled = Object.fromEntries([...new FormData(form)].filter(([, value]) => value !== ""));
     if ("weight" in filled) filled.weight = Number(filled.weight);
     if ("cut" in filled) filled.cut = true;
     const done = await post(path, { ...sent, ...filled }).catch((error) => ({ ok: false, text: String(error) }));
+    // The dialog may have been dismissed and opened again for another action.
+    const isCurrent = () => form.onsubmit === submit;
+    if (!isCurrent()) return;
     set(output, done.confirmation?.text ?? done.text, undefined, done.ok ? "good" : "");
     if (done.keepOpen) {
       [yes.hidden, no.textContent] = [true, "Close"];
       return no.focus();
     }
-    if (done.ok) return void setTimeout(() => dialog.close(), 1200);
+    if (done.ok) return void setTimeout(() => isCurrent() && dialog.close(), 1200);
     yes.disabled = false;
     if (done.confirmation) [sent, yes.textContent] = [{ ...sent, ...done.confirmation.body }, `${verb} anyway`];
   };
