@@ -28,6 +28,14 @@ use crate::config::{AdminPlan, Plan};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
 
+/// The state of `tidegate run`, whose loop performs reloads and upgrades.
+#[derive(Clone)]
+pub(super) struct RunLoop {
+    /// Set if this process is the successor of a running one.
+    pub(super) takeover: Option<Arc<Takeover>>,
+    pub(super) config_from_pipe: bool,
+}
+
 impl Node {
     /// Starts a node and returns once the initial health checks are done and the listeners are
     /// open. Must be called on the control runtime, which then runs health checks, DNS and the
@@ -39,12 +47,12 @@ impl Node {
         Node::start_as(plan, None).await
     }
 
-    /// [`Node::start`] for a process that may be the successor of a running one.
+    /// [`Node::start`] for a node that `tidegate run` may manage.
     pub(super) async fn start_as(
         plan: Plan,
-        takeover: Option<Arc<Takeover>>,
+        run_loop: Option<RunLoop>,
     ) -> Result<Arc<Node>, BootError> {
-        Node::boot(plan, Box::new(SystemMemory::open(Path::new("/"))), takeover).await
+        Node::boot(plan, Box::new(SystemMemory::open(Path::new("/"))), run_loop).await
     }
 
     /// [`Node::start`] for a node whose memory usage is measured by `memory_source`.
@@ -62,8 +70,9 @@ impl Node {
     async fn boot(
         plan: Plan,
         memory_source: Box<dyn MemorySource>,
-        takeover: Option<Arc<Takeover>>,
+        run_loop: Option<RunLoop>,
     ) -> Result<Arc<Node>, BootError> {
+        let takeover = run_loop.as_ref().and_then(|run_loop| run_loop.takeover.clone());
         let (node, inputs) = Box::pin(assemble(plan, memory_source, takeover)).await?;
         let (services, weak) = (&node.services, || Arc::downgrade(&node));
         node.route_permit_requests();
@@ -98,6 +107,10 @@ impl Node {
         }
         node.listeners.lock().await.cache_peers =
             cache_listener.map(|listener| listener.open(&node.workers, &node.rule_deps.caches));
+        if let Some(RunLoop { config_from_pipe, .. }) = run_loop {
+            node.config_from_pipe.store(config_from_pipe, Relaxed);
+            node.accept_run_loop_commands();
+        }
         node.serving.store(true, Relaxed);
         services.start(&node, Startup::Serving).await;
 

@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::boot::RunLoop;
 use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
@@ -113,8 +113,10 @@ async fn start_with_fallback(
     plan: Plan,
     fallback: Option<Fallback>,
     files: &ConfigFiles<'_>,
+    run_loop: RunLoop,
 ) -> Result<Arc<Node>, String> {
-    let start_error = match Node::start(plan.clone()).await {
+    let start = |plan| Node::start_as(plan, Some(run_loop.clone()));
+    let start_error = match start(plan.clone()).await {
         Ok(node) => {
             if let Some(Fallback { reason, files, saved_at }) = fallback {
                 node.report_fallback(&saved_at, &reason, files);
@@ -131,7 +133,7 @@ async fn start_with_fallback(
         return Err(start_error);
     }
     // If both fail, report the original error.
-    let node = Node::start(saved.plan).await.map_err(|_| start_error.clone())?;
+    let node = start(saved.plan).await.map_err(|_| start_error.clone())?;
     node.report_fallback(&saved_at, &start_error, FileFingerprints::default());
     Ok(node)
 }
@@ -332,10 +334,14 @@ async fn serve(
         }
     };
     let binary = Takeover::binary(takeover.as_deref());
+    let run_loop =
+        RunLoop { takeover: takeover.clone(), config_from_pipe: config.watcher.is_none() };
     let starting = async {
-        match takeover.clone() {
-            None => start_with_fallback(plan, fallback, &config).await,
-            takeover => Node::start_as(plan, takeover).await.map_err(|error| error.to_string()),
+        match run_loop.takeover {
+            None => start_with_fallback(plan, fallback, &config, run_loop).await,
+            Some(_) => {
+                Node::start_as(plan, Some(run_loop)).await.map_err(|error| error.to_string())
+            }
         }
     };
     let node = tokio::select! {
@@ -360,9 +366,6 @@ async fn serve(
     drop(running);
     let mut retry = RetrySchedule::default();
     save_last_good(config.last_good.as_ref(), &node, &mut retry);
-    if config.watcher.is_none() {
-        node.config_from_pipe.store(true, Relaxed);
-    }
     let _rotation = spawn_supervised(
         "log rotation",
         reopen_log_on_signal(rotation_signals, Arc::downgrade(&node)),

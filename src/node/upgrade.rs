@@ -122,9 +122,15 @@ impl Node {
         }
     }
 
+    /// Accepts `reload` and `upgrade` from now on. Must precede any report that the node is ready. A
+    /// command that arrives before the run loop has started waits for it.
+    pub(super) fn accept_run_loop_commands(&self) {
+        self.accepts_reloads.store(true, SeqCst);
+        self.upgrade.accepts_requests.store(true, SeqCst);
+    }
+
     /// Resolves when an upgrade is requested.
     pub(super) async fn upgrade_requested(&self) -> UpgradeRequest {
-        self.upgrade.accepts_requests.store(true, SeqCst);
         loop {
             if let Some(request) = self.upgrade.request.lock().take() {
                 return request;

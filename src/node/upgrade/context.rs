@@ -21,7 +21,7 @@ pub(in crate::node) struct UpgradeState {
     pub(super) takeover: Mutex<Option<Arc<Takeover>>>,
     /// Set while a new process is taking over or has done so.
     pub(super) is_superseded: watch::Sender<bool>,
-    /// Whether a loop is waiting for upgrade requests.
+    /// Whether a run loop will handle upgrade requests.
     pub(super) accepts_requests: AtomicBool,
     pub(super) in_progress: AtomicBool,
     pub(super) request: Mutex<Option<UpgradeRequest>>,

@@ -1,7 +1,6 @@
 //! The new process's side of the handover.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -120,9 +119,7 @@ impl Node {
             responder.reply(()).await;
         }
         committed.notified().await;
-        // Commands that follow the upgrade immediately wait for the run loop, which starts soon.
-        self.accepts_reloads.store(true, SeqCst);
-        self.upgrade.accepts_requests.store(true, SeqCst);
+        self.accept_run_loop_commands();
         Ok(())
     }
 
