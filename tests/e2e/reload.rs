@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Command;
 
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
-use crate::harness::{acquire_permit, free_port, wait_until};
+use crate::harness::{Requirement, acquire_permit, binary, free_port, run, wait_until};
 
 fn free_loopback_addr() -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -164,4 +165,21 @@ fn invalid_config_is_rejected_and_reported_until_fixed() {
     });
     assert_eq!(node.metric("tidegate_config_ok", &[]), Some(1.0));
     assert_eq!(connection.check_alive(), Ok(()));
+}
+
+#[test]
+#[ignore = "needs strace: run with cargo test --test e2e -- --ignored"]
+fn ready_node_accepts_a_reload_while_it_saves_the_last_good_configuration() {
+    const SLOW_DISK: &str = r#"exec strace -D -e fsync -e inject=fsync:delay_enter=2s:when=1 "$0" "$@" --last-good saved"#;
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("strace", "strace")]) else { return };
+    let backend = Backend::echo("b1");
+    let mut node =
+        Node::launch(Host::local(), "n", &rules(&[("web", free_loopback_addr(), &backend)]));
+    let mut slow = Command::new("sh");
+    slow.args(["-c", SLOW_DISK]).arg(binary());
+    node.relaunch_with(slow);
+    node.wait_ready();
+    let admin = node.admin.to_string();
+    run(Command::new(binary()).args(["reload", "--admin", &admin]), DEFAULT_TIMEOUT);
+    node.wait_for_log("(DELAYED)");
 }
