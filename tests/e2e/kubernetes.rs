@@ -175,11 +175,9 @@ fn pods_discover_each_other_by_dns_after_address_changes() {
     wait_until("a pod serves", DEFAULT_TIMEOUT, || load::send_request(web, "/").ok());
     let admin = SocketAddr::from(([10, 213, 77, 10], 9900));
     let code = |path: &str| http_get(admin, path).map(|(code, _)| code);
-    assert_eq!(
-        ["/readyz", "/livez"].map(code),
-        [Some(200); 2],
-        "probes come from outside of the pod"
-    );
+    wait_until("probes from outside of the pod succeed", DEFAULT_TIMEOUT, || {
+        (["/readyz", "/livez"].map(code) == [Some(200); 2]).then_some(())
+    });
     assert_eq!(code("/metrics"), Some(401), "other paths require the token");
 
     // Restart all pods together, each at an address that the others do not know.

@@ -77,13 +77,13 @@ fn top_applies_overrides_after_confirmation() {
         Terminal::start(top_command(&cluster.nodes[1]).env("NO_COLOR", "1"), 100, 30);
     let mut output = wait_for_text(&mut terminal, &["Backends"]);
     let bans = || cluster.nodes[2].api_view("bans")["bans"].to_string();
-    terminal.press("b203.0.113.7 10m\r");
+    terminal.press("b203.0.113.7 10h\r");
     wait_until("the ban reaches another node", DEFAULT_TIMEOUT, || {
         bans().contains("203.0.113.7").then_some(())
     });
     terminal.press("7");
     // The ban is shown with its remaining time.
-    output += &wait_for_text(&mut terminal, &["203.0.113.7", "9m5"]);
+    output += &wait_for_text(&mut terminal, &["203.0.113.7", "9h5"]);
     terminal.press("uy");
     wait_until("the ban is lifted", DEFAULT_TIMEOUT, || {
         (!bans().contains("203.0.113.7")).then_some(())

@@ -97,6 +97,9 @@ pub(super) fn set_viewport(browser: &Browser, [width, height]: [u32; 2], scheme:
         json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 })
     };
     browser.devtools("Emulation.setDeviceMetricsOverride", &device_metrics(height.max(900)));
+    let media =
+        format!("matchMedia('(width: {width}px) and (prefers-color-scheme: {scheme})').matches");
+    browser.wait_until("the page has the new size and color scheme", &media);
     let page_height =
         browser.run_script("scrollTo(0, 0); return document.documentElement.scrollHeight");
     let page_height = page_height.as_u64().unwrap() as u32;

@@ -64,9 +64,37 @@ fn windows_stay_live_when_others_close_or_hang() {
 
     for page in pages.split_off(pages.len() - 2) {
         browser.switch_to(&page);
-        browser.run_script("setTimeout(() => { for (;;); }, 50)");
+        browser.run_script(
+            "(window.hang = new BroadcastChannel('hang')).onmessage = () => { for (;;); }",
+        );
     }
+    // The driver would block if a page hung during one of its commands.
+    browser.switch_to(&pages[0]);
+    browser.run_script("new BroadcastChannel('hang').postMessage(null)");
     ban_from_window(&browser, &pages[0], "192.0.2.3", &pages);
+}
+
+#[test]
+#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+fn dialog_stays_open_after_the_previous_one_was_dismissed() {
+    // A dialog closes 1.2 s after its action succeeds. Timers fire in order, even on a slow host.
+    const REOPEN: &str = "
+        const dialog = document.querySelector('#ask');
+        const sleep = delay => new Promise(resolve => setTimeout(resolve, delay));
+        dialog.querySelector('form').requestSubmit();
+        while (!dialog.querySelector('output').textContent) await sleep(10);
+        dialog.close();
+        document.querySelector('#ban').click();
+        await sleep(1300);
+        return dialog.open;";
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let (_backend, node) = start_node();
+    let browser = Browser::start();
+    browser.open(&format!("http://{}/", node.admin));
+    browser.wait_until("the page has loaded", "document.querySelector('#backends summary')");
+    browser.click("#ban");
+    browser.type_into("#ask input[name=client]", "192.0.2.1");
+    assert_eq!(browser.run_async_script(REOPEN), true);
 }
 
 /// A proxy to a node that can drop connections silently, like a firewall that loses its state.
