@@ -295,6 +295,18 @@ async fn short_uncacheable_response_of_unknown_length_is_requested_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_with_a_single_use_url_is_relayed_by_the_owner() {
+    assert_stream_is_relayed(410, "already used").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_that_delivers_each_event_once_is_relayed_by_the_owner() {
+    for second_body in ["", "fir", "other"] {
+        assert_stream_is_relayed(200, second_body).await;
+    }
+}
+
+/// Checks that the client receives the first response if the second request gets this one.
+async fn assert_stream_is_relayed(second_status: u16, second_body: &str) {
     let cluster = CacheCluster::start(&["", ""]).await;
     let client = cluster.send(0, &cluster.remote_path());
     let mut first = cluster.origin.next().await;
@@ -302,7 +314,7 @@ async fn stream_with_a_single_use_url_is_relayed_by_the_owner() {
     first.send_chunk("first").await;
     let origin = async {
         loop {
-            cluster.origin.next().await.respond(410, "", "already used").await;
+            cluster.origin.next().await.respond(second_status, "", second_body).await;
         }
     };
     let mut response: Response = tokio::select! {

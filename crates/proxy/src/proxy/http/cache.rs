@@ -12,6 +12,7 @@
 mod backend_head;
 mod client_request;
 mod deliver;
+mod expected_prefix;
 mod fill;
 mod fill_request;
 mod origin;

@@ -28,21 +28,22 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
+use super::expected_prefix::ExpectedPrefix;
 use super::fill_request::FillRequest;
 use super::sink::FillSink;
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
-    fetch_into(sink, false).await;
+    fetch_into(sink, None).await;
 }
 
-/// Like [`fetch_from_backend`], but leaves `sink` unpublished if the backend fails or rejects the
-/// request.
-pub(super) async fn try_fetch_from_backend(sink: &mut FillSink) {
-    fetch_into(sink, true).await;
+/// Like [`fetch_from_backend`], but leaves `sink` unpublished unless the backend returns 200 with a
+/// body that starts with `prefix`.
+pub(super) async fn try_fetch_from_backend(sink: &mut FillSink, prefix: &[u8]) {
+    fetch_into(sink, Some(prefix)).await;
 }
 
-async fn fetch_into(sink: &mut FillSink, has_fallback: bool) {
+async fn fetch_into(sink: &mut FillSink, fallback: Option<&[u8]>) {
     let request = Arc::clone(&sink.request);
     let Action::Forward(groups) = &request.route.action else { return };
     let retries = request.route.options.retries.as_deref();
@@ -56,7 +57,8 @@ async fn fetch_into(sink: &mut FillSink, has_fallback: bool) {
         private_connections: PrivateConnections::default(),
         timeouts: request.timeouts(now),
         sent_at: now,
-        has_fallback,
+        fallback,
+        expected: ExpectedPrefix::new(&[]),
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -64,7 +66,7 @@ async fn fetch_into(sink: &mut FillSink, has_fallback: bool) {
             Some(pool) => fetch(pool, &mut caller, policy).await.map(drop),
             None => Err(ProxyError::upstream(503, Reason::NoBackend)),
         };
-        if has_fallback && !caller.sink.is_published() {
+        if fallback.is_some() && !caller.sink.is_published() {
             return;
         }
         if let Err(error) = result {
@@ -87,8 +89,10 @@ struct FillCaller<'a> {
     timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
-    /// The owner's response is still available, and only a successful response may replace it.
-    has_fallback: bool,
+    /// The start of the owner's response, if that response is still available.
+    fallback: Option<&'a [u8]>,
+    /// Compares the current response with `fallback`.
+    expected: ExpectedPrefix<'a>,
 }
 
 impl<'a> FillCaller<'a> {
@@ -113,7 +117,20 @@ impl<'a> FillCaller<'a> {
         self.sink.plan.stale.iter().flat_map(|stale| stale.entry.head.validators())
     }
 
+    /// Publishes the response, unless it has yet to repeat the start of the owner's response.
+    fn publish(&mut self) {
+        if self.expected.is_confirmed() {
+            self.sink.publish();
+        }
+    }
+
     fn consume(&mut self, frame: Frame<'_>) {
+        match self.expected.advance(frame.data) {
+            Some([]) => {}
+            Some(held) => self.sink.append(held),
+            None if self.expected.differs() => return self.sink.discard_response(),
+            None => return,
+        }
         self.sink.append(frame.data);
         if frame.end {
             self.sink.finish(frame.trailers.cloned());
@@ -182,13 +199,14 @@ impl Caller for FillCaller<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
+        self.expected = ExpectedPrefix::new(self.fallback.unwrap_or_default());
         if head.status == 304 && self.validators().next().is_some() {
             if self.sink.confirm_stale(head, self.sent_at) {
-                self.sink.publish();
+                self.publish();
             }
             return Ok(None);
         }
-        let is_wanted = head.status == 200 || !self.has_fallback;
+        let is_wanted = head.status == 200 || self.fallback.is_none();
         if is_wanted {
             self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
         } else {
@@ -207,7 +225,7 @@ impl Caller for FillCaller<'_> {
             }
         }
         if is_wanted && !self.sink.should_hold_head() {
-            self.sink.publish();
+            self.publish();
         }
         Ok(reader.filter(|reader| !reader.has_ended()))
     }
@@ -247,7 +265,7 @@ impl Caller for FillCaller<'_> {
                         self.consume(frame)
                     });
                 match reader.poll_frame(cx, &mut transfer, attempt.backend, max, consume) {
-                    Poll::Ready(Ok(())) => self.sink.publish(),
+                    Poll::Ready(Ok(())) => self.publish(),
                     Poll::Ready(Err(_)) => {
                         return Poll::Ready(Err(ProxyError::upstream(
                             502,

@@ -155,8 +155,8 @@ async fn receive(
         && sink.is_leader_waiting()
     {
         // Boxed, because the future is large and rarely needed.
-        match Box::pin(reopen::replace_relay(sink, (relay, held), timeouts.reopen)).await {
-            Some(kept) => (relay, held) = kept,
+        match Box::pin(reopen::replace_relay(sink, relay, &held, timeouts.reopen)).await {
+            Some(kept) => relay = kept,
             None => return Ok(Ending::Abandoned(PeerResult::Declined)),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Such a stream cannot be resumed, so it would end when the owner stops. It is therefore requested
 //! again before the client has received anything. The owner's response stays open until the second
-//! request has succeeded, because a URL may be valid only once.
+//! response has repeated its start, because a backend may accept a URL, or deliver an event, only once.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,15 +20,18 @@ use crate::http::message::Framing;
 use super::origin;
 use super::sink::FillSink;
 
-/// A body that reaches this size while it is held back counts as a download, and is relayed.
-const MAX_HELD_BYTES: usize = 256 * 1024;
+/// A body that reaches this size while it is held back counts as a download, and is relayed. The held
+/// bytes stay in memory while the stream lasts.
+const MAX_HELD_BYTES: usize = 64 * 1024;
 
 /// Whether `response` could be the head of an uncacheable stream. HTML is excluded, because pages are
-/// often sent in parts while they are rendered.
+/// often sent in parts while they are rendered. Personal requests are excluded, because a second request
+/// could take events from the user's queue.
 pub(super) fn may_be_stream(sink: &FillSink, response: &PeerResponse) -> bool {
     let content_type = response.fields.get("content-type").unwrap_or_default();
     let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
     if response.status != 200
+        || sink.request.is_personal()
         || !matches!(response.framing, Framing::Chunked | Framing::UntilClose)
         || media_type.trim_ascii().eq_ignore_ascii_case(b"text/html")
     {
@@ -67,12 +70,24 @@ pub(super) async fn detect_stream(
     Ok(false)
 }
 
-/// Requests the stream from a backend. If that succeeds within `limit`, this drops `relay` and passes
-/// the whole response to `sink`. Otherwise it returns `relay`, and `sink` can take another response.
-pub(super) async fn replace_relay<T>(sink: &mut FillSink, relay: T, limit: Duration) -> Option<T> {
+/// Requests the stream from a backend. If the backend repeats the `held` data within `limit`, this
+/// drops `relay` and passes the response to `sink`. Otherwise it returns `relay`, and `sink` can take
+/// another response.
+pub(super) async fn replace_relay<T>(
+    sink: &mut FillSink,
+    relay: T,
+    held: &VecDeque<Message>,
+    limit: Duration,
+) -> Option<T> {
+    let mut prefix = Vec::new();
+    for message in held {
+        if let Message::Data(data) = message {
+            prefix.extend_from_slice(data);
+        }
+    }
     let mut waiter = sink.fill.subscribe();
     {
-        let mut fetch = pin!(origin::try_fetch_from_backend(sink));
+        let mut fetch = pin!(origin::try_fetch_from_backend(sink, &prefix));
         let has_ended = tokio::select! {
             biased;
             () = &mut fetch => true,
