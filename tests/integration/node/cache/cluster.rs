@@ -371,3 +371,15 @@ async fn download_above_max_object_continues_without_its_owner() {
         never = origin => never,
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn personal_stream_is_requested_once() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let request = format!("GET {}", cluster.remote_path());
+    let client = Pending::start(cluster.nodes[0].address(8001), &request, "Cookie: session=1");
+    let mut stream = cluster.origin.next().await;
+    stream.send_head(200, CHUNKED_NO_STORE).await;
+    stream.send_chunk("first").await;
+    assert!(client.head().await.read_to(5).await);
+    assert!(cluster.origin.is_idle().await);
+}
