@@ -159,16 +159,32 @@ async fn applications_with_the_same_cookie_name_keep_their_own_backends() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn deleted_session_cookie_neither_creates_nor_keeps_a_sticky_cookie() {
+/// Starts a node whose backend sets a session cookie for each `|`-separated value in `X-Set`.
+async fn start_cookie_setter() -> (TestNode, Backend) {
     let respond = |request: &str| {
+        let received = header(request, "Cookie").unwrap_or("none");
         let values = header(request, "X-Set").unwrap_or_default();
         let values = values.replace('|', "\r\nSet-Cookie: JSESSIONID=");
-        format!("HTTP/1.1 200 OK\r\nSet-Cookie: JSESSIONID={values}\r\nContent-Length: 0\r\n\r\n")
+        format!(
+            "HTTP/1.1 200 OK\r\nX-Cookie: {received}\r\n\
+             Set-Cookie: JSESSIONID={values}\r\nContent-Length: 0\r\n\r\n"
+        )
     };
     let (backend, host) = (http_backend(respond).await, unique_host());
     let keys = format!("{RULE}, {}", backends_yaml(&[&backend]));
     let node = TestNode::start(host, &web_rule(host, &keys)).await;
+    (node, backend)
+}
+
+/// Starts a session for `path`, and returns the `name=value` of its sticky cookie.
+async fn log_in(node: &TestNode, path: &str) -> String {
+    let response = send(node, 1, "GET /login", &[&format!("X-Set: s; Path={path}")]).await;
+    cookie(&response, "tg-").unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_session_cookie_neither_creates_nor_keeps_a_sticky_cookie() {
+    let (node, _backend) = start_cookie_setter().await;
     let login = send(&node, 1, "GET /app/login", &["X-Set: s"]).await;
     let sticky = cookie(&login, "tg-").unwrap();
     let emptied = sticky.split_inclusive('=').next().unwrap();
@@ -194,5 +210,18 @@ async fn deleted_session_cookie_neither_creates_nor_keeps_a_sticky_cookie() {
         let bound = send(&node, 1, "GET /app/page", &[&set, &cookies]).await;
         assert_eq!(cookie(&bound, "tg-"), is_deleted.then_some(emptied), "{bound}");
         assert_eq!(bound.contains("=; Path=/; Max-Age=0"), is_deleted, "{bound}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_similar_cookie_keeps_the_sticky_cookie() {
+    let (node, _backend) = start_cookie_setter().await;
+    let cookies = format!("Cookie: JSESSIONID=s; {}", log_in(&node, "/a/").await);
+    for (attributes, is_deleted) in
+        [("Path=/a", false), ("Path=/a/; Domain=example.com", false), ("Path=/a/", true)]
+    {
+        let set = format!("X-Set: deleted; Max-Age=0; {attributes}");
+        let response = send(&node, 1, "GET /a/page", &[&set, &cookies]).await;
+        assert_eq!(cookie(&response, "tg-").is_some(), is_deleted, "{response}");
     }
 }

@@ -145,9 +145,10 @@ impl StickySessions {
     /// The number of the route's own cookie for the application that a request for `url` belongs to.
     fn request_scope(&self, received: &[Option<u32>; MAX_COOKIES], url: RequestUrl<'_>) -> u32 {
         let Some(session) = &self.session_cookie else { return self.scope };
-        let known = received.map(|scope| scope.map(Application::of));
-        let found = session.candidates(url).filter(|found| known.contains(&Some(*found))).last();
-        found.map_or(self.scope, |application| application.scope(self.scope))
+        let known = session.candidates(url).filter_map(|application| {
+            received.iter().flatten().copied().find(|scope| application.shares_path(*scope))
+        });
+        known.last().map_or(self.scope, |scope| Application::of(scope).scope(self.scope))
     }
 
     /// Finds the newest unexpired sticky cookie that names one of the route's backends, so that all
@@ -185,7 +186,7 @@ impl StickySessions {
         });
         candidates.max_by_key(|found| {
             let is_same_application = self.session_cookie.is_some()
-                && Application::of(found.scope) == Application::of(own_scope);
+                && Application::of(own_scope).shares_path(found.scope);
             (
                 is_same_application,
                 found.is_route_backend,

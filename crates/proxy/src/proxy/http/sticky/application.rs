@@ -1,8 +1,10 @@
 //! Tells apart applications whose session cookies have the same name.
 //!
 //! Browsers keep such cookies apart by their paths, and so does this module. The upper half of the
-//! number in a sticky cookie's name is a hash of the session cookie's path, and the lower half comes
-//! from the route. A request belongs to the application with the longest path that covers it.
+//! number in a sticky cookie's name is a hash of the session cookie's path. The next 2 bits record
+//! a trailing slash and a `Domain`, because a deletion that differs in either leaves the session
+//! cookie in place. The remaining bits come from the route. A request belongs to the application
+//! with the longest path that covers it.
 
 use std::sync::Arc;
 
@@ -18,6 +20,13 @@ use crate::proxy::http_plan::{RoutePlan, StickyPlan};
 /// Maximum number of leading path segments that distinguish applications.
 const MAX_DEPTH: usize = 8;
 
+/// Set in a sticky cookie's number if the session cookie's path has a trailing slash.
+const TRAILING_SLASH: u32 = 1 << 15;
+/// Set in a sticky cookie's number if the session cookie has a `Domain`.
+const HAS_DOMAIN: u32 = 1 << 14;
+/// The bits of a sticky cookie's number that come from the route.
+const ROUTE_MASK: u32 = HAS_DOMAIN - 1;
+
 /// The host and path of a request, as the client sent them.
 #[derive(Clone, Copy, Default)]
 pub(in crate::proxy::http) struct RequestUrl<'a> {
@@ -27,7 +36,7 @@ pub(in crate::proxy::http) struct RequestUrl<'a> {
 
 /// Identifies an application in the names of sticky cookies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Application(u16);
+pub(super) struct Application(u32);
 
 /// The application's cookie that a route's sticky sessions follow.
 pub(super) struct SessionCookie {
@@ -52,12 +61,17 @@ pub(super) struct SessionChanges {
 impl Application {
     /// The application of the sticky cookie that has the number `scope`.
     pub(super) fn of(scope: u32) -> Self {
-        Application((scope >> 16) as u16)
+        Application(scope & !ROUTE_MASK)
     }
 
     /// The number of the cookie that a route sets for this application.
     pub(super) fn scope(self, route_scope: u32) -> u32 {
-        (u32::from(self.0) << 16) | (route_scope & 0xffff)
+        self.0 | (route_scope & ROUTE_MASK)
+    }
+
+    /// Whether the sticky cookie with the number `scope` is for this application's path.
+    pub(super) fn shares_path(self, scope: u32) -> bool {
+        (self.0 >> 16) == (scope >> 16)
     }
 }
 
@@ -125,8 +139,13 @@ impl SessionCookie {
         // The default is the directory of the request (RFC 6265, section 5.1.4).
         let directory = url.path.rsplit_once('/').map_or("", |(directory, _)| directory);
         let path = attribute(cookie, "path").filter(|path| path.starts_with(b"/"));
-        let host = (self.spans_hosts && attribute(cookie, "domain").is_none()).then_some(url.host);
-        self.along(host, path.unwrap_or(directory.as_bytes())).last()
+        let path = path.unwrap_or(directory.as_bytes());
+        let has_domain = attribute(cookie, "domain").is_some_and(|domain| !domain.is_empty());
+        let host = (self.spans_hosts && !has_domain).then_some(url.host);
+        let Application(path_bits) = self.along(host, path).last()?;
+        let slash_bit = if path.len() > 1 && path.ends_with(b"/") { TRAILING_SLASH } else { 0 };
+        let domain_bit = if has_domain { HAS_DOMAIN } else { 0 };
+        Some(Application(path_bits | slash_bit | domain_bit))
     }
 
     /// The applications at `/` and at each further segment of `path`.
@@ -139,7 +158,7 @@ impl SessionCookie {
         let segments = path.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty());
         [root].into_iter().chain(segments.take(MAX_DEPTH)).scan(self.seed, |hash, segment| {
             *hash = stable_hash(*hash, segment);
-            Some(Application(*hash as u16))
+            Some(Application((*hash as u32) << 16))
         })
     }
 }
