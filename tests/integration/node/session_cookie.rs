@@ -225,3 +225,14 @@ async fn deleting_a_similar_cookie_keeps_the_sticky_cookie() {
         assert_eq!(cookie(&response, "tg-").is_some(), is_deleted, "{response}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_binds_every_session_that_it_starts() {
+    let (node, _backend) = start_cookie_setter().await;
+    let response = send(&node, 1, "GET /login", &["X-Set: s; Path=/a|s; Path=/b"]).await;
+    for path in ["/a", "/b"] {
+        let sticky = log_in(&node, path).await;
+        let (name, _) = sticky.split_once('=').unwrap();
+        assert!(cookie(&response, name).is_some(), "{path}: {response}");
+    }
+}

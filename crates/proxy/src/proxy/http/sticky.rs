@@ -217,7 +217,7 @@ impl StickySessions {
         response: &ResponseHead<'_>,
         url: RequestUrl<'_>,
         secure: bool,
-        nonce: impl FnOnce() -> CookieNonce,
+        nonce: impl Fn() -> CookieNonce,
     ) -> bool {
         let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
             return false;
@@ -246,19 +246,34 @@ impl StickySessions {
         }
         // Do not bind a client to a backend that cannot serve it.
         let next = cookie.next.filter(|_| !matches!(response.status, 502..=504));
-        let Some((next, scope)) = next.zip(self.scope_to_set(cookie, &changes)) else {
-            return has_deleted;
-        };
-        let name = name(scope);
-        let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
-        write_set_cookie(out, &name, value, &attributes);
-        true
+        let Some(next) = next else { return has_deleted };
+        let scopes = self.scopes_to_set(cookie, &changes);
+        for scope in &scopes {
+            let name = name(*scope);
+            let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
+            write_set_cookie(out, &name, value, &attributes);
+        }
+        has_deleted || !scopes.is_empty()
     }
 
-    /// The number of the sticky cookie that a response with these `changes` must set, if any.
-    fn scope_to_set(&self, cookie: &CookieBinding, changes: &SessionChanges) -> Option<u32> {
+    /// The numbers of the sticky cookies that a response with these `changes` must set.
+    fn scopes_to_set(&self, cookie: &CookieBinding, changes: &SessionChanges) -> Vec<u32> {
+        let mut scopes: Vec<u32> = if changes.started.is_empty() {
+            self.scope_to_set(cookie, None).into_iter().collect()
+        } else {
+            let started = changes.started.iter().rev().take(MAX_COOKIES);
+            started.filter_map(|started| self.scope_to_set(cookie, Some(*started))).collect()
+        };
+        scopes.retain(|scope| !changes.ended.contains(&Application::of(*scope)));
+        scopes.sort_unstable();
+        scopes.dedup();
+        scopes
+    }
+
+    /// The number of the sticky cookie to set for the `started` session, or else for the request's.
+    fn scope_to_set(&self, cookie: &CookieBinding, started: Option<Application>) -> Option<u32> {
         let current = cookie.current.map(|found| found.scope);
-        let scope = match changes.started {
+        let scope = match started {
             Some(application) if current.map(Application::of) != Some(application) => {
                 application.scope(self.scope)
             }
@@ -267,7 +282,7 @@ impl StickySessions {
             _ if cookie.is_unchanged => return None,
             _ => current.unwrap_or(cookie.scope),
         };
-        (!changes.ended.contains(&Application::of(scope))).then_some(scope)
+        Some(scope)
     }
 }
 

@@ -52,8 +52,8 @@ pub(super) struct SessionCookie {
 /// The effect of one response on the applications' session cookies.
 #[derive(Default)]
 pub(super) struct SessionChanges {
-    /// The last application whose cookie is set.
-    pub(super) started: Option<Application>,
+    /// The applications whose cookies are set.
+    pub(super) started: Vec<Application>,
     /// The applications whose cookies are deleted and not replaced.
     pub(super) ended: Vec<Application>,
 }
@@ -125,7 +125,10 @@ impl SessionCookie {
             }
         }
         ended.retain(|application| live.iter().all(|(other, ..)| other != application));
-        SessionChanges { started: live.last().map(|(application, ..)| *application), ended }
+        SessionChanges {
+            started: live.iter().map(|(application, ..)| *application).collect(),
+            ended,
+        }
     }
 
     /// The application that sent the `Set-Cookie` value `cookie` in its response to `url`.
