@@ -236,3 +236,13 @@ async fn response_binds_every_session_that_it_starts() {
         assert!(cookie(&response, name).is_some(), "{path}: {response}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sticky_cookie_is_read_after_many_other_sticky_cookies() {
+    let (node, _backend) = start_cookie_setter().await;
+    let others =
+        Vec::from_iter((0..20_u32).map(|index| format!("tg-{index:04x}0000=x"))).join("; ");
+    let cookies = format!("Cookie: JSESSIONID=s; {others}; {}", log_in(&node, "/a").await);
+    let response = send(&node, 1, "GET /a/page", &["X-Set: s", &cookies]).await;
+    assert_eq!(cookie(&response, "tg-"), None, "the session is already bound");
+}

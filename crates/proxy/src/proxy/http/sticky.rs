@@ -26,7 +26,7 @@ use crate::upstream::{Lease, SelectionParams, StickyBackend};
 pub(super) use application::RequestUrl;
 use application::{Application, SessionChanges, SessionCookie};
 
-/// Maximum number of cookies decrypted per request. Few hosts have more applications than this.
+/// Maximum number of cookies decrypted per request, set per response, or deleted per application.
 const MAX_COOKIES: usize = 16;
 
 /// The sticky session settings of a route.
@@ -58,7 +58,7 @@ pub(super) struct CookieBinding {
     /// The number in the name of the route's own cookie for this request.
     scope: u32,
     /// The numbers of the request's sticky cookies, if sessions follow an application's cookie.
-    received: [Option<u32>; MAX_COOKIES],
+    received: Vec<u32>,
     /// The placement of the backend that serves the request.
     next: Option<Placement>,
     /// Whether `current` can stand in for `next`.
@@ -119,10 +119,10 @@ impl StickySessions {
             StickyPlan::Cookie(plan) => {
                 let session_hash =
                     self.session_cookie.as_ref().and_then(|cookie| cookie.session_hash(fields));
-                let mut received = [None; MAX_COOKIES];
+                let mut received = Vec::new();
                 if self.session_cookie.is_some() {
-                    let mut scopes = cookies(fields).filter_map(|(name, _)| plan.parse_scope(name));
-                    received.fill_with(|| scopes.next());
+                    let scopes = cookies(fields).filter_map(|(name, _)| plan.parse_scope(name));
+                    received.extend(scopes);
                 }
                 let scope = self.request_scope(&received, url);
                 let has_session = self.session_cookie.is_none() || session_hash.is_some();
@@ -143,10 +143,10 @@ impl StickySessions {
     }
 
     /// The number of the route's own cookie for the application that a request for `url` belongs to.
-    fn request_scope(&self, received: &[Option<u32>; MAX_COOKIES], url: RequestUrl<'_>) -> u32 {
+    fn request_scope(&self, received: &[u32], url: RequestUrl<'_>) -> u32 {
         let Some(session) = &self.session_cookie else { return self.scope };
         let known = session.candidates(url).filter_map(|application| {
-            received.iter().flatten().copied().find(|scope| application.shares_path(*scope))
+            received.iter().copied().find(|scope| application.shares_path(*scope))
         });
         known.last().map_or(self.scope, |scope| Application::of(scope).scope(self.scope))
     }
@@ -164,9 +164,14 @@ impl StickySessions {
         has_backend: impl Fn(&StickyBackend) -> bool,
     ) -> Option<ParsedCookie> {
         let ttl = ttl_seconds(plan.ttl);
-        let sticky_cookies = cookies(fields)
-            .filter_map(|(name, value)| Some((plan.parse_scope(name)?, name, value)))
-            .take(MAX_COOKIES);
+        let application = Application::of(own_scope);
+        let select = move |is_own: bool| {
+            cookies(fields)
+                .filter_map(move |(name, value)| Some((plan.parse_scope(name)?, name, value)))
+                .filter(move |(scope, ..)| application.shares_path(*scope) == is_own)
+        };
+        // The application's own cookies come first, so that other cookies cannot use up the limit.
+        let sticky_cookies = select(true).chain(select(false)).take(MAX_COOKIES);
         let candidates = sticky_cookies.filter_map(|(scope, name, value)| {
             let placement = self.keys.read(name, value)?;
             // The cookie may come from a node whose clock is ahead.
@@ -185,8 +190,8 @@ impl StickySessions {
             })
         });
         candidates.max_by_key(|found| {
-            let is_same_application = self.session_cookie.is_some()
-                && Application::of(own_scope).shares_path(found.scope);
+            let is_same_application =
+                self.session_cookie.is_some() && application.shares_path(found.scope);
             (
                 is_same_application,
                 found.is_route_backend,
@@ -237,8 +242,9 @@ impl StickySessions {
         };
         let mut has_deleted = false;
         for application in &changes.ended {
-            let received = cookie.received.iter().flatten();
-            for scope in received.filter(|scope| Application::of(**scope) == *application) {
+            let ended =
+                cookie.received.iter().filter(|scope| Application::of(**scope) == *application);
+            for scope in ended.take(MAX_COOKIES) {
                 let expired = Attributes { max_age: Some(0), ..attributes };
                 write_set_cookie(out, &name(*scope), |_| {}, &expired);
                 has_deleted = true;
