@@ -246,3 +246,14 @@ async fn sticky_cookie_is_read_after_many_other_sticky_cookies() {
     let response = send(&node, 1, "GET /a/page", &["X-Set: s", &cookies]).await;
     assert_eq!(cookie(&response, "tg-"), None, "the session is already bound");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sticky_cookies_of_other_applications_are_not_forwarded() {
+    let (node, _backend) = start_cookie_setter().await;
+    let (first, second) = (log_in(&node, "/a").await, log_in(&node, "/b").await);
+    for forwarded in ["JSESSIONID=s", "tg-00000000=chained"] {
+        let cookies = format!("Cookie: {forwarded}; {first}; {second}");
+        let response = send(&node, 1, "GET /a/page", &["X-Set: s", &cookies]).await;
+        assert_eq!(header(&response, "X-Cookie"), Some(forwarded));
+    }
+}

@@ -59,6 +59,8 @@ pub(super) struct CookieBinding {
     scope: u32,
     /// The numbers of the request's sticky cookies, if sessions follow an application's cookie.
     received: Vec<u32>,
+    /// The numbers in `received` whose cookies name one of the route's backends.
+    hidden: Vec<u32>,
     /// The placement of the backend that serves the request.
     next: Option<Placement>,
     /// Whether `current` can stand in for `next`.
@@ -126,15 +128,15 @@ impl StickySessions {
                 }
                 let scope = self.request_scope(&received, url);
                 let has_session = self.session_cookie.is_none() || session_hash.is_some();
-                let current = has_session
-                    .then(|| self.find_cookie(plan, fields, scope, now, has_backend))
-                    .flatten();
+                let (current, hidden) = self.find_cookie(plan, fields, scope, now, has_backend);
+                let current = current.filter(|_| has_session);
                 Binding::Cookie(Box::new(CookieBinding {
                     current,
                     session_hash,
                     now,
                     scope,
                     received,
+                    hidden,
                     next: None,
                     is_unchanged: false,
                 }))
@@ -154,7 +156,7 @@ impl StickySessions {
     /// Finds the newest unexpired sticky cookie that names one of the route's backends, so that all
     /// routes with these backends agree. Failing that, it returns the cookie that this route set,
     /// although its backend is gone. The cookies of the application in `own_scope` have precedence.
-    /// `now` is in Unix seconds.
+    /// `now` is in Unix seconds. The second result is the value for `CookieBinding::hidden`.
     fn find_cookie(
         &self,
         plan: &CookiePlan,
@@ -162,7 +164,7 @@ impl StickySessions {
         own_scope: u32,
         now: u32,
         has_backend: impl Fn(&StickyBackend) -> bool,
-    ) -> Option<ParsedCookie> {
+    ) -> (Option<ParsedCookie>, Vec<u32>) {
         let ttl = ttl_seconds(plan.ttl);
         let application = Application::of(own_scope);
         let select = move |is_own: bool| {
@@ -172,6 +174,7 @@ impl StickySessions {
         };
         // The application's own cookies come first, so that other cookies cannot use up the limit.
         let sticky_cookies = select(true).chain(select(false)).take(MAX_COOKIES);
+        let mut hidden = Vec::new();
         let candidates = sticky_cookies.filter_map(|(scope, name, value)| {
             let placement = self.keys.read(name, value)?;
             // The cookie may come from a node whose clock is ahead.
@@ -179,6 +182,9 @@ impl StickySessions {
             let backend =
                 StickyBackend { address_hash: placement.address, name_hash: placement.name };
             let is_route_backend = has_backend(&backend);
+            if is_route_backend && self.session_cookie.is_some() {
+                hidden.push(scope);
+            }
             let needs_renewal = ttl > 0 && age >= ttl / 2;
             let is_usable = (is_route_backend || scope == own_scope) && (ttl == 0 || age <= ttl);
             is_usable.then_some(ParsedCookie {
@@ -189,7 +195,7 @@ impl StickySessions {
                 needs_renewal,
             })
         });
-        candidates.max_by_key(|found| {
+        let best = candidates.max_by_key(|found| {
             let is_same_application =
                 self.session_cookie.is_some() && application.shares_path(found.scope);
             (
@@ -198,18 +204,22 @@ impl StickySessions {
                 found.placement.issued_at,
                 found.placement.address,
             )
-        })
+        });
+        (best, hidden)
     }
 
     /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
-    /// it or would be stored in it.
+    /// it or would be stored in it, or because it binds another application to one of the route's
+    /// backends. Any other sticky cookie is forwarded, since it may belong to a chained proxy.
     pub(super) fn hides_cookie(&self, name: &[u8], binding: &Binding) -> bool {
         let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
             return false;
         };
         let bound_scope = cookie.current.map_or(self.scope, |bound_scope| bound_scope.scope);
-        plan.parse_scope(name)
-            .is_some_and(|scope| [self.scope, cookie.scope, bound_scope].contains(&scope))
+        plan.parse_scope(name).is_some_and(|scope| {
+            [self.scope, cookie.scope, bound_scope].contains(&scope)
+                || cookie.hidden.contains(&scope)
+        })
     }
 
     /// Sets the client's cookie if it is missing or outdated, and deletes the cookies of sessions that
