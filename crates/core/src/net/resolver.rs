@@ -37,6 +37,7 @@ use crate::base::{Host, time};
 const LOG_TARGET: &str = "tidegate::net::resolver";
 
 mod answer;
+mod client;
 mod connected_socket;
 mod families;
 mod hosts;

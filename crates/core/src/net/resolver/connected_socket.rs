@@ -5,6 +5,8 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -24,6 +26,8 @@ type BoxedIoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 
 pub(super) struct ConnectedProvider {
     pub(super) server: SocketAddr,
     pub(super) tokio: TokioRuntimeProvider,
+    /// Set on the first TCP connection attempt.
+    pub(super) has_used_tcp: Arc<AtomicBool>,
 }
 
 impl RuntimeProvider for ConnectedProvider {
@@ -42,6 +46,7 @@ impl RuntimeProvider for ConnectedProvider {
         local: Option<SocketAddr>,
         timeout: Option<Duration>,
     ) -> BoxedIoFuture<'static, Self::Tcp> {
+        self.has_used_tcp.store(true, Ordering::Relaxed);
         let connecting = self.tokio.connect_tcp(self.server, local, timeout);
         Box::pin(async move {
             let (reader, writer) = connecting.await?.0.into_split();

@@ -1,35 +1,31 @@
 //! Queries name servers sequentially. They are never raced, because the first may know internal
 //! names for which the others return NXDOMAIN.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use hickory_resolver::config::{
-    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::rr::{Name, RecordType};
 
+use super::ResolveError;
 use super::answer::DnsAnswer;
-use super::connected_socket::ConnectedProvider;
+use super::client::DnsClient;
 use super::families::{Family, HostConnectivity};
 use super::search::QueryFailure;
 use super::settings::Settings;
-use super::{MAX_NEGATIVE_TTL, ResolveError};
 
 /// The name servers from one version of `/etc/resolv.conf`. Each has a cache that honors TTLs.
 #[derive(Debug)]
 pub(super) struct NameServers {
     pub(super) settings: Settings,
-    servers: Vec<hickory_resolver::Resolver<ConnectedProvider>>,
+    servers: Vec<DnsClient>,
     query_count: AtomicUsize,
 }
 
 impl NameServers {
     /// Creates a client for each server. If `cache` is false, nothing is cached.
     pub(super) fn new(settings: Settings, cache: bool) -> Result<Self, ResolveError> {
-        let servers = settings.servers.iter().map(|server| build_client(*server, &settings, cache));
+        let servers =
+            settings.servers.iter().map(|server| DnsClient::new(*server, &settings, cache));
         let servers = servers.collect::<Result<_, _>>();
         let servers = servers.map_err(|error| ResolveError::Setup(error.to_string()))?;
         Ok(NameServers { settings, servers, query_count: AtomicUsize::new(0) })
@@ -51,9 +47,7 @@ impl NameServers {
         };
         let (mut errors, mut code) = (Vec::new(), None);
         for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
-            // The hickory future is large and lookups are rare, so box it.
-            let error = match Box::pin(self.servers[index].lookup(name.clone(), record_type)).await
-            {
+            let error = match self.servers[index].lookup(name, record_type, &self.settings).await {
                 Ok(found) => {
                     let record_ips =
                         found.answers().iter().filter_map(|record| record.data.ip_addr());
@@ -94,7 +88,7 @@ impl NameServers {
 
         let mut last_error = String::new();
         for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
-            match Box::pin(self.servers[index].lookup(name.clone(), RecordType::CNAME)).await {
+            match self.servers[index].lookup(name, RecordType::CNAME, &self.settings).await {
                 Ok(found) => {
                     return Ok(found.answers().iter().find_map(|record| match &record.data {
                         RData::CNAME(target) if record.name == *name => Some(target.0.clone()),
@@ -118,33 +112,4 @@ fn is_negative_answer(error: &NetError) -> bool {
         }
         _ => false,
     }
-}
-
-/// Builds a DNS client for one `server`, without retries or `/etc/hosts` lookups.
-fn build_client(
-    server: SocketAddr,
-    settings: &Settings,
-    cache: bool,
-) -> Result<hickory_resolver::Resolver<ConnectedProvider>, NetError> {
-    let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
-    let connections = connections.into_iter().skip(usize::from(settings.tcp_only));
-    let connections = connections.map(|mut connection| {
-        connection.port = server.port();
-        connection
-    });
-    let config = NameServerConfig::new(server.ip(), true, connections.collect());
-    let config = ResolverConfig::from_parts(None, Vec::new(), vec![config]);
-    let provider = ConnectedProvider { server, tokio: TokioRuntimeProvider::default() };
-    let mut builder = hickory_resolver::Resolver::builder_with_config(config, provider);
-    let options: &mut ResolverOpts = builder.options_mut();
-    options.timeout = settings.timeout;
-    // `NameServers::query` handles retries.
-    options.attempts = 0;
-    options.edns0 = settings.edns;
-    options.use_hosts_file = ResolveHosts::Never;
-    options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
-    if !cache {
-        options.cache_size = 0;
-    }
-    builder.build()
 }

@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 use std::io::{Read, Write};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::NS;
@@ -37,6 +37,8 @@ struct Zone {
     ttl: u32,
     /// A UDP response with more addresses than this is truncated.
     max_udp_addresses: usize,
+    /// TCP connections from an earlier epoch stay open but get no responses.
+    epoch: u32,
 }
 
 impl MockNameServer {
@@ -102,17 +104,25 @@ impl MockNameServer {
         let server = self.clone();
         std::thread::spawn(move || {
             for client in tcp.incoming() {
-                let mut client = client.unwrap();
-                let mut length = [0; 2];
-                while client.read_exact(&mut length).is_ok() {
-                    let mut query_bytes = vec![0; u16::from_be_bytes(length).into()];
-                    client.read_exact(&mut query_bytes).unwrap();
-                    let response = server.respond(&query_bytes, true).unwrap();
-                    let length = u16::try_from(response.len()).unwrap().to_be_bytes();
-                    client.write_all(&[&length, &response[..]].concat()).unwrap();
-                }
+                let server = server.clone();
+                std::thread::spawn(move || server.serve_connection(client.unwrap()));
             }
         });
+    }
+
+    fn serve_connection(&self, mut client: TcpStream) {
+        let epoch = self.0.lock().epoch;
+        let mut length = [0; 2];
+        while client.read_exact(&mut length).is_ok() {
+            let mut query_bytes = vec![0; u16::from_be_bytes(length).into()];
+            client.read_exact(&mut query_bytes).unwrap();
+            if self.0.lock().epoch != epoch {
+                continue;
+            }
+            let response = self.respond(&query_bytes, true).unwrap();
+            let length = u16::try_from(response.len()).unwrap().to_be_bytes();
+            client.write_all(&[&length, &response[..]].concat()).unwrap();
+        }
     }
 }
 
@@ -445,11 +455,28 @@ async fn lame_name_server_is_skipped() {
 #[tokio::test]
 async fn lame_name_server_is_skipped_over_tcp() {
     let (port, [first, second]) = start_name_servers();
-    // The mock server handles one connection at a time, so only one family is queried.
     let resolv_conf = "options use-vc no-aaaa\nnameserver 127.0.0.1\nnameserver 127.0.0.2";
     let fixture = Fixture::new(port, resolv_conf);
     first.set_replies("app.test", Reply::Lame, Reply::Lame);
     second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
     assert_eq!(first.take_queried_names(), ["tcp app.test."]);
+}
+
+#[tokio::test]
+async fn one_timeout_replaces_all_tcp_connections() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions use-vc timeout:2 attempts:3");
+    for name in ["a.test", "b.test", "c.test", "d.test", "app.test"] {
+        server.set_replies(name, Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    }
+    // Concurrent queries open eight connections, more than the attempts of one lookup can use up.
+    tokio::join!(
+        fixture.addresses("a.test"),
+        fixture.addresses("b.test"),
+        fixture.addresses("c.test"),
+        fixture.addresses("d.test")
+    );
+    server.0.lock().epoch += 1;
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
 }
