@@ -4,24 +4,38 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::op::{Message, ResponseCode};
+use hickory_resolver::proto::rr::RecordType;
 use tokio::io::{AsyncRead, ReadBuf};
 
 /// The size of the length that precedes each message over TCP.
 const PREFIX_LEN: usize = 2;
 
-/// Turns an empty NOERROR from a server that is neither authoritative nor recursive into REFUSED,
-/// so that the next server is tried, as in glibc. hickory would discard the flags and report NODATA.
+/// Turns a lame response into REFUSED, so that the next server is tried. hickory would discard the
+/// flags and report NODATA.
+///
+/// A non-authoritative NOERROR without answer records is lame if the server is not recursive, as in
+/// glibc, or if it is a referral. An authoritative response is never lame.
 pub(super) fn mark_lame_as_refused(response: &mut [u8]) {
     const AA_AND_TC: u8 = 0x06;
-    const RA_AND_RCODE: u8 = 0x8f;
-    // The zeros are the counts of answer and authority records (RFC 1035, section 4.1.1).
-    if let [_, _, high_flags, low_flags, _, _, 0, 0, 0, 0, ..] = response
-        && *high_flags & AA_AND_TC == 0
-        && *low_flags & RA_AND_RCODE == 0
+    const RA: u8 = 0x80;
+    const RCODE: u8 = 0x0f;
+    // The zeros are the count of answer records (RFC 1035, section 4.1.1).
+    if let [_, _, high_flags, low_flags, _, _, 0, 0, ..] = *response
+        && high_flags & AA_AND_TC == 0
+        && low_flags & RCODE == 0
+        && (low_flags & RA == 0 || is_referral(response))
     {
-        *low_flags |= ResponseCode::Refused.low();
+        response[3] |= ResponseCode::Refused.low();
     }
+}
+
+/// Whether the authority section has NS records but no SOA record (RFC 2308, section 2.2).
+fn is_referral(response: &[u8]) -> bool {
+    let Ok(message) = Message::from_vec(response) else { return false };
+    let has_authority =
+        |kind: RecordType| message.authorities.iter().any(|record| record.record_type() == kind);
+    has_authority(RecordType::NS) && !has_authority(RecordType::SOA)
 }
 
 /// Applies [`mark_lame_as_refused`] to each response on a TCP connection.

@@ -103,13 +103,8 @@ impl NameServers {
     }
 }
 
-/// Whether the server gave a negative answer (NXDOMAIN or NODATA). A referral is not one: it only
-/// means that this server does not serve the name.
+/// Whether the server gave a negative answer (NXDOMAIN or NODATA). Referrals and other lame
+/// responses arrive here as REFUSED.
 fn is_negative_answer(error: &NetError) -> bool {
-    match error {
-        NetError::Dns(DnsError::NoRecordsFound(no_records)) => {
-            error.is_nx_domain() || no_records.soa.is_some() || no_records.ns.is_none()
-        }
-        _ => false,
-    }
+    matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
 }

@@ -158,16 +158,10 @@ async fn exchange(server: SocketAddr, name: &Name) -> io::Result<Message> {
 
 /// Why the next server must be tried, or `None` if `response` has the records or denies them.
 fn inconclusive_reason(response: &Message) -> Option<String> {
-    let has_authority =
-        |kind: RecordType| response.authorities.iter().any(|record| record.record_type() == kind);
-    let is_referral = response.answers.is_empty()
-        && has_authority(RecordType::NS)
-        && !has_authority(RecordType::SOA);
     match response.metadata.response_code {
         ResponseCode::NoError if response.metadata.truncation => {
             Some("the response is truncated".to_owned())
         }
-        ResponseCode::NoError if is_referral => Some("it does not serve the name".to_owned()),
         ResponseCode::NoError | ResponseCode::NXDomain => None,
         code => Some(code.to_string()),
     }

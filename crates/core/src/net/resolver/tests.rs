@@ -3,7 +3,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::NS;
+use hickory_proto::rr::rdata::{NS, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 
@@ -19,6 +19,12 @@ enum Reply {
     Referral,
     /// An empty NOERROR without the AA and RA flags.
     Lame,
+    /// A NOERROR with these flags and only an authority record.
+    Authority {
+        aa: bool,
+        ra: bool,
+        data: Box<RData>,
+    },
     Timeout,
 }
 
@@ -84,6 +90,15 @@ impl MockNameServer {
                 response.add_authority(Record::from_rdata(question.name().clone(), 60, other));
             }
             Reply::Lame => response.metadata.recursion_available = false,
+            Reply::Authority { aa, ra, data } => {
+                response.metadata.authoritative = *aa;
+                response.metadata.recursion_available = *ra;
+                response.add_authority(Record::from_rdata(
+                    question.name().base_name(),
+                    60,
+                    RData::clone(data),
+                ));
+            }
             Reply::Timeout => return None,
         }
         response.add_query(question);
@@ -479,4 +494,37 @@ async fn one_timeout_replaces_all_tcp_connections() {
     );
     server.0.lock().epoch += 1;
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
+}
+
+/// A denial continues with the next search domain, and a lame response with the next server.
+#[tokio::test]
+async fn flags_distinguish_a_denial_from_a_lame_response() {
+    let ns = RData::NS(NS(Name::from_ascii("ns.test.").unwrap()));
+    let soa = RData::SOA(SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 1));
+    let (port, [first, second]) = start_name_servers();
+    let (next_domain, next_server) = ("10.0.0.1", "10.0.0.2");
+    first.set_replies("app.b.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set_replies("app.a.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    let resolv_conf = "nameserver 127.0.0.1\nnameserver 127.0.0.2\nsearch a.test b.test";
+    for (aa, ra, data, expected) in [
+        (false, false, &soa, next_server),
+        (false, true, &soa, next_domain),
+        (true, false, &soa, next_domain),
+        (false, false, &ns, next_server),
+        (false, true, &ns, next_server),
+        (true, false, &ns, next_domain),
+        (true, true, &ns, next_domain),
+    ] {
+        let reply = Reply::Authority { aa, ra, data: Box::new(data.clone()) };
+        first.set_replies("app.a.test", reply.clone(), reply.clone());
+        for options in ["", "options use-vc"] {
+            let fixture = Fixture::new(port, &format!("{resolv_conf}\n{options}"));
+            assert_eq!(fixture.addresses("app").await, [expected], "{reply:?} {options}");
+        }
+        let name = "_web._tcp.test.";
+        first.0.lock().replies.insert((name.to_owned(), RecordType::SRV), reply.clone());
+        let fixture = Fixture::new(port, resolv_conf);
+        let error = fixture.resolver.resolve_srv(name, Some(name)).await.unwrap_err();
+        assert_eq!(error.is_denied, expected == next_domain, "{reply:?}");
+    }
 }
