@@ -6,7 +6,7 @@ use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
 use super::super::query::{decode_component, parameters};
-use super::regex_limits::{describe_regex_error, regex_builder, selects_by_case};
+use super::regex_limits::{describe_regex_error, regex_builder};
 
 /// Stands for the unknown value of a header that a CORS preflight announces. No request can contain
 /// it, and it satisfies every regular expression.
@@ -50,11 +50,11 @@ pub enum ValueTest {
 pub struct ValueRegex(Regex);
 
 impl Condition {
-    /// Creates a condition on a header. The test ignores case if the header contains a host name.
+    /// Creates a condition on a header. The test ignores case if the header's value does.
     pub fn header(name: &str, test: ValueTest) -> Self {
         let name = name.to_ascii_lowercase();
         let test = match test {
-            ValueTest::Regex(regex) if contains_host(&name) => {
+            ValueTest::Regex(regex) if has_case_insensitive_value(&name) => {
                 ValueTest::Regex(regex.ignoring_case())
             }
             test => test,
@@ -117,7 +117,9 @@ impl Condition {
     /// Whether `value` counts as an occurrence. [`ValueTest::Absent`] requires that none does.
     fn accepts(&self, value: &[u8]) -> bool {
         match &self.test {
-            ValueTest::OneOf(values) if self.header_name().is_some_and(contains_host) => {
+            ValueTest::OneOf(values)
+                if self.header_name().is_some_and(has_case_insensitive_value) =>
+            {
                 values.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(value))
             }
             ValueTest::OneOf(values) => values.iter().any(|known| known.as_bytes() == value),
@@ -140,15 +142,40 @@ impl ValueRegex {
     }
 
     fn ignoring_case(self) -> Self {
-        let text = self.0.as_str();
-        let built = regex_builder(text).case_insensitive(!selects_by_case(text)).build();
+        // An expression such as `[A-Z]` looks for any uppercase letter. It would match every value.
+        let detects_uppercase = self.0.is_match(b"xXx") && !self.0.is_match(b"xxx");
+        let built = regex_builder(self.0.as_str()).case_insensitive(!detects_uppercase).build();
         built.map_or(self, ValueRegex)
     }
 }
 
-/// Whether the value of the header with this lowercase `name` is a host name or an origin.
-pub(super) fn contains_host(name: &str) -> bool {
-    matches!(name, "host" | "origin" | "x-forwarded-host")
+/// Whether the value of the header with this lowercase `name` ignores case by specification:
+/// host names, schemes, protocols, media types, encodings, languages and directives.
+pub(super) fn has_case_insensitive_value(name: &str) -> bool {
+    matches!(
+        name,
+        "accept"
+            | "accept-charset"
+            | "accept-encoding"
+            | "accept-language"
+            | "access-control-request-headers"
+            | "cache-control"
+            | "connection"
+            | "content-encoding"
+            | "content-language"
+            | "content-type"
+            | "expect"
+            | "host"
+            | "origin"
+            | "pragma"
+            | "range"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+            | "x-forwarded-host"
+            | "x-forwarded-proto"
+    )
 }
 
 /// The output is part of the cache's route digest, so it must not depend on the regex library.
@@ -208,6 +235,19 @@ mod tests {
         ] {
             let head = minimal_head("GET", "/", Some(text));
             assert_eq!(query(test).matches(&head), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn host_regex_ignores_case_unless_it_only_detects_uppercase() {
+        for (text, host, expected) in [
+            (r"^admin-([a-z]|[A-Z])+\.", "ADMIN-a.test", true),
+            ("^admin-[A-Z]", "admin-a.test", true),
+            ("[A-Z]", "A.test", true),
+            ("[A-Z]", "a.test", false),
+        ] {
+            let condition = Condition::header("Host", regex(text));
+            assert_eq!(condition.accepts(host.as_bytes()), expected, "{text} {host}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
-use super::condition::contains_host;
+use super::condition::has_case_insensitive_value;
 use super::rank::Rank;
 use super::{Condition, MAX_REGEXES, MatchPlan, PathPattern, ValueTest};
 
@@ -35,10 +35,11 @@ impl PathTable {
     pub(super) fn insert(&mut self, index: usize, plan: MatchPlan) -> bool {
         let rank = Rank::new(index, &plan);
         let MatchPlan { path, methods, mut headers, conditions: mut others, .. } = plan;
-        // Host names cannot be compared byte by byte.
-        let hosts = headers.extract_if(.., |(name, _)| contains_host(name));
-        others
-            .extend(hosts.map(|(name, values)| Condition::header(&name, ValueTest::OneOf(values))));
+        // A `Condition` compares the values that ignore case.
+        let caseless = headers.extract_if(.., |(name, _)| has_case_insensitive_value(name));
+        others.extend(
+            caseless.map(|(name, values)| Condition::header(&name, ValueTest::OneOf(values))),
+        );
         let conditions = Conditions { index, rank, methods, headers, others };
         // Most paths have a single route.
         let new_list = || Vec::with_capacity(1);

@@ -24,7 +24,14 @@ fn plan(text: &str) -> MatchPlan {
 /// The routes that a lenient backend's readings of `request` select. The request arrives from a
 /// trusted proxy on port 8443.
 fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
-    let plans: Vec<_> = routes.iter().map(|text| plan(text)).enumerate().collect();
+    look_up(routes.iter().map(|text| plan(text)).enumerate().collect(), request).1
+}
+
+/// The route of `request`, and its alternatives.
+fn look_up(
+    plans: Vec<(usize, MatchPlan)>,
+    request: &str,
+) -> (Option<usize>, Option<Vec<Alternative>>) {
     let router = Router::from_indexed(plans.clone()).unwrap();
     let (line, fields) = request.split_once('\n').unwrap_or((request, "Host: a"));
     let text = format!("{line} HTTP/1.1\n{fields}\n\n").replace('\n', "\r\n");
@@ -42,7 +49,16 @@ fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
         interpretations: &interpretations,
         edits: Edits::NONE,
     };
-    Alternatives::new(&plans, true).find(&router, &request)
+    (router.find(&head, &normalized_path), Alternatives::new(&plans, true).find(&router, &request))
+}
+
+/// One route for each of the `values` of the header `name`.
+fn header_routes(name: &str, values: &[&str]) -> Vec<(usize, MatchPlan)> {
+    let route = |value: &&str| MatchPlan {
+        headers: vec![(name.to_owned(), vec![(*value).to_owned()])],
+        ..MatchPlan::default()
+    };
+    values.iter().map(route).enumerate().collect()
 }
 
 fn reaches_first_route(routes: &[&str], request: &str) -> bool {
@@ -150,5 +166,18 @@ fn case_trailing_slash_and_head_are_examined_in_every_combination() {
             let request = format!("{method} {path}");
             assert!(reaches_first_route(&["GET =/secret", "GET,HEAD /"], &request), "{request}");
         }
+    }
+}
+
+#[test]
+fn header_value_ignores_case_only_if_its_specification_does() {
+    for (name, configured, sent, expected) in [
+        ("upgrade", "websocket", "WebSocket", Some(0)),
+        ("content-type", "text/xml", "Text/XML", Some(0)),
+        ("content-encoding", "GZIP", "gzip", Some(0)),
+        ("x-api-key", "secret", "SECRET", None),
+    ] {
+        let request = format!("GET /\nHost: a\n{name}: {sent}");
+        assert_eq!(look_up(header_routes(name, &[configured]), &request).0, expected, "{name}");
     }
 }

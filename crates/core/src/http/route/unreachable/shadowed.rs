@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::http::route::condition::contains_host;
+use crate::http::route::condition::has_case_insensitive_value;
 use crate::http::route::{Condition, HostPattern, MatchPlan, PathPattern};
 
 /// Maximum number of comparisons, of which each route gets an equal share. It bounds the time for very
@@ -180,7 +180,7 @@ pub(super) fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
     };
     let conflicts = |(name, values): &(String, Vec<String>)| {
         other.headers.iter().any(|(other_name, others)| {
-            other_name == name && !share(values, others, contains_host(name))
+            other_name == name && !share(values, others, has_case_insensitive_value(name))
         })
     };
     let has_conflict = |plan: &MatchPlan, other: &MatchPlan| {
