@@ -147,3 +147,21 @@ fn regex_is_reported_only_if_it_lacks_the_protection() {
         assert_eq!(load_valid(&http_rule(&routes)).warnings.len(), count, "{routes}");
     }
 }
+
+#[test]
+fn host_without_port_shadows_wildcard_with_port() {
+    let blocked = "host: '*.example:8080', path_prefix: /admin";
+    for (served, count) in [
+        ("host: a.example", 1),
+        ("host: '*.a.example'", 1),
+        ("host: a.example, path_regex: '^/(\\w+)/edit$'", 1),
+        ("host: 'a.example:9090'", 0),
+        ("host: '*.example'", 0),
+    ] {
+        assert_eq!(warnings(blocked, served, "").len(), count, "{served}");
+    }
+    for host in ["a.example", "a.example:8080"] {
+        let copy = format!("{{ match: {{ host: '{host}', path_prefix: /admin }}, respond: 403 }}");
+        assert_eq!(warnings(blocked, "host: a.example", &copy), [""; 0], "{host}");
+    }
+}

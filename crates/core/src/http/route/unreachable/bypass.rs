@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::path_search::{PathSearch, TooComplex};
-use super::shadowed::{broader_hosts, overlaps};
+use super::shadowed::{WildcardPorts, host_on_shared_port, overlaps};
 use super::{covers, covers_methods};
 use crate::http::route::rank::Rank;
 use crate::http::route::{HostPattern, MatchPlan, PathPattern};
@@ -47,9 +47,11 @@ pub fn bypasses(
     let all = StemIndex::new(plans, &stems, |_| true);
     let mut unreported = StemIndex::new(plans, &stems, is_protected);
     let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
+    let ports = WildcardPorts::new(plans);
     for (winner, plan) in plans.iter().enumerate() {
         let (stem, reported) = (stems[winner].as_str(), found.len());
-        let mut hosts = plan.host.as_ref().map(broader_hosts).unwrap_or_default();
+        let mut hosts =
+            plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
         hosts.push(plan.host.clone());
         let candidates = hosts
             .iter()
@@ -93,6 +95,7 @@ impl Analysis<'_> {
         let (plan, other) = (&plans[winner], &plans[protected]);
         // One stem starts with the other, so the greater one is the longer one.
         let stem = stems[winner].as_str().max(stems[protected].as_str());
+        let on_port = host_on_shared_port(&plan.host, other).map(Some);
         let mut excluded = Vec::new();
         while let Some(path) = self.search.find(stem, &[&plan.path, &other.path], &excluded)? {
             if excluded.is_empty() && self.is_exception(winner, protected)? {
@@ -100,7 +103,8 @@ impl Analysis<'_> {
             }
             // A third route may take these requests before the winner does.
             let shared = shared_conditions(plan, other);
-            let third = self.all.above(&plan.host, &path).find(|&third| {
+            let hosts = on_port.iter().chain([&plan.host]);
+            let third = hosts.flat_map(|host| self.all.above(host, &path)).find(|&third| {
                 self.comparisons += 1;
                 precedes(plans, third, winner)
                     && covers(&plans[third], &shared)

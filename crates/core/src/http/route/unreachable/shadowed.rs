@@ -5,7 +5,7 @@
 
 #![expect(clippy::mutable_key_type, reason = "a regex is hashed by its text, not by its cache")]
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use crate::http::route::condition::has_case_insensitive_value;
 use crate::http::route::{Condition, HostPattern, MatchPlan, PathPattern};
@@ -30,8 +30,9 @@ impl MatchPlan {
     pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
         let mut by_host_and_path: HashMap<_, Vec<usize>> = HashMap::new();
         let mut prefixes: HashMap<_, Vec<usize>> = HashMap::new();
+        let ports = WildcardPorts::new(plans);
         for (index, plan) in plans.iter().enumerate() {
-            for host in plan.host.iter().flat_map(broader_hosts) {
+            for host in plan.host.iter().flat_map(|host| ports.broader_hosts(host)) {
                 if matches!(plan.path, PathPattern::Prefix(_)) {
                     prefixes.entry(host.clone()).or_default().push(index);
                 }
@@ -46,7 +47,7 @@ impl MatchPlan {
             let winner = lists.flatten().take(max_candidates).find(|competitor| {
                 let competitor = &plans[**competitor];
                 is_broader(competitor, plan)
-                    && !declared.contains(&match_key(&competitor.host, plan))
+                    && !has_copy(&declared, match_key(&competitor.host, plan), plan)
             });
             let winner = winner.or_else(|| {
                 let mut candidates = prefixes.get(&plan.host)?.iter().take(max_candidates);
@@ -61,17 +62,58 @@ impl MatchPlan {
     }
 }
 
-/// The patterns that match every request for `host` but have a lower precedence.
-pub(super) fn broader_hosts(host: &HostPattern) -> Vec<Option<HostPattern>> {
-    let parents = host.name.match_indices('.').map(|(dot, _)| (&host.name[dot + 1..], true));
-    let mut all = vec![None];
-    for (name, wildcard) in [(&*host.name, host.wildcard)].into_iter().chain(parents) {
-        for port in [None].into_iter().chain(host.port.map(Some)) {
-            let pattern = HostPattern { name: name.to_owned(), wildcard, port };
-            all.extend((pattern != *host).then_some(Some(pattern)));
+/// The ports that wildcard hosts name, by the domain after `*.`.
+pub(super) struct WildcardPorts<'p>(HashMap<&'p str, BTreeSet<u16>>);
+
+impl<'p> WildcardPorts<'p> {
+    pub(super) fn new(plans: &'p [MatchPlan]) -> Self {
+        let mut ports: HashMap<_, BTreeSet<u16>> = HashMap::new();
+        for host in plans.iter().filter_map(|plan| plan.host.as_ref()).filter(|host| host.wildcard)
+        {
+            ports.entry(host.name.as_str()).or_default().extend(host.port);
         }
+        WildcardPorts(ports)
     }
-    all
+
+    /// The patterns that match requests for `host` but have a lower precedence.
+    pub(super) fn broader_hosts(&self, host: &HostPattern) -> Vec<Option<HostPattern>> {
+        let mut all = vec![None];
+        if host.port.is_some() {
+            all.push(Some(HostPattern { port: None, ..host.clone() }));
+        }
+        for (dot, _) in host.name.match_indices('.') {
+            let name = &host.name[dot + 1..];
+            // A host without a port takes requests on every port.
+            let declared = self.0.get(name).filter(|_| host.port.is_none());
+            let ports = declared.into_iter().flatten().copied().chain(host.port);
+            for port in [None].into_iter().chain(ports.map(Some)) {
+                all.push(Some(HostPattern { name: name.to_owned(), wildcard: true, port }));
+            }
+        }
+        all
+    }
+}
+
+/// The host of `winner` restricted to the port of `shadowed`, if only `shadowed` names a port.
+pub(super) fn host_on_shared_port(
+    winner: &Option<HostPattern>,
+    shadowed: &MatchPlan,
+) -> Option<HostPattern> {
+    let port = shadowed.host.as_ref()?.port?;
+    let host = winner.as_ref().filter(|host| host.port.is_none())?;
+    Some(HostPattern { port: Some(port), ..host.clone() })
+}
+
+/// Whether `copy` is among the `declared` routes, as it is or for the port of `shadowed`.
+fn has_copy<'p>(
+    declared: &HashSet<MatchKey<'p>>,
+    copy: MatchKey<'p>,
+    shadowed: &MatchPlan,
+) -> bool {
+    let (host, path, methods, headers, conditions) = copy;
+    let on_port = host_on_shared_port(host, shadowed);
+    declared.contains(&copy)
+        || on_port.is_some() && declared.contains(&(&on_port, path, methods, headers, conditions))
 }
 
 /// The key under which a path is indexed: its literal text, or `None` for a regular expression.
@@ -155,7 +197,7 @@ fn shadows_subtree<'p>(
         return false;
     }
     if matches!(plan.path, PathPattern::Regex(_)) {
-        return !declared.contains(&match_key(&competitor.host, plan));
+        return !has_copy(declared, match_key(&competitor.host, plan), plan);
     }
     // A longer prefix has precedence over conditions, so a copy must repeat the prefix too.
     let copy = (
@@ -165,7 +207,9 @@ fn shadows_subtree<'p>(
         &plan.headers[..],
         &plan.conditions[..],
     );
-    below.starts_with('/') && has_fewer_conditions(competitor, plan) && !declared.contains(&copy)
+    below.starts_with('/')
+        && has_fewer_conditions(competitor, plan)
+        && !has_copy(declared, copy, plan)
 }
 
 fn has_fewer_conditions(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
