@@ -165,3 +165,19 @@ fn host_without_port_shadows_wildcard_with_port() {
         assert_eq!(warnings(blocked, "host: a.example", &copy), [""; 0], "{host}");
     }
 }
+
+#[test]
+fn regex_below_protected_prefix_is_an_exception_only_if_it_names_its_pages() {
+    for (rest, count) in [
+        ("([^/]+)", 1),
+        ("([a-z]+)/", 1),
+        ("([0-9]+)", 1),
+        ("(\\w+)/(\\d+)", 1),
+        ("(health|ready)", 0),
+        ("public/([^/]+)", 0),
+        ("([^/]+)\\.css", 0),
+    ] {
+        let served = format!("path_regex: '^/admin/{rest}$'");
+        assert_eq!(warnings("path_prefix: /admin", &served, "").len(), count, "{served}");
+    }
+}

@@ -19,6 +19,17 @@ const BASE_BUDGET: usize = 2_000_000;
 const BUDGET_PER_ROUTE: usize = 200;
 /// The cost of one state of a path search, in comparisons.
 const STATE_COST: usize = 10;
+/// Relative paths that no route names, in the shapes that common captures accept.
+const ARBITRARY_PAGES: [&str; 8] = [
+    "anypage",
+    "73519",
+    "anypage.anytype",
+    "anypage/anypage",
+    "anypage/73519",
+    "73519/anypage",
+    "any-1/path_2",
+    "anypage/anypage/anypage",
+];
 
 /// A protected route that loses requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,10 +138,7 @@ impl Analysis<'_> {
         let takes_subtree = has_same_scope
             && matches!(other.path, PathPattern::Any | PathPattern::Prefix(_))
             && matches!(plan.path, PathPattern::Regex(_))
-            && matches(
-                &plan.path,
-                &format!("{}/any-1/path_2", self.stems[protected].trim_end_matches('/')),
-            );
+            && matches_arbitrary_page(&plan.path, &self.stems[protected]);
         Ok(!only_adds_conditions
             && !takes_subtree
             && covers(other, plan)
@@ -201,6 +209,14 @@ fn shared_conditions(one: &MatchPlan, other: &MatchPlan) -> MatchPlan {
         conditions: [&one.conditions[..], &other.conditions[..]].concat(),
         ..MatchPlan::default()
     }
+}
+
+/// Whether `pattern` matches pages below `prefix` without naming a segment or an extension.
+fn matches_arbitrary_page(pattern: &PathPattern, prefix: &str) -> bool {
+    let prefix = prefix.trim_end_matches('/');
+    ARBITRARY_PAGES
+        .iter()
+        .any(|page| ["", "/"].iter().any(|end| matches(pattern, &format!("{prefix}/{page}{end}"))))
 }
 
 fn matches(pattern: &PathPattern, path: &str) -> bool {
