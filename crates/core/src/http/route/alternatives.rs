@@ -148,6 +148,14 @@ impl Alternatives {
         let paths = self.other_paths(request, &fields)?;
         let queries = self.query_names.other_readings(head.query.unwrap_or_default());
         let headers = self.header_names.other_readings(head, edits)?;
+        let headers =
+            self.header_names.with_simpler_values(headers, head, edits, |before, after| {
+                let path = to_comparable(normalized_path);
+                let selected = router.select(&RequestHead { fields: before, ..*head }, &path);
+                selected.is_none_or(|route| {
+                    route.matches_conditions(&RequestHead { fields: after, ..*head })
+                })
+            })?;
         let mut found = Vec::new();
         if methods.is_empty()
             && headers.is_empty()

@@ -8,6 +8,7 @@ use super::super::edits::Edits;
 use super::super::field_name::{Role, fold_alias};
 use super::super::forward::listed_in_connection;
 use super::super::message::{Field, RequestHead};
+use super::host::split_port;
 
 /// Maximum number of readings of one request, over all combinations of its headers.
 const MAX_READINGS: usize = 64;
@@ -79,6 +80,42 @@ impl HeaderNames {
         Some(readings)
     }
 
+    /// Extends `readings` with the simpler values that backends extract from `X-Forwarded-Host` and
+    /// `Upgrade`. `keeps_route` receives the fields before and after a simplification, and rejects
+    /// spellings that the configuration distinguishes. Returns `None` if there are too many readings.
+    pub(super) fn with_simpler_values<'a>(
+        &self,
+        mut readings: Vec<HeaderReading<'a>>,
+        head: &RequestHead<'_>,
+        edits: &Edits,
+        keeps_route: impl Fn(&[Field<'_>], &[Field<'_>]) -> bool,
+    ) -> Option<Vec<HeaderReading<'a>>> {
+        let mut count = 0;
+        for name in ["x-forwarded-host", "upgrade"] {
+            if self.find(name).is_none()
+                || edits.replaces(name)
+                || simpler_values(name, head.fields).is_empty()
+            {
+                continue;
+            }
+            let bases = Vec::from_iter(readings.iter().cloned().chain([HeaderReading::default()]));
+            for base in &bases {
+                let fields = base.apply(head.fields);
+                for value in simpler_values(name, &fields) {
+                    count += 1;
+                    if count > MAX_READINGS {
+                        return None;
+                    }
+                    let reading = base.with(name, Some(Cow::Owned(value.into_bytes())));
+                    if keeps_route(&fields, &reading.apply(head.fields)) {
+                        readings.push(reading);
+                    }
+                }
+            }
+        }
+        Some(readings)
+    }
+
     /// The configured name that a backend may take `name` for.
     fn find(&self, name: &str) -> Option<&str> {
         let start = self.0.partition_point(|known| alias_order(known, name).is_lt());
@@ -127,6 +164,26 @@ fn possible_values<'a>(name: &str, received: &[Field<'a>]) -> Vec<Value<'a>> {
     }
     values.sort_unstable();
     values.dedup();
+    values
+}
+
+/// The list elements of the header `name`, also without a host's trailing dot and port. Values that
+/// equal their whole header line are left out.
+fn simpler_values(name: &str, fields: &[Field<'_>]) -> Vec<String> {
+    let mut values = Vec::new();
+    for field in fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name)) {
+        let line = String::from_utf8_lossy(field.value);
+        for element in line.split(',').map(str::trim) {
+            if values.len() > MAX_READINGS {
+                break;
+            }
+            let (host, port) = split_port(element);
+            let bare = host.strip_suffix('.').unwrap_or(host);
+            values.extend((element.len() < line.len()).then(|| element.to_owned()));
+            values.extend((bare != element).then(|| bare.to_owned()));
+            values.extend(port.filter(|_| bare != host).map(|port| format!("{bare}:{port}")));
+        }
+    }
     values
 }
 

@@ -181,3 +181,22 @@ fn header_value_ignores_case_only_if_its_specification_does() {
         assert_eq!(look_up(header_routes(name, &[configured]), &request).0, expected, "{name}");
     }
 }
+
+#[test]
+fn header_condition_resists_dot_port_and_list() {
+    let host = "x-forwarded-host";
+    for (name, values, sent, expected) in [
+        (host, &["b"][..], "B.", true),
+        (host, &["b"], "b:80", true),
+        (host, &["b:81"], "b.:81", true),
+        (host, &["b"], "c, b.:80", true),
+        (host, &["b", "c"], "c\nX-Forwarded-Host: b.", true),
+        (host, &["b"], "c:80", false),
+        (host, &["b", "b:81"], "b:81", false),
+        ("upgrade", &["websocket"], "h2c, WebSocket\nConnection: upgrade", true),
+    ] {
+        let request = format!("GET /\nHost: a\n{name}: {sent}");
+        let found = look_up(header_routes(name, values), &request).1.unwrap();
+        assert_eq!(found.contains(&Alternative::Route(0)), expected, "{values:?} {sent}");
+    }
+}
