@@ -1,6 +1,7 @@
 //! Warns about expiring certificates when their warning period starts, and then daily until they
 //! are renewed.
 
+use std::collections::HashSet;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -43,10 +44,13 @@ impl Node {
 
     /// Reports the files that have a warning at `now_ms`, except those that had one at `since_ms`.
     fn report_expiring_files(&self, now_ms: u64, since_ms: Option<u64>, log: bool) {
+        let mut seen = HashSet::new();
         for expiring in self.plan().expiring() {
+            // A leaf precedes its intermediates.
+            let is_first = seen.insert((expiring.kind, expiring.file.clone()));
             let is_known = since_ms.is_some_and(|since_ms| expiring.trouble(since_ms).is_some());
             let Some(warning) = expiring.trouble(now_ms).filter(|_| !is_known) else { continue };
-            let subject = expiring.subject();
+            let subject = if is_first { expiring.subject() } else { expiring.named_subject() };
             let text = format!("{subject} {warning}");
             if log {
                 tracing::warn!("{text}");

@@ -85,7 +85,8 @@ impl ConfigFacts {
         let literal = backends.filter_map(|backend| backend.address.literal());
         let now = time::unix_ms();
         let describe_expiry = |certificate: Expiring| {
-            Some((certificate.file.clone(), certificate.trouble(now)?, certificate.remedy()))
+            let problem = format!("{} (`{}`)", certificate.trouble(now)?, certificate.name);
+            Some((certificate.file.clone(), problem, certificate.remedy()))
         };
         let log = match plan.access_log.as_ref().map(|log| &log.output) {
             Some(AccessLogOutput::File(log)) => log.parent(),

@@ -101,13 +101,13 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
         measured: format!("{file} {problem}"),
         needed: "at least two weeks or a quarter of its lifetime left".to_owned(),
         why: format!("TLS handshakes fail after it expires: {hint}. This command shows its issuer"),
-        command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
+        command: format!("openssl storeutl -noout -text -certs {}", shell_quote(file)),
         ..Finding::default()
     };
     if let Ok(node) = &facts.node {
         let expiring = node.status.certificates.iter().filter_map(|certificate| {
-            let problem = certificate.trouble.as_ref()?;
-            Some(finding(&certificate.file, problem, "replace the file with a renewed one"))
+            let problem = format!("{} (`{}`)", certificate.trouble.as_ref()?, certificate.name);
+            Some(finding(&certificate.file, &problem, "replace the file with a renewed one"))
         });
         let errors = node.status.certificates_fault.iter().map(|error| Finding {
             measured: first_fault(error, "the command below lists them"),

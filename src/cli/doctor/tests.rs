@@ -271,7 +271,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
                 node_mut(f).status.certificates = vec![certificate];
             },
             "certificates",
-            "openssl x509 -noout -issuer -subject -enddate -in a.crt",
+            "openssl storeutl -noout -text -certs a.crt",
         ),
         (
             |f| {
@@ -500,7 +500,7 @@ fn host_and_file_are_checked_without_a_node() {
     let report = run_checks(&facts);
     let found: Vec<_> =
         report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
-    let openssl_command = "openssl x509 -noout -issuer -subject -enddate -in 'a b.crt'";
+    let openssl_command = "openssl storeutl -noout -text -certs 'a b.crt'";
     assert_eq!(found, [("certificates", openssl_command), ("open_files", "ulimit -n 1048576")]);
     let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");

@@ -90,9 +90,11 @@ impl Diagnostics<'_> {
         })?;
         let CertificateFiles { cert, key, .. } = &certificate.files;
         if self.warned_files.insert(cert.clone()) {
-            for expiring in certificate.dated() {
+            for (index, expiring) in certificate.dated().enumerate() {
                 let key = if expiring.kind == ExpiringKind::OcspResponse { "ocsp" } else { "cert" };
-                self.warn_about_expiry(&format!("{field_path}.{key}"), &expiring);
+                let subject =
+                    if index == 0 { expiring.subject() } else { expiring.named_subject() };
+                self.warn_about_expiry(&format!("{field_path}.{key}"), &subject, &expiring);
             }
         }
         if self.warned_files.insert(key.clone()) && is_accessible_to_others(key) {
@@ -110,7 +112,7 @@ impl Diagnostics<'_> {
     pub(super) fn ca_certificates(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
         let roots = self.roots(field, file)?;
         if self.warned_files.insert(roots.file.clone()) {
-            roots.dated().for_each(|expiring| self.warn_about_expiry(field, &expiring));
+            roots.dated().for_each(|item| self.warn_about_expiry(field, &item.subject(), &item));
         }
         Some(roots)
     }
@@ -132,7 +134,7 @@ impl Diagnostics<'_> {
         };
         let lists = self.ok_or_report(result, |_| field.to_owned())?;
         if self.warned_files.insert(lists.file.clone()) {
-            lists.dated().for_each(|expiring| self.warn_about_expiry(field, &expiring));
+            lists.dated().for_each(|item| self.warn_about_expiry(field, &item.subject(), &item));
         }
         Some(lists)
     }
@@ -154,9 +156,9 @@ impl Diagnostics<'_> {
         result.map_err(|error| self.error(&field(error.which), error.what, error.remedy)).ok()
     }
 
-    fn warn_about_expiry(&mut self, field: &str, expiring: &Expiring) {
+    fn warn_about_expiry(&mut self, field: &str, subject: &str, expiring: &Expiring) {
         if let Some(problem) = expiring.trouble(time::unix_ms()) {
-            self.warn(field, format!("{} {problem}", expiring.subject()), expiring.remedy());
+            self.warn(field, format!("{subject} {problem}"), expiring.remedy());
         }
     }
 }

@@ -30,7 +30,7 @@ pub struct Expiring {
 /// The kinds of items that expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ExpiringKind {
-    /// A certificate that is presented to peers.
+    /// A leaf or intermediate certificate that is presented to peers.
     Certificate,
     /// A trusted CA certificate.
     Authority,
@@ -61,6 +61,17 @@ impl Expiring {
             ExpiringKind::Authority => format!("the CA certificate `{name}` in {file}"),
             ExpiringKind::RevocationList => format!("the revocation list of `{name}` in {file}"),
             ExpiringKind::OcspResponse => format!("the OCSP response {file}"),
+        }
+    }
+
+    /// Like [`Expiring::subject`], but also names a certificate, to distinguish an intermediate
+    /// from the leaf in the same file.
+    pub fn named_subject(&self) -> String {
+        match self.kind {
+            ExpiringKind::Certificate => {
+                format!("the certificate `{}` in {}", self.name, self.file.display())
+            }
+            _ => self.subject(),
         }
     }
 

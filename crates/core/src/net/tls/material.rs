@@ -28,6 +28,7 @@ pub struct Certificate {
     pub files: CertificateFiles,
     /// The leaf certificate's names, validity period and key usage.
     pub facts: CertInfo,
+    intermediates: Vec<CertInfo>,
     key: PrivateKeyDer<'static>,
     certified_key: Arc<CertifiedKey>,
     stapled: Option<StapledCertificate>,
@@ -127,16 +128,25 @@ impl Certificate {
             MaterialError::new(FileRole::Cert, message, "reissue the certificate")
         })?;
         let key = key.unwrap_or(keys?.swap_remove(0));
+        let intermediates = chain[1..].iter().filter_map(intermediate_info).collect();
         let certified_key = CertifiedKey::from_der(chain, key.clone_key(), provider())
             .map_err(|error| mismatch_error(&files, &error))?;
         let stapled = match &files.ocsp {
             Some(ocsp) => Some(StapledCertificate::read(ocsp, &certified_key, &info)?),
             None => None,
         };
-        Ok(Certificate { files, facts: info, key, certified_key: Arc::new(certified_key), stapled })
+        Ok(Certificate {
+            files,
+            facts: info,
+            intermediates,
+            key,
+            certified_key: Arc::new(certified_key),
+            stapled,
+        })
     }
 
-    /// Returns the validity periods of the certificate and of its OCSP response.
+    /// Returns the validity periods of the leaf, its OCSP response and its intermediates, in that
+    /// order. Intermediates have the leaf's kind, because their expiry also fails handshakes.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
         let leaf = self.facts.validity_period(ExpiringKind::Certificate, &self.files.cert);
         let response = self.stapled.as_ref().zip(self.files.ocsp.as_ref()).and_then(
@@ -150,7 +160,11 @@ impl Certificate {
                 })
             },
         );
-        [Some(leaf), response].into_iter().flatten()
+        let intermediates = self
+            .intermediates
+            .iter()
+            .map(|info| info.validity_period(ExpiringKind::Certificate, &self.files.cert));
+        [Some(leaf), response].into_iter().flatten().chain(intermediates)
     }
 
     /// Returns the key type, such as `RSA`. A server name can have one certificate per key type.
@@ -326,6 +340,12 @@ fn order_chain(
     (ordered, Some(key))
 }
 
+/// Parses a certificate that follows the leaf. Returns `None` for a root, because peers use their
+/// own copy of it, and for a malformed certificate, which peers may not need.
+fn intermediate_info(cert: &CertificateDer<'static>) -> Option<CertInfo> {
+    CertInfo::of(cert).ok().filter(|_| subject(cert) != issuer(cert))
+}
+
 /// Reads all private keys in a file. The result is never empty.
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> {
     let bytes = read_file(FileRole::Key, path)?;
@@ -353,6 +373,35 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn expired_intermediate_is_reported_but_roots_and_malformed_certificates_are_not() {
+        let params = |name: &str, expiry_year| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
+            params
+        };
+        let [root_key, middle_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let (root, middle) = (params("root", 2000), params("middle", 2000));
+        let root_cert = root.self_signed(&root_key).unwrap();
+        let middle_cert = middle.signed_by(&middle_key, &Issuer::new(root, root_key)).unwrap();
+        let leaf = params("leaf", 2100).signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
+        let malformed = "-----BEGIN CERTIFICATE-----\nMAMCAQE=\n-----END CERTIFICATE-----\n";
+        let chain = [root_cert.pem(), middle_cert.pem(), leaf.pem(), key.serialize_pem()].concat();
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("chain.pem");
+        fs::write(&file, chain + malformed).unwrap();
+
+        let files = CertificateFiles { cert: file.clone(), key: file, ocsp: None };
+        let items: Vec<_> = Certificate::read(files).unwrap().dated().collect();
+        let now_ms = 1_800_000_000_000;
+        let problems: Vec<_> =
+            items.iter().map(|item| (item.name.as_str(), item.trouble(now_ms))).collect();
+        let expired = "expired on 2000-01-01, and is no longer trusted".to_owned();
+        assert_eq!(problems, [("leaf", None), ("middle", Some(expired))]);
+        assert!(items[1].named_subject().starts_with("the certificate `middle` in "));
+    }
 
     #[test]
     fn chain_is_ordered_from_the_leaf_regardless_of_file_order() {
