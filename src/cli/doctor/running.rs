@@ -1,6 +1,8 @@
 //! Checks of the configuration, readiness and certificates, using the node's status or else the
 //! file.
 
+use std::path::Path;
+
 use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 use crate::admin::api_types::ProblemKind;
 use crate::base::text::first_fault;
@@ -107,6 +109,16 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
     if let Ok(node) = &facts.node {
         let expiring = node.status.certificates.iter().filter_map(|certificate| {
             let problem = format!("{} (`{}`)", certificate.trouble.as_ref()?, certificate.name);
+            if is_bundled_copy(&certificate.file) {
+                return Some(Finding {
+                    why:
+                        "nodes use the version that was last applied: replace your copy, then run \
+                         `tidegate apply` again. This command shows the rules of each certificate"
+                            .to_owned(),
+                    command: "tidegate certificates".to_owned(),
+                    ..finding("a TLS file in the shared configuration", &problem, "")
+                });
+            }
             Some(finding(&certificate.file, &problem, "replace the file with a renewed one"))
         });
         let errors = node.status.certificates_fault.iter().map(|error| Finding {
@@ -128,4 +140,10 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
             .collect()),
         None => Err("no valid configuration".to_owned()),
     }
+}
+
+/// Whether the node extracted `file` from the shared configuration. The node would revert a change
+/// to such a copy.
+fn is_bundled_copy(file: &str) -> bool {
+    Path::new(file).ancestors().any(|dir| dir.ends_with("shared-config/files"))
 }

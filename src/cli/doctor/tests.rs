@@ -491,6 +491,25 @@ fn configured_peer_that_never_joined_is_reported() {
 }
 
 #[test]
+fn expiry_hint_for_a_bundled_file_is_to_apply_again() {
+    for (file, is_bundled) in [("/state/shared-config/files/0-a.crt", true), ("/etc/a.crt", false)]
+    {
+        let mut facts = healthy_facts();
+        node_mut(&mut facts).status.certificates = vec![CertificateStatus {
+            file: file.to_owned(),
+            name: "a.test".to_owned(),
+            trouble: Some("expires on 2026-12-24, in 1 day".to_owned()),
+            ..CertificateStatus::default()
+        }];
+        let report = run_checks(&facts);
+        let text = report.to_text();
+        assert!(text.contains("`a.test`"), "{text}");
+        assert_eq!(report.findings[0].why.contains("`tidegate apply`"), is_bundled, "{text}");
+        assert_eq!(text.contains(file), !is_bundled, "{text}");
+    }
+}
+
+#[test]
 fn host_and_file_are_checked_without_a_node() {
     let mut facts = healthy_facts();
     facts.node = Err("no node answers".to_owned());
