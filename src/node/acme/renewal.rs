@@ -75,7 +75,7 @@ impl Job<'_> {
         let mut renewal =
             update_renewal(record.renewal, &response, validity, now_ms, &mut rand::rng());
         if let Err(error) = &response {
-            tracing::info!(name = self.subject(), %error, "cannot fetch renewal information");
+            tracing::info!(target: "tidegate::node::acme::order", name = self.subject(), %error, "cannot fetch renewal information");
             self.pause_queue(Queue::Check, error);
             let may_be_local = error.is_error_page
                 || (error.kind == FailureKind::Unavailable && error.retry_after.is_none());

@@ -191,7 +191,9 @@ impl Acme {
             let _turn = self.lock_hook(&provider).await;
             match provider.remove(&self.deps.resolver, txt).await {
                 Ok(()) => removed.push(txt.clone()),
-                Err(error) => tracing::warn!(name, error, "cannot remove the dns-01 record"),
+                Err(error) => {
+                    tracing::warn!(target: "tidegate::acme::ca::issue", name, error, "cannot remove the dns-01 record")
+                }
             }
         }
         removed
