@@ -9,6 +9,7 @@ mod undrain;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -118,8 +119,11 @@ impl Node {
     /// Fails on a node that is waiting for its cluster's rules. Such a node does not know the
     /// cluster's overrides either, so an earlier `unban` could replace its ban.
     fn check_joined(&self) -> Result<(), CommandError> {
-        let is_cut_off =
-            |cluster: &Cluster| !cluster.has_active_peer() && !cluster.absent_peers().is_empty();
+        let is_cut_off = |cluster: &Cluster| {
+            // The list of absent peers is empty until the agent has resolved the seeds.
+            let is_joining = !self.serving.load(Relaxed) && !cluster.has_peer_responded();
+            !cluster.has_active_peer() && (is_joining || !cluster.absent_peers().is_empty())
+        };
         if self.plan().rules.is_empty() && self.cluster.as_ref().is_some_and(is_cut_off) {
             let problem =
                 "this node has not joined its cluster yet; send the command to another node";
