@@ -8,22 +8,13 @@ use crate::auth::PeerKeys;
 use crate::base::ListenAddr;
 use crate::base::metrics::Sink;
 use crate::cache::Caches;
-use crate::cache::peer::{PROTOCOL, PeerResult, Peers};
+use crate::cache::peer::{PROTOCOL, PeerResult};
 use crate::cluster::transport::keyring::Keyring;
 use crate::config::Plan;
 use crate::internal::proxy::{Snapshot, Workers};
 use crate::net::socket_registry::{Registration, SocketRegistry};
 
-use super::Node;
 use super::listeners::ListenError;
-
-impl Node {
-    /// Gives tests access to the owners of URLs, and to the timeouts for fetches through them.
-    #[doc(hidden)]
-    pub fn cache_peers(&self) -> &Peers {
-        &self.rule_deps.caches.peers
-    }
-}
 
 /// The bound `cluster.cache_addr`, with one socket per worker.
 pub(super) struct PeerListener {

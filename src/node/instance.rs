@@ -25,6 +25,7 @@ use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
 use crate::base::drain::DrainSignal;
 use crate::base::{NodeName, Publisher, spawn_supervised, time};
+use crate::cache::peer::Peers;
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
 use crate::config::{FileFingerprints, Plan};
@@ -110,6 +111,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Gives tests access to the owners of URLs, and to the timeouts for fetches through them.
+    #[doc(hidden)]
+    pub fn cache_peers(&self) -> &Peers {
+        &self.rule_deps.caches.peers
+    }
+
     /// Runs `task` until the node is dropped. The task must not keep the node alive.
     pub(super) fn spawn(
         &self,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::base::time;
 use crate::cache::peer::message::{Message, PeerResponse};
 use crate::cache::peer::{PeerStream, PeerTimeouts};
 use crate::http::cache::stored_head::StoredHead;
@@ -49,7 +50,7 @@ pub(super) async fn detect_stream(
     held: &mut VecDeque<Message>,
     timeouts: PeerTimeouts,
 ) -> io::Result<bool> {
-    let deadline = Instant::now() + timeouts.short_body;
+    let deadline = Instant::from_std(time::now()) + timeouts.short_body;
     let mut held_bytes = 0;
     while held_bytes < MAX_HELD_BYTES {
         // `Message::read` is not cancel safe, so the deadline applies only between messages.
