@@ -19,6 +19,9 @@ const EVICTION_SAMPLE: usize = 8;
 const MAX_EVICTED_KEYS: usize = 7168;
 /// Rows that a full table can hold per key, on average.
 pub(super) const ROWS_PER_KEY: usize = 4;
+/// Rows that any table can hold, allocated on demand. Even a single key needs a row for each node
+/// and for each restart of a node. Without a row, a repeated report is debited again.
+pub(super) const MIN_ROW_CAPACITY: usize = 4096;
 /// Minimum time that a row is kept after its last report.
 const MIN_ROW_RETENTION: Duration = Duration::from_secs(10);
 /// Number of keys searched for a row to evict.
@@ -136,7 +139,7 @@ impl OwnerTable {
     /// Adds a reporter's row to the key at `index`. If the row pool is full and no row can be
     /// evicted, the row is dropped and counted in `untracked`.
     pub(super) fn add_row(&mut self, now: TableTime, index: usize, row: Row) {
-        let max_rows = ROWS_PER_KEY * self.max_keys;
+        let max_rows = (ROWS_PER_KEY * self.max_keys).max(MIN_ROW_CAPACITY);
         if self.rows.count() >= max_rows {
             self.evict_row(now, index);
         }

@@ -1,7 +1,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::storage::{ROWS_PER_KEY, SWEEPS_PER_PASS};
+use super::storage::{MIN_ROW_CAPACITY, ROWS_PER_KEY, SWEEPS_PER_PASS};
 use super::*;
 use crate::traffic::limiter::ticks::Ticks;
 use crate::traffic::{Algorithm, Quota};
@@ -489,16 +489,46 @@ fn cached_usage_is_not_added_to_copies_of_the_same_usage() {
     }
 }
 
-/// The table has room for 32 rows. The other 8 reporters get no row, but their tokens are
+/// A limit with `key: rule` has a table for one key. Each restart restores that key from a copy,
+/// and the nodes then report under new boot IDs.
+#[test]
+fn single_key_table_counts_each_report_once_across_restarts() {
+    let (now, meter) = (at_ms(0), meter(0.001, 500.0));
+    let report = CounterReport { total: 10, tenure: 10, recent: 10 };
+    for nodes in [3u16, 10] {
+        let mut saved = KeyCopy { key: KEY, used: 0.0, totals: Vec::new() };
+        for boot in 0..4 {
+            let mut table = OwnerTable::new(1, 1, INTERVAL);
+            table.merge_copy(now, &meter, &saved).unwrap();
+            for reporter in (boot * nodes..(boot + 1) * nodes).map(Reporter) {
+                let source = (KEY, reporter, true);
+                let slot = table.apply_report(now, &meter, source, report, None).unwrap();
+                assert!(table.level_message_for(now, &meter, slot, reporter).is_some());
+                // The response is lost, so the node resends its report.
+                table.apply_report(now, &meter, source, report, None).unwrap();
+            }
+            saved = table.copy_of(now, &meter, KEY).unwrap();
+            assert_eq!(saved.used.round(), f32::from(10 * nodes * (boot + 1)));
+        }
+    }
+}
+
+/// Other keys leave room for 32 rows. The other 8 reporters get no row, but their tokens are
 /// debited.
 #[test]
 fn report_without_free_row_debits_recent_usage() {
-    let (mut table, meter) = (OwnerTable::new(8, 1, INTERVAL), meter(0.001, 1000.0));
+    let keys = MIN_ROW_CAPACITY / 32;
+    let (mut table, meter) = (OwnerTable::new(keys, 1, INTERVAL), meter(0.001, 1000.0));
+    let report = CounterReport { total: 10, tenure: 10, recent: 10 };
+    for key in (100..).map(KeyHash).take(keys - 1) {
+        for reporter in (0..32).map(Reporter) {
+            table.apply_report(at_ms(0), &meter, (key, reporter, true), report, None).unwrap();
+        }
+    }
     for node in 0..40u16 {
-        let report = CounterReport { total: 10, tenure: 10, recent: 10 };
         table.apply_report(at_ms(0), &meter, (KEY, Reporter(node), true), report, None).unwrap();
     }
-    assert_eq!(table.counts(), (1, 32));
+    assert_eq!(table.counts(), (keys, MIN_ROW_CAPACITY));
     assert_eq!(table.untracked, 8);
     assert_eq!(level(&table, &meter, 0).round(), 600.0);
 }
