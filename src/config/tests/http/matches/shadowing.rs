@@ -177,7 +177,10 @@ fn regex_below_protected_prefix_is_an_exception_only_if_it_names_its_pages() {
         ("public/([^/]+)", 0),
         ("([^/]+)\\.css", 0),
     ] {
-        let served = format!("path_regex: '^/admin/{rest}$'");
-        assert_eq!(warnings("path_prefix: /admin", &served, "").len(), count, "{served}");
+        let routes = format!(
+            "routes: [{{ match: {{ path_prefix: /admin }}, respond: 403 }}, \
+             {{ name: pages, match: {{ path_regex: '^/admin/{rest}$' }}, backends: ['b:1'] }}]"
+        );
+        assert_eq!(load_valid(&http_rule(&routes)).warnings.len(), count, "{rest}");
     }
 }
