@@ -13,29 +13,32 @@ const PREFIX_LEN: usize = 2;
 
 /// Turns a lame response into REFUSED, so that the next server is tried. hickory would discard the
 /// flags and report NODATA.
-///
-/// A non-authoritative NOERROR without answer records is lame if the server is not recursive, as in
-/// glibc, or if it is a referral. An authoritative response is never lame.
 pub(super) fn mark_lame_as_refused(response: &mut [u8]) {
     const AA_AND_TC: u8 = 0x06;
-    const RA: u8 = 0x80;
     const RCODE: u8 = 0x0f;
     // The zeros are the count of answer records (RFC 1035, section 4.1.1).
     if let [_, _, high_flags, low_flags, _, _, 0, 0, ..] = *response
         && high_flags & AA_AND_TC == 0
         && low_flags & RCODE == 0
-        && (low_flags & RA == 0 || is_referral(response))
+        && Message::from_vec(response).is_ok_and(|message| is_lame(&message))
     {
         response[3] |= ResponseCode::Refused.low();
     }
 }
 
-/// Whether the authority section has NS records but no SOA record (RFC 2308, section 2.2).
-fn is_referral(response: &[u8]) -> bool {
-    let Ok(message) = Message::from_vec(response) else { return false };
+/// Classifies a non-authoritative NOERROR without answer records. It is lame if the server is not
+/// recursive, as in glibc, or if it is a referral (RFC 2308, section 2.2).
+fn is_lame(message: &Message) -> bool {
     let has_authority =
         |kind: RecordType| message.authorities.iter().any(|record| record.record_type() == kind);
-    has_authority(RecordType::NS) && !has_authority(RecordType::SOA)
+    if message.metadata.recursion_available {
+        return has_authority(RecordType::NS) && !has_authority(RecordType::SOA);
+    }
+    // Simple servers set neither flag. Most names have no alias, so dns-01 could never proceed with
+    // such a server if its denial were ignored.
+    let is_alias_query =
+        message.queries.iter().any(|query| query.query_type() == RecordType::CNAME);
+    !(is_alias_query && has_authority(RecordType::SOA))
 }
 
 /// Applies [`mark_lame_as_refused`] to each response on a TCP connection.
