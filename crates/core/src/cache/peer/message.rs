@@ -2,11 +2,15 @@
 //!
 //! ```text
 //!   node ── Fetch ──▶ owner
-//!        ◀─ Heartbeat …, then Declined, TimedOut, or Head, Data …, End
+//!        ◀─ Heartbeat …, then Declined, TimedOut, Lease, or Head, Data …, End
+//!
+//!   after Lease:
+//!   node ── Heartbeat …, then Release, or Head, Data …, End ──▶ owner
+//!        ◀─ Heartbeat
 //! ```
 //!
 //! A frame is a type byte, a 32-bit length and a payload. Type 0 is body data, and type 1 is any
-//! other message in JSON. The owner aborts a response by closing the connection.
+//! other message in JSON. The sender aborts a response by closing the connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,12 +34,19 @@ const JSON: u8 = 1;
 pub enum Message {
     /// Requests a response from the owner's cache, or else from its backends.
     Fetch(Box<PeerRequest>),
-    /// The owner has accepted the request, or is still working on it.
+    /// The sender is working on the request. It also acknowledges the end of a lease.
     Heartbeat,
     /// The owner has no response for this request, which must go to a backend.
     Declined,
     /// The owner's backend did not respond in time.
     TimedOut,
+    /// The requesting node must fetch the response, and upload it if it is storable.
+    Lease,
+    /// Ends a lease without an upload.
+    Release {
+        /// See [`FillOutcome::Personal`](crate::cache::FillOutcome::Personal).
+        is_personal: bool,
+    },
     /// The head of the response.
     Head(Box<PeerResponse>),
     /// Part of the body.
@@ -67,6 +78,9 @@ pub struct PeerRequest {
     /// The headers for the backend.
     #[serde(with = "header_list")]
     pub fields: HeaderList,
+    /// The node understands [`Message::Lease`]. Older nodes omit and ignore this field.
+    #[serde(default)]
+    pub accepts_lease: bool,
 }
 
 /// The head of a response.
@@ -82,7 +96,7 @@ pub struct PeerResponse {
     /// How the backend delimited the body.
     #[serde(with = "FramingDef")]
     pub framing: Framing,
-    /// How many microseconds before the request arrived the owner had sent its own request to a
+    /// How many microseconds before the fetch or lease arrived the sender had sent its request to a
     /// backend. It is a duration, so that the nodes' clocks need not agree.
     pub fetched_ago_us: u64,
     /// The same for the request that returned the body, which a 304 may have confirmed since.
@@ -92,7 +106,7 @@ pub struct PeerResponse {
     /// [`Entry::age_offset`](crate::cache::Entry::age_offset) in microseconds.
     #[serde(default)]
     pub age_offset_us: u64,
-    /// The owner is still receiving the body.
+    /// The sender is still receiving the body.
     #[serde(default)]
     pub is_arriving: bool,
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::base::time;
-use crate::cache::{Coalescing, Entry, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
+use crate::cache::{Coalescing, Entry, Fill, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::request::Audience;
 use crate::http::cache::status::{CacheResult, ForwardReason};
 use crate::traffic::Permit;
 
-use super::fill::{self, Leader};
+use super::fill;
 use super::fill_request::FillRequest;
 use super::response::{Body, CachedResponse};
 use super::sink::FillPlan;
@@ -37,8 +37,8 @@ pub(super) struct Lookup {
 /// The result of [`resolve`].
 pub(super) enum Resolution {
     Found(Box<CachedResponse>),
-    /// The request has started a fill.
-    Leading(Leader),
+    /// The request must start this fill.
+    Leading(Fill, FillPlan),
     /// The cache has nothing to add: the request goes directly to a backend.
     Forward,
     /// The request has `only-if-cached`, and nothing is usable.
@@ -116,7 +116,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             Joined::Leader(fill) => {
                 let (stale, _permit) = (usable.cloned(), lookup.permit.clone());
                 let plan = FillPlan { stale, is_shared, owner, _permit, is_passthrough, reason };
-                return Resolution::Leading(fill::start(request, fill, plan));
+                return Resolution::Leading(fill, plan);
             }
         };
         drop(found);
@@ -161,6 +161,7 @@ async fn wait_for_fill(
     let joined_late = waiter.has_outcome();
     let (entry, body) = match waiter.outcome().await {
         FillOutcome::Shared(entry, body) => (entry, body),
+        FillOutcome::Lost => return AfterWait::Retry(None),
         FillOutcome::Personal if !request.is_personal() => return AfterWait::Retry(None),
         // If the backend has failed, the next round may find a stale response that covers for it.
         FillOutcome::Personal | FillOutcome::NotShared => return AfterWait::FetchAlone,
