@@ -2248,7 +2248,7 @@ components:
 
     PurgeRequest:
       type: object
-      description: Set exactly one field.
+      description: Set exactly one field other than `soft`.
       additionalProperties: false
       minProperties: 1
       properties:
@@ -2256,6 +2256,7 @@ components:
         prefix: {type: string, description: The start of a URL or path.}
         tags: {type: array, maxItems: 10000, items: {type: string, maxLength: 800}, description: Values of `Cache-Tag` or `Surrogate-Key`.}
         all: {type: boolean, description: Purge everything.}
+        soft: {type: boolean, description: Mark the responses as stale instead of removing them.}
 
     PurgedByNode:
       type: object
@@ -2272,7 +2273,7 @@ components:
                 type: object
                 required: [removed, has_cache]
                 properties:
-                  removed: {type: integer, description: Stored responses that the node removed.}
+                  removed: {type: integer, description: Stored responses that the node removed or marked as stale.}
                   has_cache: {type: boolean, description: Whether any rule of the node has a cache.}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 

@@ -140,6 +140,11 @@ impl Builder {
                 forms.push(self.section(keys, &[], scope));
                 vec![map(any_of(forms))]
             }
+            Kind::OneOrMap(_, value) => {
+                let mut forms = self.forms(value, scope);
+                forms.push(map(any_of(forms.clone())));
+                forms
+            }
             Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
         }
     }

@@ -116,6 +116,8 @@ pub(super) enum Kind {
     PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>, &'static [Key]),
     /// A mapping from names that this function accepts to values of the given kind.
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
+    /// A single scalar, or a [`Kind::Map`] of such scalars.
+    OneOrMap(fn(&str) -> Result<(), Problem>, &'static Kind),
 }
 
 impl Kind {

@@ -129,6 +129,10 @@ impl Checker {
             Kind::PairsOfMore(check_name, check_value, keys) => {
                 self.pairs(*check_name, *check_value, Some(keys), node, field)
             }
+            Kind::OneOrMap(check_name, kind) => match &node.value {
+                Value::Map(_) => self.map(*check_name, kind, node, field),
+                _ => self.value(kind, node, field),
+            },
             Kind::Map(check_name, kind) => self.map(*check_name, kind, node, field),
             _ => match check_scalar(kind, node) {
                 Ok(checked) => Some(checked),

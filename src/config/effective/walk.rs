@@ -175,7 +175,7 @@ impl Walker<'_> {
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
                 Content::List(with_overrides(items, field, self.plan, self.overrides))
             }
-            (Kind::Map(_, item), Yaml::Mapping(map)) => {
+            (Kind::Map(_, item) | Kind::OneOrMap(_, item), Yaml::Mapping(map)) => {
                 let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str().unwrap_or_default();
                     let no_defaults = (&Yaml::Null, &Yaml::Null);

@@ -53,6 +53,7 @@ rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
 rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
+rule.cache.ignore_query rule.cache.ignore_cookies rule.cache.wait_timeout
 rule.auto_ban.exempt rule.auto_ban.ipv6_prefix
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age

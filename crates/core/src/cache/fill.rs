@@ -148,7 +148,7 @@ impl Fill {
     pub fn commit(&self, stored: Stored, request: &Fields<'_>) {
         let (url, _) = &self.handle.slot;
         let mut index = self.store.index.lock();
-        if self.handle.unregister(&mut index) && !self.store.has_purged_tag(&stored.entry) {
+        if self.handle.unregister(&mut index) && !self.store.has_outdated_tag(&stored.entry) {
             self.store.insert(&mut index, url, stored, request);
             drop(index);
             self.store.uncacheable.forget(url);

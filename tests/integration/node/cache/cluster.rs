@@ -294,3 +294,23 @@ async fn download_above_max_object_continues_without_its_owner() {
         never = origin => never,
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soft_purge_is_revalidated_by_the_owner_of_the_filtered_url() {
+    let cluster = CacheCluster::start_with("scope: cluster, ignore_query: [ref]", &["", ""]).await;
+    let path = cluster.fetch_through_owner(&format!("{FRESH}|ETag: \"v1\"")).await;
+    let request =
+        PurgeRequest { urls: vec![format!("{path}?ref=1")], soft: true, ..Default::default() };
+    wait_until("both nodes mark their copy as stale", || async {
+        let nodes = purge(&cluster.nodes[0], &request).await.nodes;
+        nodes.iter().map(|node| node.answer.removed).sum::<u64>() == 2
+    })
+    .await;
+    let client = cluster.send(0, &format!("{path}?ref=2"));
+    cluster.origin.next().await.respond(304, FRESH, "").await;
+    let response = client.complete().await;
+    assert!(
+        response.text() == "old" && response.cache_status().ends_with("detail=peer"),
+        "{response:?}"
+    );
+}

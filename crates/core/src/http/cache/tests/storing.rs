@@ -19,8 +19,12 @@ struct Case {
 impl Case {
     fn evaluate(&self, status: u16, headers: &str) -> Result<Freshness, Uncacheable> {
         let request = fields(self.request);
-        let exchange =
-            Exchange { requester: self.requester, request_fields: request.iter(), unix_now: NOW };
+        let exchange = Exchange {
+            requester: self.requester,
+            request_fields: request.iter(),
+            unix_now: NOW,
+            status_ttl: None,
+        };
         evaluate(&head(status, headers), &exchange, &self.defaults)
     }
 

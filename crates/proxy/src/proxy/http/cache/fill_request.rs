@@ -90,10 +90,12 @@ impl FillRequest {
 
     /// Decides whether the response `head` for this request may be stored.
     pub(super) fn evaluate(&self, head: &StoredHead) -> Result<Freshness, Uncacheable> {
+        let status_ttls = self.settings.status_ttls.as_ref();
         let exchange = Exchange {
             requester: self.requester,
             request_fields: self.fields(),
             unix_now: time::unix_ms() / 1000,
+            status_ttl: status_ttls.and_then(|ttls| ttls.get(&head.status).copied()),
         };
         evaluate(head, &exchange, &self.settings.defaults)
     }

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::time::timeout;
+
 use crate::base::time;
 use crate::cache::{Coalescing, Entry, Fill, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
 use crate::http::cache::directives::Directives;
@@ -61,7 +63,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
     let mut may_wait =
         !(no_cache || max_age.is_some() || min_fresh.is_some() || requester.no_store);
     let mut other_variant = None::<Arc<Entry>>;
-    let mut round = 0;
+    let (mut round, started_at) = (0, time::now());
     loop {
         round += 1;
         let now = time::now();
@@ -95,7 +97,9 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             let resource = store.peek(&key.url);
             let stored_vary = resource.as_ref().and_then(|resource| resource.vary(&key.context));
             let reason = match (&found, stored_vary) {
-                (Some(stored), _) if stored.entry.age(now) < stored.entry.freshness.lifetime => {
+                (Some(stored), _)
+                    if stored.entry.age(now) < stored.entry.current_freshness().lifetime =>
+                {
                     ForwardReason::Request
                 }
                 (Some(_), _) => ForwardReason::Stale,
@@ -120,7 +124,15 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             }
         };
         drop(found);
-        match wait_for_fill(request, waiter, reason).await {
+        let waiting = wait_for_fill(request, waiter, reason);
+        let next_step = match request.settings.wait_timeout {
+            Some(limit) => {
+                let remaining = limit.saturating_sub(now.saturating_duration_since(started_at));
+                timeout(remaining, waiting).await.unwrap_or(AfterWait::FetchAlone)
+            }
+            None => waiting.await,
+        };
+        match next_step {
             AfterWait::Use(response) => return Resolution::Found(response),
             AfterWait::Retry(variant) => other_variant = variant.or(other_variant),
             AfterWait::FetchAlone => may_wait = false,
@@ -179,7 +191,7 @@ async fn wait_for_fill(
     };
     // The requests that arrive after the lifetime of a slow body share the next fetch.
     let has_expired = joined_late && !is_usable_now && entry.freshness.is_reusable();
-    if is_stalled || has_expired || request.store.has_purged_tag(&entry) {
+    if is_stalled || has_expired || request.store.has_outdated_tag(&entry) {
         waiter.stop_sharing(&request.store);
         return AfterWait::Retry(None);
     }
