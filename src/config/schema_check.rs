@@ -2,6 +2,7 @@
 //! removed, so that one pass finds all errors. The remainder deserializes into the types in
 //! `file.rs`.
 
+mod directives;
 mod keyed_list;
 mod rate;
 mod unknown;
@@ -24,7 +25,7 @@ use unknown::{
     has_overrides, hidden_key_error, key_list, may_be_override, may_be_secret, unknown_key_error,
 };
 pub(super) use values::check_scalar;
-use values::{type_mismatch, unsupported};
+use values::{list_mismatch, type_mismatch, unsupported};
 
 /// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
 const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
@@ -92,7 +93,7 @@ impl Checker {
                     Value::Map(pairs)
                         if !matches!(kind, Kind::OneOrMore(_)) && !has_section_key(item, pairs) =>
                     {
-                        self.reject(node, field, type_mismatch("a list `[…]`", node))
+                        self.reject(node, field, list_mismatch(item, node))
                     }
                     _ => {
                         let first_item_field = format!("{field}[0]");
@@ -134,6 +135,13 @@ impl Checker {
                 _ => self.value(kind, node, field),
             },
             Kind::Map(check_name, kind) => self.map(*check_name, kind, node, field),
+            _ if field.ends_with("].upstream")
+                && matches!(node.value, Value::List(_) | Value::Map(_)) =>
+            {
+                let expected =
+                    "one name from the top-level `upstreams:`, or list addresses under `backends:`";
+                self.reject(node, field, type_mismatch(expected, node))
+            }
             _ => match check_scalar(kind, node) {
                 Ok(checked) => Some(checked),
                 Err(problem) => self.reject(node, field, problem),
@@ -328,7 +336,10 @@ impl Checker {
                 if !hint.is_empty() {
                     let message = match known_key {
                         Some(_) => type_mismatch("", value).message,
-                        None => unknown_key_error(name, field, &self.enclosing_keys).message,
+                        None => {
+                            unknown_key_error(name, field, &self.enclosing_keys, &self.positions)
+                                .message
+                        }
                     };
                     for key in ["limit", "window"] {
                         self.positions.reject(&join(field, key));
@@ -338,7 +349,7 @@ impl Checker {
                 continue;
             }
             let Some(key) = known_key else {
-                let problem = unknown_key_error(name, field, &self.enclosing_keys);
+                let problem = unknown_key_error(name, field, &self.enclosing_keys, &self.positions);
                 self.positions.reject(field);
                 self.reject(key_node, &printable(&child_field), problem);
                 continue;

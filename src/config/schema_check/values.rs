@@ -53,6 +53,18 @@ pub(super) fn type_mismatch(expectation: &str, node: &SpannedNode) -> Problem {
     Problem::new(format!("found {found}"), format!("write {expectation}"))
 }
 
+/// The error for a list of `item` that was written as a mapping by name.
+pub(super) fn list_mismatch(item: &Kind, node: &SpannedNode) -> Problem {
+    match item {
+        Kind::Section(keys) | Kind::Shorthand(keys)
+            if keys.iter().any(|key| key.name == "name") =>
+        {
+            type_mismatch("a list, and start each item with `- name: NAME`", node)
+        }
+        _ => type_mismatch("a list `[…]`", node),
+    }
+}
+
 fn parse_int(text: &str, min: u64, max: u64) -> Result<u64, Problem> {
     let bounds = || format!("write an integer from {min} to {max}");
     let digits = text.strip_prefix('-').unwrap_or(text);

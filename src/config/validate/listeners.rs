@@ -109,7 +109,7 @@ fn check_overlap(
                     rule.name, owner.name
                 )
             };
-            diagnostics.error(field, message, "give one of them another address or port");
+            diagnostics.error(field, message, conflict_hint(rule, owner));
             return;
         }
         // One rule may listen on both families: `0.0.0.0` and `[::]`.
@@ -122,6 +122,20 @@ fn check_overlap(
             diagnostics.error(field, message, "give one of them another port");
             return;
         }
+    }
+}
+
+/// The fix for two listeners with the same address. nginx users write one rule per site, and want
+/// the sites to share the port.
+fn conflict_hint(rule: &RuleSpec, other: &RuleSpec) -> &'static str {
+    if std::ptr::eq(rule, other) {
+        "remove one of them"
+    } else if [rule, other].iter().all(|rule| rule.http.is_none() && rule.tls.is_some()) {
+        "to share the port, merge the rules and select backends by `server_name` in `tls.routes`; \
+         otherwise give one of them another address or port"
+    } else {
+        "to share the port between sites, write one rule with `protocol: http`, and one route per \
+         site with `match: { host: example.com }`; otherwise give one of them another address or port"
     }
 }
 
