@@ -12,6 +12,16 @@ const MAX_REGEXES: usize = 1000;
 
 /// The conditions of `config`, without those that [`check`] or the schema rejects.
 pub(super) fn plan(config: &file::Match) -> Vec<Condition> {
+    let apply_case_rules = |condition: Condition| match condition.subject {
+        Subject::Header => Condition::header(&condition.name, condition.test),
+        Subject::Query => condition,
+    };
+    case_sensitive_plan(config).into_iter().map(apply_case_rules).collect()
+}
+
+/// Like [`plan`], but every regular expression distinguishes case. Duplicate routes are detected in
+/// this form, so that routes which earlier releases distinguished by case still load.
+pub(super) fn case_sensitive_plan(config: &file::Match) -> Vec<Condition> {
     let condition = |(subject, name, values): (Subject, &String, &MatchValues)| {
         let test = match values {
             MatchValues::Test(test) => match (&test.regex, test.present) {
@@ -24,7 +34,7 @@ pub(super) fn plan(config: &file::Match) -> Vec<Condition> {
             _ => ValueTest::OneOf(values.exact()?),
         };
         Some(match subject {
-            Subject::Header => Condition::header(name, test),
+            Subject::Header => Condition { subject, name: name.to_ascii_lowercase(), test },
             Subject::Query => Condition { subject, name: name.clone(), test },
         })
     };

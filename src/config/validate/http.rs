@@ -87,7 +87,7 @@ pub(super) fn plan(
         let route = route::plan(config, name, &base, context, diagnostics);
         if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
-            other_conditions.push(conditions::plan(&config.matches));
+            other_conditions.push(conditions::case_sensitive_plan(&config.matches));
             file_indexes.push(i);
         }
         // A missing redirect target has already been reported.
