@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use crate::admin::api_types::RuleChange;
 use crate::base::RuleName;
 use crate::cluster::ClusterPlan;
-use crate::config::effective::diff::{diff, first_key};
+use crate::config::effective::diff::{Diff, diff, first_key};
 use crate::config::{AdminPlan, LogPlan, Plan};
 use crate::net::TcpOptions;
 
@@ -24,7 +24,11 @@ pub(super) struct ConfigChanges {
 impl ConfigChanges {
     /// Compares the plan `old` with `new`.
     pub(super) fn between(old: &Plan, new: &Plan) -> ConfigChanges {
-        let mut diff = diff(old, new);
+        ConfigChanges::from_diff(old, new, diff(old, new))
+    }
+
+    /// Summarizes the `diff` of the two plans.
+    pub(super) fn from_diff(old: &Plan, new: &Plan, mut diff: Diff) -> ConfigChanges {
         let old_names: HashSet<_> = rule_names(old).collect();
         let new_names: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
