@@ -15,6 +15,7 @@ mod golden;
 mod guards;
 mod hints;
 mod http;
+mod likely_mistakes;
 mod quotas;
 mod referenced_files;
 mod robust;

@@ -12,6 +12,7 @@ mod filters;
 mod floating_ips;
 mod foreign_syntax;
 mod http;
+mod likely_mistakes;
 mod limits;
 mod listeners;
 mod originate;
@@ -172,6 +173,7 @@ pub(super) fn plan(
         .chain(sync)
         .chain(cache)
         .collect();
+    likely_mistakes::check(written, &rules, &mut diagnostics);
     listeners::check(&rules, &internal_listeners, &mut diagnostics);
     let uses_trusted_proxies = |rule: &RuleSpec| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {

@@ -129,7 +129,9 @@ impl Walker<'_> {
     ) -> Option<Node> {
         let (canonical, default) = filled;
         let is_scalar = !value.is_mapping() && !value.is_sequence();
-        if mode == Mode::Changed && is_scalar && canonical == default && !canonical.is_null() {
+        let is_default = is_scalar && canonical == default && !canonical.is_null();
+        // An explicit `protocol: tcp` silences a warning, so it differs from the default.
+        if mode == Mode::Changed && is_default && !field.ends_with("].protocol") {
             return None;
         }
         let origin = self.position(field).map(|position| (self.positions, position));

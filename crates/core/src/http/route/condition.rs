@@ -67,6 +67,11 @@ impl Condition {
         (self.subject == Subject::Header).then_some(&self.name)
     }
 
+    /// Whether this is a condition on a header whose value ignores case.
+    pub fn ignores_case(&self) -> bool {
+        self.header_name().is_some_and(has_case_insensitive_value)
+    }
+
     pub(super) fn matches(&self, head: &RequestHead<'_>) -> bool {
         let is_found = match self.subject {
             // HTTP/2 has `:authority` instead of the header.
@@ -117,9 +122,7 @@ impl Condition {
     /// Whether `value` counts as an occurrence. [`ValueTest::Absent`] requires that none does.
     fn accepts(&self, value: &[u8]) -> bool {
         match &self.test {
-            ValueTest::OneOf(values)
-                if self.header_name().is_some_and(has_case_insensitive_value) =>
-            {
+            ValueTest::OneOf(values) if self.ignores_case() => {
                 values.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(value))
             }
             ValueTest::OneOf(values) => values.iter().any(|known| known.as_bytes() == value),
