@@ -18,6 +18,7 @@ mod cluster;
 mod compression;
 mod cors;
 mod floating_ips;
+mod hash_by;
 mod headers;
 mod health_check;
 mod http;

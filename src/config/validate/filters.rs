@@ -4,6 +4,7 @@ mod auto_ban;
 mod cache;
 mod client_cert;
 mod cors;
+mod hash_by;
 mod rewrites;
 mod shadowing;
 
@@ -64,6 +65,7 @@ pub(super) fn apply(
         }
         let is_cached = http.all_options().any(|options| options.cache.is_some());
         http.cache_size = is_cached.then_some(max_size);
+        hash_by::apply(http, &plan.pool, context, diagnostics);
         shadowing::check(http, context, diagnostics);
     }
 }

@@ -29,6 +29,7 @@ pub mod framing;
 pub mod groups;
 pub mod grpc;
 pub mod h2;
+pub mod hash_by;
 pub mod head;
 pub mod header_list;
 pub mod hops;

@@ -14,6 +14,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,9 @@ pub struct PeerRequest {
     pub requester: Requester,
     /// The client, for load balancing.
     pub client: SocketAddr,
+    /// The result of `hash_by`, which replaces the client in consistent hashing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_key: Option<NonZeroU64>,
     /// The path for the backend.
     pub path: String,
     /// The query for the backend.

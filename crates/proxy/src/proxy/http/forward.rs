@@ -196,7 +196,8 @@ impl Caller for ProxiedRequest<'_, '_> {
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let choice = pool.selection_params(self.cx.request.client);
+        let mut choice = pool.selection_params(self.cx.request.client);
+        choice.hash_key = self.cx.request.hash_key.map_or(choice.hash_key, u64::from);
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,

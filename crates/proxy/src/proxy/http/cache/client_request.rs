@@ -80,6 +80,7 @@ pub(super) fn fill_request(
         profile: OnceLock::new(),
         started_at: request.started_at,
         client: request.client,
+        hash_key: request.hash_key,
         client_key: request.client_key(&cx.info.private_connections),
         connection: Some(connection),
     })

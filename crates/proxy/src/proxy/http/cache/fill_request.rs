@@ -1,5 +1,6 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -38,6 +39,8 @@ pub(super) struct FillRequest {
     pub(super) profile: OnceLock<RequestProfile>,
     pub(super) started_at: Instant,
     pub(super) client: ClientAddr,
+    /// The result of `hash_by`, which replaces the client in consistent hashing.
+    pub(super) hash_key: Option<NonZeroU64>,
     pub(super) client_key: ClientKey,
     /// `None` if another node sent the request.
     pub(super) connection: Option<ClientConnection>,

@@ -143,7 +143,8 @@ impl Caller for FillCaller<'_> {
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let choice = pool.selection_params(self.request.client);
+        let mut choice = pool.selection_params(self.request.client);
+        choice.hash_key = self.request.hash_key.map_or(choice.hash_key, u64::from);
         match self.binding() {
             Some(binding) => binding.apply(choice),
             None => choice,

@@ -86,6 +86,7 @@ fn peer_request(request: &FillRequest, route_digest: u64) -> PeerRequest {
         context: request.key.context.clone(),
         requester: request.requester,
         client: request.client.0,
+        hash_key: request.hash_key,
         path: request.head.path.clone(),
         query: request.head.query.clone(),
         fields: request.head.fields.clone(),

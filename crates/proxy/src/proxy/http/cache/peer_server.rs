@@ -127,6 +127,7 @@ fn fill_request(
         profile: OnceLock::new(),
         started_at: time::now(),
         client: ClientAddr(fetch.client),
+        hash_key: fetch.hash_key,
         client_key: ClientKey { connection, address: fetch.client.ip() },
         connection: None,
     }))
