@@ -843,6 +843,51 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/splits:
+    get:
+      operationId: getSplits
+      tags: [State]
+      summary: List the group weights of routes
+      parameters:
+        - name: route
+          in: query
+          description: A rule, or `RULE/ROUTE`.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Splits'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+    post:
+      operationId: setSplit
+      tags: [Overrides]
+      summary: Change the group weights of a route on all nodes
+      description: The result has a warning for each node that did not apply the split.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SplitRequest'}
+            example: {route: site/shop, weights: {app: 80, app-next: 20}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/ips/move:
     post:
       operationId: moveFloatingIp
@@ -1316,7 +1361,7 @@ components:
       properties:
         rule: {type: string}
         backend: {type: string}
-        act: {type: string, enum: [drain, add, remove, weight]}
+        act: {type: string, enum: [drain, add, remove, weight, split]}
         weight: {type: [integer, 'null']}
         by: {type: string, description: Node that issued the override.}
         since: {type: string, format: date-time}
@@ -1673,6 +1718,35 @@ components:
               node: {type: string}
               answer: {$ref: '#/components/schemas/FloatingIps'}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    SplitRequest:
+      type: object
+      additionalProperties: false
+      required: [route]
+      properties:
+        route: {type: string, description: '`RULE/ROUTE`, or a rule that has only one route with groups.'}
+        weights:
+          type: object
+          description: The weight of every group, by upstream name or one-based position.
+          additionalProperties: {type: integer, minimum: 0, maximum: 65535}
+        reset: {type: boolean, description: Restore the configured weights instead.}
+        force: {type: boolean, description: Proceed even if this leaves no available backend.}
+
+    Splits:
+      type: object
+      required: [groups]
+      properties:
+        groups:
+          type: array
+          items:
+            type: object
+            required: [route, group, weight, configured_weight, share]
+            properties:
+              route: {type: string}
+              group: {type: string, description: Upstream name or one-based position.}
+              weight: {type: integer}
+              configured_weight: {type: integer}
+              share: {type: number, description: Fraction of the route's total weight.}
 
     MoveIpRequest:
       type: object

@@ -12,6 +12,7 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use super::instance::{ClosingBans, Node};
+use super::split_overrides::{self, group_weights};
 use super::{backend_overrides, build};
 use crate::base::time;
 use crate::cluster::overrides::{
@@ -68,9 +69,11 @@ impl Node {
     /// The number of active overrides, by kind.
     pub(super) fn override_counts(&self) -> Vec<(&'static str, u64)> {
         let now = time::now();
-        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0)];
+        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0), ("split", 0)];
         self.overrides.with_store(|store| {
-            for (key, _) in store.iter().filter(|(_, register)| register.value.is_active(now)) {
+            counts[3].1 = store.splits().len() as u64;
+            let entries = store.clients().chain(store.backends());
+            for (key, _) in entries.filter(|(_, register)| register.value.is_active(now)) {
                 let index = match key {
                     OverrideKey::Client(_) => 0,
                     OverrideKey::Drain(_) => 1,
@@ -125,10 +128,12 @@ impl Node {
     }
 
     /// The plan from which pools are built: the configuration file with the operator's backend
-    /// removals and weight changes applied.
+    /// removals, weight changes and splits applied.
     pub(super) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        self.overrides
-            .with_store(|store| backend_overrides::plan_for_build(plan, store, time::now()))
+        self.overrides.with_store(|store| {
+            let plan = backend_overrides::plan_for_build(plan, store, time::now());
+            split_overrides::apply(plan, &store.splits())
+        })
     }
 
     /// Updates the added and drained backends of each pool in `snapshot`.
@@ -181,7 +186,7 @@ impl Node {
     }
 
     /// Rebuilds the pools whose backends an operator has changed, after any reload in progress.
-    async fn apply_overrides(&self) {
+    pub(super) async fn apply_overrides(&self) {
         if !self.backends_changed() {
             return;
         }
@@ -196,7 +201,10 @@ impl Node {
         let rules = build::rules_by_name(&snapshot);
         self.plan_for_build(&plan).rules.iter().any(|desired| {
             let current = rules.get(&desired.name);
-            current.is_some_and(|current| !backend_overrides::same_backends(&current.plan, desired))
+            current.is_some_and(|current| {
+                !backend_overrides::same_backends(&current.plan, desired)
+                    || group_weights(&current.plan).ne(group_weights(desired))
+            })
         })
     }
 

@@ -38,6 +38,7 @@ mod session_cookie;
 mod shutdown;
 mod sign_in;
 mod sockets;
+mod splits;
 mod startup;
 mod tickets;
 mod tls_modes;
