@@ -26,7 +26,7 @@ keywords! {
         "source" => "consistent_hash",
         "random(1)" => "random",
         "random(2)" => "power_of_two",
-        // nginx. Hashes of anything but the client address are configured with `sticky`.
+        // nginx. Hashes of anything but the client address are configured with `hash_by`.
         "hash" => "consistent_hash",
         "hash $remote_addr" => "consistent_hash",
         "hash $remote_addr consistent" => "consistent_hash",
@@ -36,6 +36,14 @@ keywords! {
         "random two least_conn" => "power_of_two",
         "least_time" => "peak_ewma",
         "least_time header" => "peak_ewma",
+    }
+    mistakes {
+        "uri" => "write `consistent_hash`, and set `hash_by: path`",
+        "url_param" => "write `consistent_hash`, and set `hash_by: query:NAME`",
+        "hdr" => "write `consistent_hash`, and set `hash_by: header:NAME`",
+        "hash $uri" => "write `consistent_hash`, and set `hash_by: path`",
+        "hash $request_uri" => "write `consistent_hash`, and set `hash_by: '{path}{query}'`",
+        "hash $request_uri consistent" => "write `consistent_hash`, and set `hash_by: '{path}{query}'`",
     }
 }
 
