@@ -31,6 +31,7 @@ mod dns;
 mod draining;
 mod ejection;
 mod grpc;
+mod identical_checks;
 mod idle;
 mod last_resort;
 mod protocol_checks;

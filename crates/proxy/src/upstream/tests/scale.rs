@@ -9,7 +9,8 @@ use futures_util::FutureExt as _;
 use super::*;
 use crate::health::BreakerPlan;
 use crate::upstream::check::CheckOutcome;
-use crate::upstream::check_slots::SLOTS;
+use crate::upstream::check_slots::{CheckSlots, SLOTS};
+use crate::upstream::checker::CheckedPool as _;
 
 const COUNT: usize = 200;
 
@@ -99,11 +100,12 @@ async fn maintenance_task_publishes_the_batch() {
 #[tokio::test]
 async fn checks_wait_for_a_slot_that_hanging_checks_release() {
     let (slots, started) = (CheckSlots::default(), Cell::new(0));
-    let hang = || {
+    let hang = || async {
+        let slot = slots.acquire().await;
         started.set(started.get() + 1);
-        pending::<()>()
+        slot.run(pending::<()>()).await;
     };
-    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(slots.run(hang))).collect();
+    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(hang())).collect();
     let mut poll_all = || {
         checks.iter_mut().for_each(|check| _ = tokio::task::unconstrained(check).now_or_never());
         started.get()
