@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::admin::client::DEFAULT_URL;
 use crate::admin::tables::Width;
-use crate::admin::{Client, Target, TargetError, tables};
+use crate::admin::{Client, Target, TargetError, access_file, tables};
 use crate::base::file::{open_typed, read_text};
 use crate::base::parse_duration;
 use crate::net::tls::{Roots, Trust};
@@ -140,6 +140,15 @@ pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
         .token_file
         .clone()
         .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
+    let has_url = args.admin.admin.is_some() || non_empty_env_var("TIDEGATE_ADMIN").is_some();
+    // The file is missing if the node was started without the variable.
+    if !has_url
+        && file.is_none()
+        && let Some(path) = access_file::path().filter(|path| path.exists())
+    {
+        return access_file::read(&path)
+            .map_err(|error| CliError::Failed(format!("cannot read {}: {error}", path.display())));
+    }
     let token = match file {
         Some(file) => Some(read_token(&file)?),
         None => default_token(&target, Path::new(DEFAULT_TOKEN_FILE)),
