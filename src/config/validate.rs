@@ -22,6 +22,7 @@ mod protocol;
 mod quotas;
 mod rates;
 mod rule;
+mod secret_files;
 mod state_dir;
 mod tls;
 mod tls_files;
