@@ -162,7 +162,7 @@ section! {
         tcp: Tcp => optional(Section(Tcp::KEYS));
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
-        floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
