@@ -15,6 +15,7 @@ mod http;
 mod likely_mistakes;
 mod limits;
 mod listeners;
+mod log_options;
 mod originate;
 mod pool;
 mod pool_settings;
@@ -196,6 +197,7 @@ pub(super) fn plan(
             },
         },
         access_log: file.access_log.as_ref().and_then(|log| access_log(log, dir, &mut diagnostics)),
+        access_log_options: log_options::plan(file, &mut diagnostics),
         admin,
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
