@@ -53,7 +53,10 @@ pub(super) fn receive_head(
         arrival: (!response.is_arriving).then(|| arrival.min(time::now())),
     };
     let PeerResponse { status, reason, fields, framing, replaces_error, .. } = response;
-    if sink.request.store.is_purged(&sink.request.key.url, fields.iter(), times.body) {
+    let (store, url) = (&sink.request.store, &sink.request.key.url);
+    if store.is_purged(url, fields.iter(), times.body)
+        || store.is_soft_purged(url, fields.iter(), times.head)
+    {
         return None;
     }
     let head = StoredHead { status, reason: reason.into(), fields };
