@@ -1361,6 +1361,7 @@ components:
       properties:
         rule: {type: string}
         backend: {type: string}
+        label: {type: string, description: The backend's configured `name`.}
         act: {type: string, enum: [drain, add, remove, weight, split]}
         weight: {type: [integer, 'null']}
         by: {type: string, description: Node that issued the override.}
@@ -1522,6 +1523,7 @@ components:
         bytes_down: {type: integer, description: Bytes to clients.}
         backends_up: {type: integer, description: Usable backends.}
         backends_total: {type: integer}
+        upstreams: {type: array, items: {type: string}, description: Upstreams that the rule and its routes use.}
         panic: {type: boolean, description: Whether unhealthy backends are in use because of `panic_threshold`.}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
@@ -1548,6 +1550,7 @@ components:
       required: [name, requests, errors, statuses, latency_ms]
       properties:
         name: {type: string, description: 'Empty for the rule''s own backends, and `#none` for requests that took no route.'}
+        upstreams: {type: array, items: {type: [string, 'null']}, description: 'The upstream of each group, or null for inline backends. Omitted if the route uses none.'}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
         statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
@@ -1574,7 +1577,9 @@ components:
       description: Only backends of HTTP rules have the request fields.
       required: [rule, address, name, state, weight, backup, active, cluster_active, connections, connect_failures, last_check, votes, opinions, checked_here]
       properties:
-        rule: {type: string, description: '`rule` or `rule/route`.'}
+        rule: {type: string, description: '`rule`, `rule/route` or `upstream:NAME`.'}
+        upstream: {type: string, description: The upstream that contains the backend.}
+        label: {type: string, description: The backend's configured `name`.}
         address: {type: string, description: Resolved address.}
         name: {type: string, description: Address as configured.}
         state: {type: string, enum: [up, down, drain, ejected]}
@@ -2004,6 +2009,7 @@ components:
         down: {type: number, description: Bytes per second to clients.}
         backends_up: {type: integer}
         backends_total: {type: integer}
+        upstreams: {type: array, items: {type: string}, description: 'Upstreams that the route uses, or that the rule and its routes use.'}
         protocol: {type: [string, 'null'], enum: [http, tcp, null], description: Protocol of the rule.}
         statuses: {$ref: '#/components/schemas/StatusRates'}
         cache:
@@ -2032,6 +2038,8 @@ components:
       required: [rule, address, name, state, since, since_s, why, check, latency_ms, votes, active, limit, weight, backup]
       properties:
         rule: {type: string}
+        upstream: {type: [string, 'null'], description: 'The upstream that contains the backend. If both TCP and HTTP rules use it, `rate` counts requests and new connections.'}
+        label: {type: [string, 'null'], description: The backend's configured `name`.}
         address: {type: string}
         name: {type: string}
         state: {type: string, enum: [up, down, drain, ejected]}
@@ -2263,9 +2271,10 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         cut: {type: boolean, description: Also close the live connections.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
@@ -2274,18 +2283,20 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
 
     AddRequest:
       type: object
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` or `srv:NAME`. `unix:PATH` only restores a configured backend.'}
+        backend: {type: string, description: '`host:port` or `srv:NAME`. A name or `unix:PATH` only restores a configured backend.'}
         rule: {type: string, description: Required unless there is only one rule.}
         route: {type: string, description: Defaults to the rule's own backends.}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
 
     RemoveRequest:
@@ -2293,9 +2304,10 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
     WeightRequest:
@@ -2303,9 +2315,10 @@ components:
       additionalProperties: false
       required: [backend, weight]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 

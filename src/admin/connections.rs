@@ -10,9 +10,9 @@
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::commands::{CommandError, parse_body, parse_client};
+use super::commands::{BackendId, CommandError, parse_body, parse_client};
 use super::query::Query;
-use crate::base::{Endpoint, RuleName};
+use crate::base::RuleName;
 pub use crate::internal::proxy::Connection;
 use crate::internal::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
 
@@ -46,7 +46,7 @@ pub struct ConnectionSelector {
     /// A client network.
     pub client: Option<IpNet>,
     /// A backend.
-    pub backend: Option<Endpoint>,
+    pub backend: Option<BackendId>,
     /// A rule name.
     pub rule: Option<RuleName>,
 }
@@ -105,11 +105,10 @@ impl ConnectionFilter {
     pub fn to_selector(&self) -> Result<ConnectionSelector, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| CommandError::Invalid(error.to_string());
         let id = self.id.as_deref().map(str::parse::<ConnectionId>).transpose();
-        let backend = self.backend.as_deref().map(Endpoint::parse_backend).transpose();
         Ok(ConnectionSelector {
             id: id.map_err(|error| invalid(&format_args!("`id`: {error}")))?,
             client: self.client.as_deref().map(parse_client).transpose()?,
-            backend: backend.map_err(|error| invalid(&error))?,
+            backend: self.backend.as_deref().map(BackendId::parse).transpose()?,
             rule: self.rule.as_deref().map(RuleName::from),
         })
     }

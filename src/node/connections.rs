@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde_json::value::{RawValue, to_raw_value};
 
+use super::commands::resolve_name;
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
-use crate::admin::commands::CommandError;
+use crate::admin::commands::{BackendSelector, CommandError};
 use crate::admin::connections::{
     Connection, ConnectionFilter, ConnectionOperation, ConnectionQuery, ConnectionSelector,
     Connections, KillResult,
@@ -24,7 +25,7 @@ impl Node {
         operation: &ConnectionOperation,
         max_bytes: usize,
     ) -> Result<Box<RawValue>, CommandError> {
-        match operation {
+        match &self.with_backend_address(operation.clone())? {
             ConnectionOperation::List(query) => {
                 truncated_json(self.list_connections(query).await?, max_bytes)
             }
@@ -38,13 +39,38 @@ impl Node {
     /// Runs the operation on every node.
     ///
     /// # Errors
-    /// The response cannot be serialized.
+    /// The filter is invalid, or the response cannot be serialized.
     pub(super) async fn run_connection_operation_on_all_nodes(
         self: &Arc<Self>,
         operation: ConnectionOperation,
     ) -> Result<Box<RawValue>, CommandError> {
+        let operation = self.with_backend_address(operation)?;
         let responses = self.query_all::<Box<RawValue>>(&PeerQuery::Connections(operation)).await;
         to_raw_value(&responses).map_err(serialization_error)
+    }
+
+    /// Replaces a backend's name with its address, because peers and old processes may have another
+    /// configuration.
+    fn with_backend_address(
+        &self,
+        mut operation: ConnectionOperation,
+    ) -> Result<ConnectionOperation, CommandError> {
+        let filter = match &mut operation {
+            ConnectionOperation::List(query) => &mut query.filter,
+            ConnectionOperation::Kill(filter) => filter,
+        };
+        filter.backend = self.selected_backend(filter)?.map(|backend| backend.to_string());
+        Ok(operation)
+    }
+
+    fn selected_backend(
+        &self,
+        filter: &ConnectionFilter,
+    ) -> Result<Option<Endpoint>, CommandError> {
+        let Some(backend) = filter.to_selector()?.backend else { return Ok(None) };
+        let selector =
+            BackendSelector { rule: filter.rule.clone(), route: None, upstream: None, backend };
+        Ok(Some(resolve_name(&selector, &self.plan())?.backend))
     }
 
     /// Lists the connections that match `query`.
@@ -99,8 +125,9 @@ impl Node {
         &self,
         filter: &ConnectionFilter,
     ) -> Result<proxy::ConnectionFilter, CommandError> {
-        let ConnectionSelector { id, client, backend, rule } = filter.to_selector()?;
-        let backends = backend.map(|backend| self.backend_addresses(&backend));
+        let ConnectionSelector { id, client, rule, .. } = filter.to_selector()?;
+        let backends =
+            self.selected_backend(filter)?.map(|backend| self.backend_addresses(&backend));
         Ok(proxy::ConnectionFilter { id, client, backends, rule })
     }
 
@@ -111,8 +138,7 @@ impl Node {
             return vec![address];
         }
         let snapshot = self.snapshot.current();
-        let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
-        let backends = pools.flat_map(|pool| pool.snapshot().backends);
+        let backends = snapshot.pools().flat_map(|pool| pool.snapshot().backends);
         backends
             .filter(|status| status.name == *backend)
             .filter_map(|status| status.address)

@@ -41,6 +41,7 @@ impl Node {
             BackendOverride {
                 rule: split.route.to_string(),
                 backend: weights.unwrap_or_else(|| format!("{:?}", split.weights)),
+                label: None,
                 act: "split".to_owned(),
                 weight: None,
                 by: issued_by.to_string(),

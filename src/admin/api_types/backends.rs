@@ -14,14 +14,20 @@ pub struct Backends {
     pub backends: Vec<Backend>,
 }
 
-/// One backend of one rule.
+/// One backend of one pool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// The pool: `rule` or `rule/route`.
+    /// The pool: `rule`, `rule/route` or `upstream:NAME`.
     pub rule: String,
+    /// The name of the upstream, if the pool is an upstream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<String>,
+    /// The backend's `name` in the configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     /// Resolved address.
     pub address: String,
-    /// The configured name or address.
+    /// The configured hostname or address.
     pub name: String,
     /// `up`, `down`, `drain` or `ejected`; `down` before the first result.
     pub state: String,

@@ -7,7 +7,7 @@ use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;
 use crate::internal::upstream::{BackendStatus, Pool};
-use crate::node::pool_group::PoolGroup;
+use crate::node::listed_pools::listed_groups;
 
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve
@@ -53,7 +53,7 @@ impl Node {
         let remains = |pool: &Pool, status: &BackendStatus| {
             !in_scope(pool) || status.name != *backend && !has_address(status, backend)
         };
-        let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
+        let groups = listed_groups(&snapshot).into_iter().map(|(_, group)| group);
         let unserved = groups.filter(|group| {
             group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains)
         });

@@ -44,5 +44,7 @@ mod tickets;
 mod tls_modes;
 mod tls_sessions;
 mod unix_sockets;
+mod upstream_commands;
+mod upstreams;
 mod user_limits;
 mod world;
