@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::admin::client::DEFAULT_URL;
+use crate::admin::operations::GetStatus;
 use crate::admin::tables::Width;
 use crate::admin::{Client, Target, TargetError, access_file, tables};
 use crate::base::file::{open_typed, read_text};
@@ -12,7 +13,7 @@ use crate::net::tls::{Roots, Trust};
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
 
-use super::console::{CliError, block_on, failed, print, terminal_width};
+use super::console::{CliError, block_on, failed, print, print_note, terminal_width};
 
 /// Shorter than the timeout of a container health check, which is often 3 s.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,8 +116,17 @@ pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
 
 /// Runs `tidegate reload`: makes the node reload its configuration, and prints the result.
 pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
-    let config = block_on(admin_client(args)?.reload())?.map_err(failed)?;
+    let client = admin_client(args)?;
+    let config = block_on(client.reload())?.map_err(failed)?;
     if config.ok {
+        // The reload has succeeded, so a failed query only omits the note.
+        let status = block_on(client.call::<GetStatus>())?.ok();
+        if let Some(revision) = status.and_then(|status| status.shared_config?.revision) {
+            print_note(format_args!(
+                "note: this node runs shared revision {revision} and ignores any rules in its \
+                 file; change the rules with `tidegate apply`"
+            ));
+        }
         return print(&tables::render_reload_result(&config));
     }
     let errors = config.error.unwrap_or_default();
