@@ -12,7 +12,7 @@ use crate::node::listed_pools::listed_groups;
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve
     /// overrides across a restart.
-    pub(super) fn persistence_warning(&self) -> Option<String> {
+    pub(in crate::node) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
         let has_no_peers = match &self.cluster {
             Some(cluster) => !cluster.has_active_peer(),
