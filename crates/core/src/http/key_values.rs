@@ -117,7 +117,9 @@ pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
     }
     let is_secret = |part| names.iter().any(|name| parameter_value(part, name).is_some());
     let mask = |part: &'q str| match part.split_once('=') {
-        Some((name, _)) if part.split(';').any(is_secret) => Cow::Owned(format!("{name}={MASK}")),
+        Some((name, _)) if part.split([';', '?', '#']).any(is_secret) => {
+            Cow::Owned(format!("{name}={MASK}"))
+        }
         _ => Cow::Borrowed(part),
     };
     query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
