@@ -162,6 +162,7 @@ fn hide_nested_keys(value: &mut Value, kind: &Kind) {
         (Kind::List(kind) | Kind::NonEmptyList(kind) | Kind::OneOrMore(kind), item) => {
             hide_nested_keys(item, kind)
         }
+        (Kind::Secret(_), secret) => *secret = true.into(),
         (Kind::Map(_, kind), Value::Object(map)) => {
             map.values_mut().for_each(|item| hide_nested_keys(item, kind))
         }

@@ -5,6 +5,7 @@ mod cache;
 mod compression;
 mod cors;
 mod errors;
+mod header_keys;
 mod inherited;
 mod matches;
 mod pages;

@@ -40,6 +40,7 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
+        (_, ["access_log", "add_fields"] | [.., "replace", "with"]) => Context::Header,
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
         (_, [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"]) => Context::PathMatch,
         _ => Context::Literal,
@@ -155,7 +156,9 @@ fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
     let text = value.text;
     match value.keys {
         ["access_log", "output"] => log_output::check(text),
-        [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"] if text.contains('*') => {
+        [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]
+            if text.contains('*') =>
+        {
             let key = if value.keys.ends_with(&["strip_prefix"]) { "strip" } else { "path" };
             let prefix = ["(.*)", ".*", "**", "*"].iter().find_map(|end| text.strip_suffix(end));
             let prefix = prefix.filter(|prefix| !prefix.contains('*'));

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use self::names::name_routes;
-pub(super) use self::sticky::apply_sticky_policy;
+pub(super) use self::route::route_match;
+pub(super) use self::sticky::{apply_sticky_policy, uses_hashing};
 use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, conditions, limits};
@@ -137,6 +138,14 @@ pub(super) fn plan(
         let message = "receive no traffic, because a route without `match` matches every request";
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);
+    }
+    if has_catch_all && rule.upstream.is_some() {
+        let message = "has no effect, because a route without `match` matches every request";
+        diagnostics.warn(
+            &context.field("upstream"),
+            message,
+            "add `match:` to that route, or remove it",
+        );
     }
     rule_plan.routes = routes;
     let auth = rule_plan.all_options().filter_map(|options| options.auth.as_ref());

@@ -233,13 +233,13 @@ fn write_forwarded_headers(
 ) {
     let RequestHop { origin, edits, forwarded_headers, .. } = hop;
     let peer = origin.connection.peer;
-    let received = if origin.trusted { head.fields } else { &[] };
+    let received = if origin.trusted && !origin.is_client_from_cdn { head.fields } else { &[] };
     let host = origin.host.unwrap_or(head.host);
 
     if forwarded_headers.forwarded_for && !edits.replaces("X-Forwarded-For") {
         out.add_with("X-Forwarded-For", |out| {
             if !write_received_values(out, received, Role::ForwardedFor) && origin.client != peer {
-                // Earlier proxies reported the client only in `Forwarded`.
+                // Earlier proxies reported the client in another header.
                 encode::address(out, origin.client);
                 out.extend_from_slice(b", ");
             }

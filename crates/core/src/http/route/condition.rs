@@ -47,7 +47,7 @@ pub enum ValueTest {
 
 /// A compiled regular expression, which is identified by its text.
 #[derive(Clone)]
-pub struct ValueRegex(Regex);
+pub struct ValueRegex(pub(in crate::http) Regex);
 
 impl Condition {
     /// Creates a condition on a header. The test ignores case if the header's value does.

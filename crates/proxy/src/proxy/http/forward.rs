@@ -296,13 +296,18 @@ impl Caller for ProxiedRequest<'_, '_> {
         match event {
             FetchEvent::Connected { pool, reached: acquired } => {
                 record.timings.record_connect(acquired);
+                record.set_backend_names(Some(&acquired.lease));
                 self.bind_sticky_session(pool, &acquired.lease);
             }
             FetchEvent::Resumed { pool, lease } => {
                 record.timings.backend = Some(lease.address());
+                record.set_backend_names(Some(lease));
                 self.bind_sticky_session(pool, lease);
             }
-            FetchEvent::ConnectFailed(error) => record.timings.record_connect_failure(error),
+            FetchEvent::ConnectFailed(error) => {
+                record.timings.record_connect_failure(error);
+                record.set_backend_names(None);
+            }
             FetchEvent::Waiting { is_request_sent: true } => {
                 record.report(Activity::Answering, |_| ())
             }

@@ -11,6 +11,7 @@
 //!
 //! An idle connection holds only its own future, and no buffer.
 
+mod added_log_fields;
 mod auth;
 mod backend_timings;
 mod bandwidth;
