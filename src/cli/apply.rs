@@ -65,7 +65,7 @@ pub(super) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
     let file = file.ok_or_else(|| CliError::Usage("specify the file to apply".to_owned()))?;
     let (bundle, warnings) = Bundle::build(file).map_err(failed)?;
     // The nodes report all other warnings, but cannot see the permissions of the original files.
-    for warning in warnings.iter().filter(|warning| warning.hint.starts_with("chmod ")) {
+    for warning in warnings.iter().filter(|warning| warning.hint.contains("chmod 600 ")) {
         print_note(format_args!("warning: {}", warning.format_with_file(&display_name(file))));
     }
     let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;

@@ -34,6 +34,7 @@ mod rule;
 mod sticky;
 mod tcp;
 mod tls;
+mod upstream;
 
 // The section files share these imports through `use super::*`.
 use std::net::SocketAddr;
@@ -79,6 +80,7 @@ pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
 pub(super) use tcp::*;
 pub(super) use tls::*;
+pub(super) use upstream::*;
 
 /// A value that is written as text.
 #[derive(Clone, Debug, PartialEq)]
@@ -160,6 +162,8 @@ section! {
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
+        upstreams: Items<Upstream>
+            => optional(List(&Section(Upstream::KEYS))), omit_if "Vec::is_empty";
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
         floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
@@ -197,6 +201,14 @@ impl File {
     /// Removes disabled sections, which are treated as absent.
     fn without_disabled(mut self) -> File {
         self.cluster = self.cluster.filter(|cluster| cluster.enabled);
+        for upstream in self.upstreams.iter_mut().flatten() {
+            upstream.bandwidth_limit.take_if(|limit| !limit.enabled);
+            upstream.backend_tls.take_if(|tls| !tls.enabled);
+            normalize_backends(
+                upstream.backends.iter_mut().flatten(),
+                upstream.backend_tls.is_some(),
+            );
+        }
         for rule in self.rules.iter_mut().flatten() {
             normalize_limits(&mut rule.rate_limit);
             normalize_limits(rule.shared_limits.values_mut());

@@ -387,7 +387,7 @@ impl Checker {
                 {
                     checked.insert(key.name.into(), disabled_section(value));
                 }
-                Presence::Required(_)
+                Presence::Required(_) | Presence::RequiredUnless(Kind::NonEmptyList(_), _)
                     if !is_optional(key)
                         && matches!(&value.value, Value::List(items) if items.is_empty()) =>
                 {
@@ -410,7 +410,9 @@ impl Checker {
         for key in keys {
             let is_required = match &key.presence {
                 Presence::Required(_) => !is_optional(key),
-                Presence::RequiredUnless(_, unless) => !seen.contains_key(unless),
+                Presence::RequiredUnless(_, unless) => {
+                    !unless.iter().any(|key| seen.contains_key(key))
+                }
                 _ => false,
             };
             if is_required && !seen.contains_key(key.name) {

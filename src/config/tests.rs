@@ -21,6 +21,7 @@ mod referenced_files;
 mod robust;
 mod spelling;
 mod tls;
+mod upstreams;
 
 use std::path::Path;
 use std::time::Duration;

@@ -27,6 +27,8 @@ mod secret_files;
 mod state_dir;
 mod tls;
 mod tls_files;
+mod upstream_uses;
+mod upstreams;
 mod workers;
 
 use std::collections::HashSet;
@@ -53,7 +55,7 @@ use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, Ru
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
 
-/// Collects errors, warnings and referenced files while the plan is built.
+/// Collects errors, warnings, referenced files and upstreams while the plan is built.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<ConfigError>,
@@ -64,6 +66,7 @@ pub(super) struct Diagnostics<'a> {
     /// Set while shared rules are validated. Their paths resolve only inside the bundle.
     bundle: Option<&'a SharedRules>,
     cache: FileCache,
+    upstreams: upstreams::Upstreams,
     /// Files whose warnings have already been reported.
     warned_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
@@ -139,6 +142,7 @@ pub(super) fn plan(
         copies,
         bundle: None,
         cache: FileCache::default(),
+        upstreams: upstreams::Upstreams::default(),
         warned_files: HashSet::new(),
         system_roots: None,
     };
@@ -152,10 +156,12 @@ pub(super) fn plan(
     });
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
+    let upstreams = upstreams::define(file, tcp, &mut diagnostics);
     let mut rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     filters::apply(file, &mut rules, &mut diagnostics);
     let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
     pool_settings::apply(file, &mut rules, &mut diagnostics);
+    upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -207,7 +213,7 @@ pub(super) fn plan(
     let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
     let plan = Plan {
         node,
-        rules: RuleSet::new(rules, trusted),
+        rules: RuleSet { upstreams, ..RuleSet::new(rules, trusted) },
         acme,
         digest: String::new(),
         settings_digest: String::new(),

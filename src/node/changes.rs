@@ -108,10 +108,12 @@ fn rule_change(kind: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChang
 }
 
 /// The name under which a global setting is reported. Sections in which some keys need a restart
-/// are reported per key, as in [`keys_requiring_restart`].
+/// are reported per key, as in [`keys_requiring_restart`], and so are upstreams.
 fn global_key(path: &str) -> &str {
     match path.split_once('.') {
-        Some((section @ ("log" | "admin" | "cluster"), rest)) => {
+        Some((section, rest))
+            if matches!(first_key(section), "log" | "admin" | "cluster" | "upstreams") =>
+        {
             &path[..section.len() + 1 + first_key(rest).len()]
         }
         _ => first_key(path),

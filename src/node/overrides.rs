@@ -121,9 +121,22 @@ impl Node {
         let added = self
             .overrides
             .with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
-        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
+        for pool in snapshot.pools() {
             let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
             pool.update(Source::Admin, backends);
+        }
+    }
+
+    /// Copies the overrides of the backends that `next` moves into or out of an upstream.
+    pub(super) fn copy_overrides_of_moved_backends(&self, next: &Plan) {
+        let (running, now) = (self.plan(), time::now());
+        let copies = self
+            .overrides
+            .with_store(|store| super::moved_pools::copied_overrides(&running, next, store, now));
+        for (key, (value, version)) in copies {
+            if let Err(error) = self.overrides.issue(now, version, &[(key, value)], None) {
+                return tracing::error!(target: LOG_TARGET, %error, "cannot keep the overrides of moved backends");
+            }
         }
     }
 
@@ -152,7 +165,7 @@ impl Node {
             |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
         let new_drains: Vec<&BackendRef> =
             closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
-        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
+        for pool in snapshot.pools() {
             let name = &pool.plan().rule;
             let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
             pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());

@@ -87,7 +87,10 @@ fn show_with(
                 }
             }
         })?;
-        root.keep_rule(index);
+        let used: std::collections::HashSet<_> =
+            plan.rules[index].pools().flat_map(|pool| &pool.upstream).collect();
+        let is_used: Vec<_> = plan.rules.upstreams.iter().map(|name| used.contains(name)).collect();
+        root.keep_rule(index, &is_used);
     }
     Ok(EffectiveConfig::new(root))
 }

@@ -60,8 +60,9 @@ pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 section! {
     struct Backend {
         address: Option<Scalar<BackendAddress>>
-            => required_unless(Text(any::<BackendAddress>), "srv");
+            => required_unless(Text(any::<BackendAddress>), &["srv"]);
         srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>)), omit_if "Option::is_none";
+        name: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
         weight: u32 = 1 => optional(Int(0, 65_535));
         backup: bool => optional(Bool);
         max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");

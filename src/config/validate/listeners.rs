@@ -147,7 +147,9 @@ pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
 
 /// Reports backends that would connect back to the rule's own listener.
 fn check_loop(listen: SocketAddr, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
-    for (backend_index, backend) in rule.pool.backends.iter().enumerate() {
+    // `upstream_uses` checks the backends of upstreams.
+    let Some(inline) = rule.pool_uses().find(|pool| pool.rule == rule.name) else { return };
+    for (backend_index, backend) in inline.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
             let message =

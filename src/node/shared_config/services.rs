@@ -227,10 +227,17 @@ impl Service {
 }
 
 fn services_of(rule: &Rule) -> Vec<Service> {
-    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes);
+    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes).enumerate();
     let backends = rule.pool.snapshot().backends;
     let by_name = group_by(&backends, |backend| &backend.name);
-    let tls_services = tls_routes.filter_map(|route| {
+    let tls_services = tls_routes.filter_map(|(index, route)| {
+        if let Some(Some(pool)) = rule.tls_pools.get(index) {
+            let mut backends = pool.snapshot().backends;
+            backends.retain(|backend| {
+                pool.plan().upstream.is_some() || route.backends.contains(&backend.name)
+            });
+            return tls_service(rule, route, &Vec::from_iter(&backends));
+        }
         let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
         tls_service(rule, route, &Vec::from_iter(listed.copied()))
     });
@@ -255,7 +262,7 @@ fn services_of(rule: &Rule) -> Vec<Service> {
             );
             break;
         };
-        let backends = match PoolGroup::for_route(plan, &route.parts.pools) {
+        let backends = match PoolGroup::for_route(plan, &route.parts) {
             Some(group) => Availability::of(&group, "backend"),
             None => Some(Availability::Serving),
         };

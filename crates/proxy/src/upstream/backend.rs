@@ -207,6 +207,10 @@ pub(super) struct PoolBackend {
     pub(super) pool: Weak<dyn FailureObserver>,
     /// The endpoint as configured.
     pub(super) name: Endpoint,
+    /// The backend's `name` in the configuration.
+    pub(super) label: Option<Arc<str>>,
+    /// The name of the backend's upstream.
+    pub(super) upstream: Option<Arc<str>>,
     /// A hash of the address, the same on every node.
     pub(super) id: u64,
     pub(super) weight: u32,
@@ -222,6 +226,8 @@ pub(super) struct PoolBackend {
     pub(super) shared_cap: Option<Arc<SharedCap>>,
     /// TLS toward the backend.
     pub(super) tls: Option<Arc<Originator>>,
+    /// `tls` offers only HTTP/1.1, whichever protocol the route uses.
+    pub(super) forces_http1: bool,
     /// The settings behind `tls`, which can be compared across reloads.
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections start with a PROXY header, so each belongs to one client.
@@ -348,7 +354,7 @@ impl PoolBackend {
     /// A copy of this backend that offers only HTTP/1.1 in ALPN.
     pub(super) fn clone_for_http1(&self) -> PoolBackend {
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.offering(&[b"http/1.1"])));
-        PoolBackend { tls, ..self.clone_detached() }
+        PoolBackend { tls, forces_http1: true, ..self.clone_detached() }
     }
 
     /// Copies this backend for one-off use. The copy shares the counters and limits, but is not
@@ -358,12 +364,15 @@ impl PoolBackend {
             counters: Arc::clone(&self.counters),
             pool: Weak::clone(&self.pool),
             name: self.name.clone(),
+            label: self.label.clone(),
+            upstream: self.upstream.clone(),
             id: self.id,
             weight: self.weight,
             rank: self.rank,
             cap: self.cap,
             shared_cap: self.shared_cap.clone(),
             tls: self.tls.clone(),
+            forces_http1: self.forces_http1,
             tls_plan: self.tls_plan.clone(),
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
@@ -389,6 +398,18 @@ impl Lease {
     /// The backend's address.
     pub fn address(&self) -> BackendSocket {
         self.0.counters.address.clone()
+    }
+
+    /// The backend's `name` in the configuration.
+    #[doc(hidden)]
+    pub fn backend_name(&self) -> Option<&Arc<str>> {
+        self.0.label.as_ref()
+    }
+
+    /// The name of the backend's upstream.
+    #[doc(hidden)]
+    pub fn upstream(&self) -> Option<&Arc<str>> {
+        self.0.upstream.as_ref()
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.

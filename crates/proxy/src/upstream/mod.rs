@@ -31,6 +31,7 @@ mod capped_idle;
 mod carryover;
 mod check;
 mod check_slots;
+mod checker;
 mod connect;
 mod connections;
 mod deps;
@@ -67,7 +68,7 @@ pub use backend::Lease;
 #[doc(hidden)]
 pub use carryover::{Carryover, SavedHealth, SharedCarryover};
 #[doc(hidden)]
-pub use check_slots::CheckSlots;
+pub use checker::Checker;
 pub use connect::Preamble;
 pub(crate) use connections::{ConnectionLookup, ConnectionRequirements, WorkerConnections};
 pub use deps::PoolDeps;
@@ -80,7 +81,7 @@ pub use inherited::InheritedLoad;
 #[doc(hidden)]
 pub use lookups::Lookups;
 pub use plan::{BackendPlan, BackendProtocol, CheckTls, OnDown, PoolPlan, QueuePlan};
-pub use pool::Pool;
+pub use pool::{Pool, Predecessor};
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};
