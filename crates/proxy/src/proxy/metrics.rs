@@ -7,6 +7,9 @@ use crate::base::metrics::{Sample, Sink};
 use crate::http::cache::status::CacheResult;
 use crate::http::grpc::GrpcStatus;
 
+const GROUP_WEIGHT_HELP: &str =
+    "Configured weight of a backend group, for routes with several groups.";
+
 impl Workers {
     /// Reports the metrics that do not belong to a rule.
     #[doc(hidden)]
@@ -53,9 +56,23 @@ fn collect_upstream_metrics(snapshot: &Snapshot, out: &mut dyn Sink) {
         .flat_map(|rule| rule.pool_uses())
         .filter_map(|pool| pool.plan().upstream.as_ref())
         .collect();
+    let mut with_traffic = HashSet::new();
+    for rule in &snapshot.rules {
+        let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
+        let groups = routes.flat_map(|route| route.action.groups());
+        let weighted = groups.filter(|group| group.weight > 0).map(|group| &*group.pool);
+        let tls_pools = rule.plan.tls_pools.iter().filter_map(Option::as_deref);
+        let pools = weighted.chain(tls_pools).chain([&rule.plan.pool]);
+        with_traffic.extend(pools.filter_map(|pool| pool.upstream.as_ref()));
+    }
     for pool in snapshot.pools() {
         if let Some(name) = &pool.plan().upstream {
             pool.snapshot().collect(&pool.plan().rule.0, http_upstreams.contains(name), out);
+            // The alerting rules ignore pools that have weight 0.
+            if !with_traffic.contains(name) {
+                let labels = &[("rule", &*pool.plan().rule.0)];
+                out.gauge("tidegate_group_weight", GROUP_WEIGHT_HELP, labels, 0.0);
+            }
         }
     }
 }
@@ -122,7 +139,6 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let help = "Connections and requests waiting in backend and route queues.";
     out.gauge("tidegate_queued_connections", help, labels, queued);
 
-    let help = "Configured weight of a backend group, for routes with several groups.";
     let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
     for route in routes.filter(|route| route.action.groups().len() > 1) {
         for (index, group) in route.action.groups().iter().enumerate() {
@@ -132,7 +148,7 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
             };
             out.gauge(
                 "tidegate_group_weight",
-                help,
+                GROUP_WEIGHT_HELP,
                 &[("rule", label.as_str())],
                 group.weight.into(),
             );
