@@ -1901,6 +1901,10 @@ components:
         more: {type: boolean, description: Whether the list is truncated.}
         unasked: {type: integer, description: Connections that could not be inspected in time.}
         connections: {type: array, items: {$ref: '#/components/schemas/Connection'}}
+        backend_names:
+          type: object
+          description: Configured names of the listed backends, by rule and then by address.
+          additionalProperties: {type: object, additionalProperties: {type: string}}
 
     Connection:
       type: object

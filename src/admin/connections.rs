@@ -7,6 +7,8 @@
 //!
 //! Both apply to the queried node, or with `?nodes=all` to every node.
 
+use std::collections::BTreeMap;
+
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +88,9 @@ pub struct Connections {
     pub unasked: u64,
     /// The first matches in sort order.
     pub connections: Vec<Connection>,
+    /// The configured names of the listed backends, by rule and then by address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backend_names: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// `POST /api/v1/connections/kill`.

@@ -1,5 +1,6 @@
 //! Lists and closes this node's open connections, for the admin API and for peers.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::value::{RawValue, to_raw_value};
@@ -93,8 +94,33 @@ impl Node {
             more: survey.matched > connections.len() as u64,
             unasked: survey.unasked,
             connections,
+            ..Connections::default()
         };
-        Ok(old_lists.into_iter().fold(list, |list, old| merge_lists(list, old, query)))
+        let mut list = old_lists.into_iter().fold(list, |list, old| merge_lists(list, old, query));
+        self.add_backend_names(&mut list);
+        Ok(list)
+    }
+
+    /// Names the backends in `list`. If a rule has several names for an address, the first is used.
+    fn add_backend_names(&self, list: &mut Connections) {
+        let mut unnamed: HashMap<&str, HashSet<&String>> = HashMap::new();
+        for connection in &list.connections {
+            unnamed.entry(&connection.rule).or_default().extend(&connection.backends);
+        }
+        let snapshot = self.snapshot.current();
+        for rule in &snapshot.rules {
+            let Some(addresses) = unnamed.get_mut(&*rule.plan.name.0) else { continue };
+            for backend in rule.pools().flat_map(|pool| pool.snapshot().backends) {
+                let (Some(name), Some(address)) = (backend.label, backend.address) else {
+                    continue;
+                };
+                let address = address.to_string();
+                if addresses.remove(&address) {
+                    let names = list.backend_names.entry(rule.plan.name.to_string()).or_default();
+                    names.insert(address, name.to_string());
+                }
+            }
+        }
     }
 
     /// Closes the connections that match `filter`. The result also counts, as `unasked`, the
