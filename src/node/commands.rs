@@ -106,6 +106,10 @@ impl Node {
         } else {
             "undrain or remove some backends, or move the changes into the configuration file"
         };
+        let overrides = match is_ban_command {
+            true => overrides,
+            false => super::moved_pools::with_originals(&overrides, &self.superseded_overrides()),
+        };
         self.overrides
             .issue(time::now(), time::unix_ms(), &overrides, duration)
             .map_err(|error| CommandError::Conflict(format!("{error}: {hint}")))?;

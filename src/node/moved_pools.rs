@@ -1,5 +1,5 @@
 //! Finds the backends that a new configuration moves into or out of an upstream. Their pool gets
-//! another key, under which their health and overrides must continue.
+//! another key, under which their health, connections and overrides must continue.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Instant;
@@ -8,7 +8,7 @@ use super::backend_overrides::{find_backend, override_applies};
 use crate::base::{Endpoint, RuleName};
 use crate::cluster::overrides::{BackendRef, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
-use crate::internal::proxy::RuleSpec;
+use crate::internal::proxy::{RuleSpec, Snapshot};
 use crate::internal::upstream::PoolPlan;
 
 /// A rule or route that used `from` now uses `to`, and both pools have a backend in common.
@@ -36,6 +36,69 @@ pub(super) fn find_moves<'a>(
     let shares_backend =
         |moved: &Move<'_>| !addresses(moved.from).is_disjoint(&addresses(moved.to));
     moves.into_values().filter(shares_backend).collect()
+}
+
+/// Passes the open connections of removed pools to the pools that their backends moved to. A pool
+/// that keeps running continues to count its own connections.
+pub(super) fn adopt_connections(previous: &Snapshot, next: &Snapshot) {
+    let [old, new] = [previous, next].map(|snapshot| {
+        snapshot.pools().map(|pool| (&pool.plan().rule, pool)).collect::<HashMap<_, _>>()
+    });
+    let old_rules = previous.rules.iter().map(|rule| &*rule.plan);
+    for Move { from, to } in find_moves(old_rules, next.rules.iter().map(|rule| &*rule.plan)) {
+        if !new.contains_key(&from.rule)
+            && let (Some(removed), Some(pool)) = (old.get(&from.rule), new.get(&to.rule))
+        {
+            pool.adopt_connections(removed);
+        }
+    }
+}
+
+/// The overrides that moves have left under pool keys that `plan` does not use, each with the key of
+/// a copy. A copy is recognized by its equal backend, version and value.
+pub(super) fn superseded_overrides(
+    plan: &Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> Vec<(OverrideKey, OverrideKey)> {
+    let running: HashSet<_> = plan.rules.pools().map(|pool| &pool.rule).collect();
+    let mut copies: HashMap<_, Vec<_>> = HashMap::new();
+    let mut unused = Vec::new();
+    for (key, register) in store.backends().filter(|(_, register)| register.value.is_active(now)) {
+        let (OverrideKey::Drain(target) | OverrideKey::Backend(target)) = key else { continue };
+        let (id, value) = ((&target.backend, register.version), register.value.value);
+        let is_upstream = target.rule.0.starts_with("upstream:");
+        match running.contains(&target.rule) {
+            true => copies.entry((id, is_upstream)).or_default().push((key, value)),
+            false => unused.push((key, value, id, is_upstream)),
+        }
+    }
+    let mut pairs = Vec::new();
+    for (original, value, id, is_upstream) in unused {
+        // Every move has an upstream on at least one side.
+        let inline = copies.get(&(id, false)).filter(|_| is_upstream);
+        let candidates = copies.get(&(id, true)).into_iter().chain(inline).flatten();
+        let equal = candidates.filter(|copy| copy.1 == value);
+        pairs.extend(equal.map(|copy| (original.clone(), copy.0.clone())));
+    }
+    pairs
+}
+
+/// Adds the `superseded` originals to the overrides of a command that changes all of their copies.
+/// Otherwise, an original would apply again when the move is undone.
+pub(super) fn with_originals(
+    overrides: &[(OverrideKey, OverrideValue)],
+    superseded: &[(OverrideKey, OverrideKey)],
+) -> Vec<(OverrideKey, OverrideValue)> {
+    let changed: HashMap<_, _> = overrides.iter().cloned().collect();
+    let mut originals = HashMap::new();
+    for (original, copy) in superseded.iter().filter(|pair| !changed.contains_key(&pair.0)) {
+        let value = changed.get(copy).copied();
+        let common = originals.entry(original).or_insert(value);
+        *common = common.and(value);
+    }
+    let originals = originals.into_iter().filter_map(|(key, value)| Some((key.clone(), value?)));
+    overrides.iter().cloned().chain(originals).collect()
 }
 
 /// The overrides to issue when `new` replaces `old`, with their versions.

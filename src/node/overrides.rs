@@ -5,6 +5,7 @@
 //! connections are unaffected. It waits for any reload in progress.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -60,19 +61,42 @@ impl Node {
         })
     }
 
-    /// The overrides of backends.
+    /// The overrides of backends, without those that a move has superseded.
     pub(super) fn backend_overrides(&self) -> Vec<backend_overrides::OverrideEntry> {
         let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now))
+        let superseded = self.superseded_keys();
+        let mut entries =
+            self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now));
+        entries.retain(|entry| {
+            !superseded.contains(&match entry.value {
+                OverrideValue::Drain { .. } => OverrideKey::Drain(entry.target.clone()),
+                _ => OverrideKey::Backend(entry.target.clone()),
+            })
+        });
+        entries
+    }
+
+    /// The keys of the overrides that a move has superseded, each with the key of a copy.
+    pub(super) fn superseded_overrides(&self) -> Vec<(OverrideKey, OverrideKey)> {
+        let (plan, now) = (self.plan(), time::now());
+        self.overrides
+            .with_store(|store| super::moved_pools::superseded_overrides(&plan, store, now))
+    }
+
+    fn superseded_keys(&self) -> HashSet<OverrideKey> {
+        self.superseded_overrides().into_iter().map(|(original, _)| original).collect()
     }
 
     /// The number of active overrides, by kind.
     pub(super) fn override_counts(&self) -> Vec<(&'static str, u64)> {
         let now = time::now();
+        let superseded = self.superseded_keys();
         let mut counts = [("ban", 0), ("drain", 0), ("backend", 0), ("split", 0)];
         self.overrides.with_store(|store| {
             counts[3].1 = store.splits().len() as u64;
-            let entries = store.clients().chain(store.backends());
+            let entries = store
+                .clients()
+                .chain(store.backends().filter(|(key, _)| !superseded.contains(*key)));
             for (key, _) in entries.filter(|(_, register)| register.value.is_active(now)) {
                 let index = match key {
                     OverrideKey::Client(_) => 0,

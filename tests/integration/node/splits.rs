@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use crate::node::overrides::wait_for_convergence;
+use serde_json::json;
+use tidegate::admin::api_types::Backends;
+use tidegate::admin::commands::CommandKind;
+
+use crate::node::overrides::{run_command, wait_for_convergence};
 use crate::node::raw_http::{header, http_backend, send};
 use crate::node::world::{TestNode, unique_host, wait_until};
 use crate::support::backend::Backend;
@@ -37,7 +41,7 @@ cluster: {{ node_name: '{host}', bind_addr: '{host}:9090', peers: ['{seed}:9090'
 }
 
 /// Runs `tidegate` against `node`, and checks its output, with single spaces, for `expected`.
-async fn expect_output(node: &TestNode, args: &str, expected: &str) {
+pub(crate) async fn expect_output(node: &TestNode, args: &str, expected: &str) {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.args(args.split(' ')).args(["--admin", &node.address(9900).to_string()]);
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
@@ -139,4 +143,29 @@ async fn hash_by_selects_the_same_backend_for_all_clients_and_nodes() {
         assert_eq!(choices[0], choices[1], "{key}");
         assert_eq!(Vec::from_iter(BTreeSet::from_iter(&choices[0])), ["new", "old"], "{key}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_and_upstream_drain_persist_across_restart() {
+    let (backends, host, state) = (backends().await, unique_host(), tempfile::tempdir().unwrap());
+    let keys = format!("state_dir: '{}', peers:", state.path().display());
+    let config = canary(host, host, &backends, 1).replace("peers:", &keys);
+    let node = TestNode::start(host, &config).await;
+    expect_output(&node, "split site/shop app=0 2=5", "is split").await;
+    let drain = json!({ "backend": backends[0].address.to_string(), "upstream": "app" });
+    run_command(&node, CommandKind::Drain, drain).await.unwrap();
+    wait_until("the drain is on disk", || async {
+        let saved = std::fs::read_to_string(state.path().join("state.json")).unwrap_or_default();
+        saved.contains("upstream:app") && saved.contains(&backends[0].address.to_string())
+    })
+    .await;
+    drop(node);
+
+    let node = TestNode::start(host, &config).await;
+    assert_eq!(responder(&node, 1, "/", &[]).await, "new");
+    let Backends { backends: listed } = node.get_json("/api/v1/backends").await;
+    assert!(
+        listed.iter().any(|backend| backend.rule == "upstream:app" && backend.state == "drain")
+    );
+    assert!(node.metrics().await.contains("tidegate_group_weight{rule=\"upstream:app\"} 0"));
 }

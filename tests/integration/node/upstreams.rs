@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
+use tidegate::admin::api_types::{Backends, Status};
 use tidegate::admin::commands::CommandKind::{Drain, Undrain};
 use tidegate::node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -13,7 +14,10 @@ use tokio::time::timeout;
 
 use crate::node::overrides::run_command;
 use crate::node::raw_http::{header, http_backend, send, status};
-use crate::node::world::{EchoClient, TestNode, backends_yaml, unique_host, web_rule};
+use crate::node::splits::expect_output;
+use crate::node::world::{
+    EchoClient, TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule,
+};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 
@@ -170,4 +174,56 @@ async fn sni_routes_mix_upstreams_and_inline_backends() {
         let greeting = timeout(TEST_TIMEOUT, client.read_u8()).await.unwrap().unwrap();
         assert_eq!(greeting, name.as_bytes()[0], "{name}");
     }
+}
+
+/// A TCP rule whose backend accepts one connection, first inline and then in an upstream.
+fn inline_and_moved(host: std::net::Ipv4Addr, backend: &Backend) -> [String; 2] {
+    let backend = format!("{{ name: blue, address: '{}', max_connections: 1 }}", backend.address);
+    let keys = format!("backends: [{backend}], health_check: {{ type: none }}");
+    let upstreams = format!("upstreams: [{{ name: app, {keys} }}]\n");
+    [web_rule(host, &keys), upstreams + &web_rule(host, "upstream: app")]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_and_drains_cover_connections_from_before_a_move() {
+    let (backend, host) = (Backend::echo().await, unique_host());
+    let [inline, moved] = inline_and_moved(host, &backend);
+    let node = TestNode::start(host, &inline).await;
+    let active = async || node.get_json::<Backends>("/api/v1/backends").await.backends[0].active;
+    let mut client = EchoClient::connect(node.address(8001)).await.unwrap();
+    assert!(client.echoes().await);
+    for config in [&moved, &inline, &moved] {
+        assert_eq!(node.reload(config).await, ReloadOutcome::Applied);
+        assert_eq!(active().await, 1);
+        assert!(!is_served(node.address(8001)).await);
+        assert!(client.echoes().await);
+    }
+    expect_output(&node, "connections", "blue").await;
+
+    run_command(&node, Drain, json!({ "backend": "blue", "cut": true })).await.unwrap();
+    client.wait_for_close().await;
+    wait_until("the slot is released", || async { active().await == 0 }).await;
+    run_command(&node, Undrain, json!({ "backend": "blue" })).await.unwrap();
+    assert!(is_served(node.address(8001)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_drain_is_listed_once_and_does_not_return_after_an_undrain() {
+    let (backend, host) = (Backend::echo().await, unique_host());
+    let [inline, moved] = inline_and_moved(host, &backend);
+    let node = TestNode::start(host, &inline).await;
+    let listed = async || {
+        let status: Status = node.get_json("/api/v1/status").await;
+        Vec::from_iter(status.overlay.into_iter().map(|entry| entry.rule))
+    };
+    run_command(&node, Drain, json!({ "backend": "blue" })).await.unwrap();
+    for (config, pool) in [(&moved, "upstream:app"), (&inline, "web"), (&moved, "upstream:app")] {
+        assert_eq!(node.reload(config).await, ReloadOutcome::Applied);
+        assert_eq!(listed().await, [pool]);
+    }
+    run_command(&node, Undrain, json!({ "backend": "blue", "upstream": "app" })).await.unwrap();
+    assert!(listed().await.is_empty());
+    assert_eq!(node.reload(&inline).await, ReloadOutcome::Applied);
+    assert!(listed().await.is_empty());
+    assert!(is_served(node.address(8001)).await);
 }

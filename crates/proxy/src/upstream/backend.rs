@@ -1,5 +1,7 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
+mod moves;
+
 use std::fmt;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -89,6 +91,7 @@ pub(super) struct BackendCounters {
     pub(super) request_stats: RequestStats,
     /// The time at which the backend's circuit last closed.
     last_circuit_close: LastCut,
+    moves: moves::MoveLinks,
     pub(super) observer: Arc<dyn SlotObserver>,
 }
 
@@ -118,6 +121,7 @@ impl BackendCounters {
             request_failures: AtomicU64::new(0),
             request_stats: RequestStats::default(),
             last_circuit_close: LastCut::new(time::now()),
+            moves: moves::MoveLinks::default(),
             observer,
         }
     }
@@ -294,7 +298,13 @@ impl PoolBackend {
                 }
             },
         };
-        acquired.then(|| Lease(Arc::clone(self)))
+        acquired.then(|| self.lease())
+    }
+
+    /// The lease for a slot that was just counted.
+    fn lease(self: &Arc<Self>) -> Lease {
+        self.counters.update_successors();
+        Lease(Arc::clone(self))
     }
 
     /// The current connection limit.
@@ -334,7 +344,7 @@ impl PoolBackend {
         self.within_request_cap(|| {
             permits.acquire_shared_unconfirmed(shared_cap).then(|| {
                 self.counters.load.own.fetch_add(1, Ordering::SeqCst);
-                Lease(Arc::clone(self))
+                self.lease()
             })
         })
     }
@@ -610,5 +620,6 @@ impl Drop for Lease {
             cap.release();
         }
         counters.observer.slot_released();
+        counters.update_successors();
     }
 }

@@ -147,6 +147,9 @@ impl PoolInner {
     pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.last_cut.record(reason, now);
+        for moved in counters.predecessors() {
+            moved.last_cut.record(reason, now);
+        }
         if let Some(notify) = self.cut_notify.get() {
             notify.notify_one();
         }

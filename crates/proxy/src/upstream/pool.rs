@@ -68,7 +68,7 @@ struct Variant {
 pub enum Predecessor<'a> {
     /// The pool with the same key, which the new pool replaces.
     Replaced(&'a Pool),
-    /// The pools from which backends move into or out of an upstream. Only health moves with them.
+    /// The pools from which backends move into or out of an upstream. They pass on their health.
     Moved(&'a [&'a Pool]),
 }
 
@@ -186,6 +186,19 @@ impl Pool {
             replaced: AtomicBool::new(false),
             started_at: self.started_at,
         })
+    }
+
+    /// Makes this pool's limits and drains cover the open connections that `removed` has to the same
+    /// backends. `removed` must not have a replacement with its own key.
+    pub fn adopt_connections(&self, removed: &Pool) {
+        let backends: Vec<_> =
+            self.inner.state.lock().backends().map(|entry| Arc::clone(&entry.backend)).collect();
+        for backend in backends {
+            let old = removed.inner.counters_by_address.lock().get(&backend.counters.address);
+            if let Some(old) = old {
+                backend.adopt_connections(&old);
+            }
+        }
     }
 
     /// The pool of which this is a variant, or else this pool.
