@@ -14,7 +14,7 @@ pub fn render_connections(
     let mut rows: Vec<(&NodeResponse<Connections>, &Connection)> = view
         .nodes
         .iter()
-        .flat_map(|node| node.answer.connections.iter().map(|connection| (node, connection)))
+        .flat_map(|node| node.answer.connections.iter().map(move |connection| (node, connection)))
         .collect();
     rows.sort_by(|(_, left), (_, right)| {
         query.sort.sort_key(right).total_cmp(&query.sort.sort_key(left))
