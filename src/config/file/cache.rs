@@ -70,8 +70,20 @@ fn storable_status(text: &str) -> Result<(), Problem> {
 }
 
 fn ignored_name(text: &str) -> Result<(), Problem> {
-    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"*&=;,?#^|".contains(&byte);
-    if !text.is_empty() && text.strip_suffix('*').unwrap_or(text).bytes().all(is_allowed) {
+    if ["true", "false", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+        let message = format!("expected a list of names, but {} is a boolean", quote(text));
+        return Err(Problem::new(
+            message,
+            "write `[\"*\"]` to ignore all names, or `[]` to ignore none",
+        ));
+    }
+    // A dot after a word can end a real prefix, as in Matomo's `_pk_id.*` cookies.
+    let is_regex = text == ".*" || ["_.*", "-.*", "+", "$"].iter().any(|end| text.ends_with(end));
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"*&=;,?#^|\\".contains(&byte);
+    if !text.is_empty()
+        && !is_regex
+        && text.strip_suffix('*').unwrap_or(text).bytes().all(is_allowed)
+    {
         return Ok(());
     }
     let message = format!("{} is not a name, or a prefix followed by `*`", quote(text));

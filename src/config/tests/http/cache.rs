@@ -99,6 +99,9 @@ fn invalid_names_and_statuses_are_explained() {
     for (keys, expected) in [
         ("ignore_query: [\"*_id\"]", "is not a name, or a prefix"),
         ("ignore_cookies: [\"a=1\"]", "is not a name, or a prefix"),
+        ("ignore_query: [\"utm_.*\"]", "is not a name, or a prefix"),
+        ("ignore_query: true", "is a boolean"),
+        ("ignore_cookies: false", "is a boolean"),
         ("default_ttl: { 2xx: 1h }", "is not a status code"),
         ("default_ttl: { 401: 1h }", "never stored"),
         ("default_ttl: { 200: soon }", "cache.default_ttl.200"),
