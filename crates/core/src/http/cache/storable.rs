@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::directives::{Directives, delta_seconds};
-use super::freshness::Freshness;
+use super::freshness::{Freshness, is_error_status};
 use super::request::{Audience, Requester};
 use super::stored_head::StoredHead;
 use super::{date, parse_digits, values, vary};
@@ -126,9 +126,11 @@ pub fn evaluate(
     let forbids_stale =
         directives.no_cache || directives.must_revalidate || directives.proxy_revalidate;
     // `s-maxage` implies `proxy-revalidate`, but frameworks send it together with the `stale-*`
-    // directives and expect them to apply.
-    let allows_implicit_stale =
-        !forbids_stale && directives.s_maxage.is_none() && !lifetime.is_zero();
+    // directives and expect them to apply. A stale error would hide the backend's recovery.
+    let allows_implicit_stale = !forbids_stale
+        && directives.s_maxage.is_none()
+        && !lifetime.is_zero()
+        && !is_error_status(head.status);
     let stale_window = |stated: Option<Duration>, default: Duration| {
         let window = stated.or(allows_implicit_stale.then_some(default));
         window.filter(|_| !forbids_stale).unwrap_or_default()

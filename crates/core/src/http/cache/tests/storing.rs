@@ -168,3 +168,14 @@ fn not_modified_updates_all_headers_except_those_of_the_content() {
     assert_eq!(stored.updated_by(&update), Some(expected));
     assert_eq!(stored.updated_by(&head(304, "ETag: \"b\"")), None);
 }
+
+#[test]
+fn configured_stale_periods_do_not_extend_a_stored_error() {
+    let period = seconds(50);
+    let defaults = Defaults { ttl: period, stale_while_revalidate: period, stale_if_error: period };
+    let case = Case { defaults, ..Case::default() };
+    for (status, expected) in [(404, Usability::WhileRevalidating), (503, Usability::Expired)] {
+        let freshness = case.evaluate(status, "Cache-Control: max-age=1").unwrap();
+        assert_eq!(freshness.usability(seconds(2), &Directives::default()), expected);
+    }
+}
