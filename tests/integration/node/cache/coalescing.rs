@@ -243,3 +243,14 @@ async fn waiter_fetches_for_itself_after_wait_timeout() {
     stalled.respond(200, FRESH, "first").await;
     assert_eq!(leader.complete().await.text(), "first");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fetch_that_exceeds_wait_timeout_gets_no_further_waiters() {
+    let site = Site::start("cache: { wait_timeout: 10ms }").await;
+    let leader = site.send("GET /a", "");
+    let mut stalled = site.origin.next().await;
+    let _timed_out = (site.send("GET /a", ""), site.origin.next().await);
+    stalled.send_head(200, &format!("{FRESH}|Content-Length: 5")).await;
+    let _incomplete = leader.head().await;
+    assert_eq!(site.miss("GET /a", "", (FRESH, "later")).await.text(), "later");
+}

@@ -124,15 +124,9 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             }
         };
         drop(found);
-        let waiting = wait_for_fill(request, waiter, reason);
-        let next_step = match request.settings.wait_timeout {
-            Some(limit) => {
-                let remaining = limit.saturating_sub(now.saturating_duration_since(started_at));
-                timeout(remaining, waiting).await.unwrap_or(AfterWait::FetchAlone)
-            }
-            None => waiting.await,
-        };
-        match next_step {
+        let waited = now.saturating_duration_since(started_at);
+        let max_wait = request.settings.wait_timeout.map(|limit| limit.saturating_sub(waited));
+        match wait_for_fill(request, waiter, reason, max_wait).await {
             AfterWait::Use(response) => return Resolution::Found(response),
             AfterWait::Retry(variant) => other_variant = variant.or(other_variant),
             AfterWait::FetchAlone => may_wait = false,
@@ -169,8 +163,16 @@ async fn wait_for_fill(
     request: &FillRequest,
     mut waiter: FillWaiter,
     reason: ForwardReason,
+    max_wait: Option<Duration>,
 ) -> AfterWait {
     let joined_late = waiter.has_outcome();
+    if let Some(max_wait) = max_wait
+        && timeout(max_wait, waiter.outcome()).await.is_err()
+    {
+        // The fetch may hang, so later requests share a new one.
+        waiter.stop_sharing(&request.store);
+        return AfterWait::FetchAlone;
+    }
     let (entry, body) = match waiter.outcome().await {
         FillOutcome::Shared(entry, body) => (entry, body),
         FillOutcome::Lost => return AfterWait::Retry(None),
