@@ -175,7 +175,17 @@ impl Entry {
 
     /// Ends the lifetime at `at`, unless it has ended earlier. The `stale-*` periods follow.
     pub(super) fn mark_stale(&self, at: Instant) {
-        self.purged_at_age.fetch_min(self.age(at).as_micros() as u64, Relaxed);
+        self.mark_stale_at_age(self.age(at).as_micros() as u64);
+    }
+
+    /// Ends the lifetime at an age in microseconds, unless it has ended earlier.
+    pub fn mark_stale_at_age(&self, age_us: u64) {
+        self.purged_at_age.fetch_min(age_us, Relaxed);
+    }
+
+    /// The age of the response at its first soft purge, in microseconds.
+    pub fn purged_at_age_us(&self) -> Option<u64> {
+        Some(self.purged_at_age.load(Relaxed)).filter(|age| *age != u64::MAX)
     }
 
     /// What the response can be used for at `now`. After a failed revalidation, `stale-if-error`

@@ -146,11 +146,12 @@ impl Store {
         self.history.soft().is_some_and(|soft| soft.is_purged_since(url, response, validated_at))
     }
 
-    /// Like [`Store::has_purged_tag`], but soft purges count too.
+    /// Like [`Store::has_purged_tag`], but soft purges count too, unless one has marked the entry.
     pub fn has_outdated_tag(&self, entry: &Entry) -> bool {
         let is_purged =
             |soft: &PurgeHistory| soft.is_tag_purged_since(&entry.tags, entry.fetched_at);
-        self.has_purged_tag(entry) || self.history.soft().is_some_and(is_purged)
+        self.has_purged_tag(entry)
+            || entry.purged_at_age_us().is_none() && self.history.soft().is_some_and(is_purged)
     }
 
     /// Evicts responses to make up for the memory that was just charged for a body of `length` bytes.

@@ -131,6 +131,16 @@ impl CacheCluster {
         wait_until("all nodes confirm the purge", is_confirmed).await;
     }
 
+    /// Marks the `copies` of `url` as stale, and waits until every node has confirmed that.
+    async fn soft_purge(&self, url: &str, copies: u64) {
+        let request = PurgeRequest { urls: vec![url.to_owned()], soft: true, ..Default::default() };
+        wait_until("all copies are stale", || async {
+            let nodes = purge(&self.nodes[0], &request).await.nodes;
+            nodes.iter().map(|node| node.answer.removed).sum::<u64>() == copies
+        })
+        .await;
+    }
+
     /// The number of fetches through an owner that ended with `result`.
     async fn peer_fetches(&self, result: &str) -> u64 {
         let (label, mut total) = (format!("\"{result}\""), 0);
@@ -296,21 +306,27 @@ async fn download_above_max_object_continues_without_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn soft_purge_is_revalidated_by_the_owner_of_the_filtered_url() {
+async fn soft_purge_of_a_filtered_url_is_revalidated_once_for_all_nodes() {
     let cluster = CacheCluster::start_with("scope: cluster, ignore_query: [ref]", &["", ""]).await;
     let path = cluster.fetch_through_owner(&format!("{FRESH}|ETag: \"v1\"")).await;
-    let request =
-        PurgeRequest { urls: vec![format!("{path}?ref=1")], soft: true, ..Default::default() };
-    wait_until("both nodes mark their copy as stale", || async {
-        let nodes = purge(&cluster.nodes[0], &request).await.nodes;
-        nodes.iter().map(|node| node.answer.removed).sum::<u64>() == 2
-    })
-    .await;
+    cluster.soft_purge(&format!("{path}?ref=1"), 2).await;
     let client = cluster.send(0, &format!("{path}?ref=2"));
     cluster.origin.next().await.respond(304, FRESH, "").await;
-    let response = client.complete().await;
-    assert!(
-        response.text() == "old" && response.cache_status().ends_with("detail=peer"),
-        "{response:?}"
-    );
+    assert_eq!(client.complete().await.text(), "old");
+    let on_owner = cluster.get(1, &path, (FRESH, "new")).await;
+    assert!(on_owner.text() == "old" || cluster.peer_fetches("skipped").await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soft_purged_response_of_the_owner_covers_an_error_and_stays_stale() {
+    let cluster = CacheCluster::start_with("scope: cluster, stale_if_error: 1h", &["", ""]).await;
+    let path = cluster.remote_path();
+    cluster.get(1, &path, (FRESH, "old")).await;
+    cluster.wait_until_owner_has_stored().await;
+    cluster.soft_purge(&path, 1).await;
+    let client = cluster.send(0, &path);
+    cluster.origin.next().await.respond(503, "", "").await;
+    assert!(client.complete().await.text() == "old" || cluster.peer_fetches("skipped").await > 0);
+    let next = cluster.get(0, &path, (FRESH, "new")).await;
+    assert!(next.text() == "new" || next.cache_status().contains("ttl=-"), "{next:?}");
 }

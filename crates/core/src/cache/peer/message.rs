@@ -47,6 +47,9 @@ pub enum Message {
     Release {
         /// See [`FillOutcome::Personal`](crate::cache::FillOutcome::Personal).
         is_personal: bool,
+        /// The owner applies this result to its own stale response.
+        #[serde(default)]
+        revalidation: Revalidation,
     },
     /// The head of the response.
     Head(Box<PeerResponse>),
@@ -85,6 +88,31 @@ pub struct PeerRequest {
     /// The node understands [`Message::Lease`]. Older nodes omit and ignore this field.
     #[serde(default)]
     pub accepts_lease: bool,
+    /// The uses of the node's own stale response.
+    #[serde(default)]
+    pub stale_uses: StaleUses,
+}
+
+/// How a stale response can help a fetch. The default describes a node that has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleUses {
+    /// A 304 can confirm the response.
+    pub has_validator: bool,
+    /// The response can be served if the backend fails.
+    pub covers_errors: bool,
+}
+
+/// The effect of a fetch that stored nothing on the lease holder's stale response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Revalidation {
+    /// The holder has kept its stale response, or had none.
+    #[default]
+    Inconclusive,
+    /// The backend failed.
+    Failed,
+    /// An uncacheable response has superseded the stale response.
+    Superseded,
 }
 
 /// The head of a response.
@@ -113,6 +141,9 @@ pub struct PeerResponse {
     /// The sender is still receiving the body.
     #[serde(default)]
     pub is_arriving: bool,
+    /// See [`Entry::purged_at_age_us`](crate::cache::Entry::purged_at_age_us).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purged_at_age_us: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -138,3 +138,20 @@ async fn response_that_is_purged_during_its_lease_is_not_stored() {
         assert_eq!(cluster.get(node, &path, (FRESH, "new")).await.text(), "new");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_that_supersedes_a_stale_response_survives_the_owner() {
+    let mut cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(&format!("{FRESH}|ETag: \"1\"")).await;
+    cluster.soft_purge(&path, 2).await;
+    let client = cluster.send(0, &path);
+    let mut backend = cluster.origin.next().await;
+    backend.send_head(200, &format!("Cache-Control: no-store|{CHUNKED}")).await;
+    backend.send_chunk("first").await;
+    let mut response = client.head().await;
+    assert!(response.read_to(5).await);
+    drop(cluster.nodes.pop());
+    backend.send_chunk("-last").await;
+    backend.send_chunk("").await;
+    assert_eq!((response.read_to_end().await, response.text()), (true, "first-last"));
+}

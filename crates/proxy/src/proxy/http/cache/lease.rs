@@ -15,9 +15,9 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use crate::base::time;
-use crate::cache::peer::message::Message;
+use crate::cache::peer::message::{Message, Revalidation, StaleUses};
 use crate::cache::peer::{PeerStream, PeerTimeouts};
-use crate::cache::{Abandonment, FillOutcome, FillWaiter, Pressure, SharedBody, Stored};
+use crate::cache::{Abandonment, Entry, FillOutcome, FillWaiter, Pressure, SharedBody, Stored};
 use crate::http::cache::conditional::has_strong_validator;
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
@@ -37,13 +37,18 @@ const INTEREST_CHECK_INTERVAL: Duration = Duration::from_secs(120);
 /// How often the holder checks whether an upload has fallen behind.
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether another node can run the fill. The owner keeps a fill whose stale response can be
-/// revalidated or can cover for an error, because the other node may not have that response.
-pub(super) fn is_grantable(plan: &FillPlan) -> bool {
-    plan.stale.as_ref().is_none_or(|Stored { entry, .. }| {
-        entry.head.validators().next().is_none()
-            && entry.usability(time::now(), &Directives::default()) == Usability::Expired
-    })
+/// Whether another node can run the fill. Its stale response must be as useful as the owner's.
+pub(super) fn is_grantable(plan: &FillPlan, holder: StaleUses) -> bool {
+    let owner = stale_uses(plan);
+    (holder.has_validator || !owner.has_validator) && (holder.covers_errors || !owner.covers_errors)
+}
+
+pub(super) fn stale_uses(plan: &FillPlan) -> StaleUses {
+    let Some(Stored { entry, .. }) = &plan.stale else { return StaleUses::default() };
+    StaleUses {
+        has_validator: entry.head.validators().next().is_some(),
+        covers_errors: entry.usability(time::now(), &Directives::default()) != Usability::Expired,
+    }
 }
 
 /// Grants a lease to the node on `stream`, and receives its upload into `sink`, which has no leader.
@@ -82,9 +87,11 @@ pub(super) fn start_upload(
 ) {
     let (request, published) = (Arc::clone(&sink.request), sink.subscribe_on_publish());
     let timeouts = request.timeouts(time::now());
+    let stale = sink.plan.stale.as_ref().map(|stale| Arc::clone(&stale.entry));
     tokio::spawn(async move {
         let exchange = async {
-            upload(PeerSender { stream: &mut stream, timeouts }, &request, published).await?;
+            upload(PeerSender { stream: &mut stream, timeouts }, &request, stale, published)
+                .await?;
             // Without this acknowledgment, the next fetch could queue behind the upload.
             timeout(peer_timeouts.silence, Message::read(&mut stream)).await?
         };
@@ -107,7 +114,14 @@ async fn receive_upload(
     timeout(timeouts.silence, Message::Lease.write(stream)).await??;
     let response = match skip_heartbeats(stream, timeouts).await? {
         Message::Head(response) => *response,
-        Message::Release { is_personal } => {
+        Message::Release { is_personal, revalidation } => {
+            match (revalidation, &sink.plan.stale) {
+                (Revalidation::Failed, Some(stale)) => stale.entry.record_failure(time::now()),
+                (Revalidation::Superseded, Some(_)) => {
+                    sink.fill.remove_stored(&sink.request.key, &sink.request.fields());
+                }
+                _ => {}
+            }
             let outcome = if is_personal { FillOutcome::Personal } else { FillOutcome::NotShared };
             sink.fill.publish(outcome);
             return Ok(BodyEnd::Complete);
@@ -134,6 +148,7 @@ async fn wait_until_abandoned(abandonment: &Abandonment) {
 async fn upload(
     mut sender: PeerSender<'_, PeerStream>,
     request: &FillRequest,
+    stale: Option<Arc<Entry>>,
     published: oneshot::Receiver<FillWaiter>,
 ) -> io::Result<()> {
     // The waiter keeps the fill running for the owner after the local clients have disconnected.
@@ -142,7 +157,12 @@ async fn upload(
     let is_personal = matches!(outcome, FillOutcome::Personal);
     let Some(response) = shared_response(outcome) else {
         drop(waiter);
-        return sender.send(&Message::Release { is_personal }).await;
+        let revalidation = match stale {
+            Some(entry) if entry.is_failing(time::now()) => Revalidation::Failed,
+            Some(_) if request.find_stored(time::now()).is_none() => Revalidation::Superseded,
+            _ => Revalidation::Inconclusive,
+        };
+        return sender.send(&Message::Release { is_personal, revalidation }).await;
     };
     let _in_flight = InFlight::new(&request.worker);
     tokio::select! {

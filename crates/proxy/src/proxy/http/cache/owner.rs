@@ -47,7 +47,7 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
         peers.fetches[PeerResult::Skipped as usize].fetch_add(1, Relaxed);
         return false;
     };
-    let message = Message::Fetch(Box::new(peer_request(&request, cache.digest)));
+    let message = Message::Fetch(Box::new(peer_request(sink, cache.digest)));
     let timeouts = **peers.timeouts.load();
     let exchange = async {
         let (stream, reply) =
@@ -78,7 +78,8 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
     sink.is_published()
 }
 
-fn peer_request(request: &FillRequest, route_digest: u64) -> PeerRequest {
+fn peer_request(sink: &FillSink, route_digest: u64) -> PeerRequest {
+    let request = &sink.request;
     PeerRequest {
         rule: request.rule.plan.name.to_string(),
         route_digest,
@@ -91,6 +92,7 @@ fn peer_request(request: &FillRequest, route_digest: u64) -> PeerRequest {
         query: request.head.query.clone(),
         fields: request.head.fields.clone(),
         accepts_lease: true,
+        stale_uses: lease::stale_uses(&sink.plan),
     }
 }
 

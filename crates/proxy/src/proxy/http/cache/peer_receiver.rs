@@ -52,10 +52,11 @@ pub(super) fn receive_head(
         body: time_of(response.body_fetched_ago_us)?,
         arrival: (!response.is_arriving).then(|| arrival.min(time::now())),
     };
-    let PeerResponse { status, reason, fields, framing, replaces_error, .. } = response;
+    let PeerResponse { status, reason, fields, framing, replaces_error, purged_at_age_us, .. } =
+        response;
     let (store, url) = (&sink.request.store, &sink.request.key.url);
     if store.is_purged(url, fields.iter(), times.body)
-        || store.is_soft_purged(url, fields.iter(), times.head)
+        || !replaces_error && store.is_soft_purged(url, fields.iter(), times.head)
     {
         return None;
     }
@@ -64,6 +65,13 @@ pub(super) fn receive_head(
     let entry = sink.start(&head.with_fields(&fields, framing), times, CacheResult::Peer);
     if let Some(entry) = entry.as_ref().filter(|_| replaces_error) {
         entry.record_failure(time::now());
+    }
+    if let Some((entry, age_us)) = entry.zip(purged_at_age_us) {
+        entry.mark_stale_at_age(age_us);
+        if let Some(Ok(response)) = sink.result().map(|result| &mut result.response) {
+            response.status.ttl =
+                Some(entry.current_freshness().ttl_seconds(entry.age(time::now())));
+        }
     }
     Some(head)
 }

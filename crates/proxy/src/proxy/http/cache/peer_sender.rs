@@ -52,6 +52,10 @@ impl<S: AsyncWrite + Unpin> PeerSender<'_, S> {
                 Head::Shared(entry) => entry.age_offset().as_micros() as u64,
                 Head::Private { .. } => 0,
             },
+            purged_at_age_us: match head {
+                Head::Shared(entry) => entry.purged_at_age_us(),
+                Head::Private { .. } => None,
+            },
             is_arriving: matches!(body, Body::Streaming(_)),
         };
         self.send(&Message::Head(Box::new(response))).await?;

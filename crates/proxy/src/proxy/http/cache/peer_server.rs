@@ -16,7 +16,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::base::{ClientAddr, time};
 use crate::cache::peer::PeerTimeouts;
-use crate::cache::peer::message::{Message, PeerRequest};
+use crate::cache::peer::message::{Message, PeerRequest, StaleUses};
 use crate::cache::{CacheKey, Caches, KeyPrefix};
 use crate::net::h2::ClientKey;
 use crate::net::{self, PauseCause};
@@ -87,9 +87,10 @@ async fn serve_connection(
             return Ok(());
         }
         let connection = std::ptr::from_ref(&*stream).addr();
-        let (accepts_lease, timeouts) = (fetch.accepts_lease, **caches.peers.timeouts.load());
+        let holder = fetch.accepts_lease.then_some(fetch.stale_uses);
+        let timeouts = **caches.peers.timeouts.load();
         match fill_request(*fetch, worker, connection) {
-            Some(request) => respond(&mut stream, &request, accepts_lease, timeouts).await?,
+            Some(request) => respond(&mut stream, &request, holder, timeouts).await?,
             None => timeout(IDLE_TIMEOUT, Message::Declined.write(&mut stream)).await??,
         }
     }
@@ -133,11 +134,11 @@ fn fill_request(
     }))
 }
 
-/// Replies to one fetch.
+/// Replies to one fetch. `holder` is set if the requesting node accepts a lease.
 async fn respond(
     stream: &mut TlsStream<TcpStream>,
     request: &Arc<FillRequest>,
-    accepts_lease: bool,
+    holder: Option<StaleUses>,
     timeouts: PeerTimeouts,
 ) -> io::Result<()> {
     let in_flight = InFlight::new(&request.worker);
@@ -145,7 +146,9 @@ async fn respond(
     sender.send(&Message::Heartbeat).await?;
     let result = match sender.with_heartbeats(resolve(request, &Lookup::default())).await? {
         Resolution::Found(response) => Ok(*response),
-        Resolution::Leading(fill, plan) if accepts_lease && lease::is_grantable(&plan) => {
+        Resolution::Leading(fill, plan)
+            if holder.is_some_and(|uses| lease::is_grantable(&plan, uses)) =>
+        {
             // The holder's client does not depend on this node, so a shutdown need not wait.
             drop(in_flight);
             let sink = FillSink::new(Arc::clone(request), fill, plan, None);
