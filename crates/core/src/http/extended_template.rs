@@ -35,6 +35,13 @@ impl<V> ExtendedTemplate<V> {
         Ok(ExtendedTemplate { segments, tail: Template::parse(&text[segment_start..])? })
     }
 
+    /// See [`Template::for_header`].
+    pub(super) fn for_header(self, name: &str) -> Self {
+        let segments =
+            self.segments.into_iter().map(|(text, variable)| (text.for_header(name), variable));
+        ExtendedTemplate { segments: segments.collect(), tail: self.tail.for_header(name) }
+    }
+
     pub(super) fn variables(&self) -> impl Iterator<Item = &V> {
         self.segments.iter().map(|(_, variable)| variable)
     }

@@ -69,7 +69,7 @@ impl Replacement {
             return Err("groups are written as `{1}`, not as `$1` or `\\1`".to_owned());
         }
         let with = ExtendedTemplate::parse(with, |name| name.parse::<usize>().ok());
-        let with = with.map_err(|error| error.to_string())?;
+        let with = with.map_err(|error| error.to_string())?.for_header(name);
         if let Some(group) = with.variables().find(|group| **group >= regex.0.captures_len()) {
             return Err(format!("`regex` has no group {group}"));
         }
@@ -126,7 +126,7 @@ mod tests {
         let values = Values {
             scheme: "http",
             host: "site",
-            path: "/",
+            path: "/p;Domain=a",
             query: None,
             client: [192, 0, 2, 7].into(),
             identity: "a\r\n{1}",
@@ -172,6 +172,17 @@ mod tests {
         ] {
             let expected = format!("{kept}; Secure; SameSite=Lax");
             assert_eq!(rewrite(&rewrites, "Set-Cookie", cookie), Some(expected));
+        }
+    }
+
+    #[test]
+    fn request_values_cannot_add_cookie_attributes() {
+        for (name, path) in [("Set-Cookie", "/p%3BDomain=a"), ("Link", "/p;Domain=a")] {
+            let replacement =
+                Replacement::new(name, ValueRegex::new("x(.*)").unwrap(), "{path}{1}; c={path}");
+            let replacements = vec![Arc::new(replacement.unwrap())];
+            let rewrites = HeaderRewrites { replacements, cookie_flags: Vec::new() };
+            assert_eq!(rewrite(&rewrites, name, "a=x; b"), Some(format!("a={path}; b; c={path}")));
         }
     }
 }
