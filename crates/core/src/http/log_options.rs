@@ -20,6 +20,12 @@ const MAX_FIELD_LEN: usize = 4096;
 /// Common headers whose names suggest a credential, although they contain none.
 const PUBLIC_HEADERS: [&str; 3] = ["idempotency-key", "surrogate-key", "x-cache-key"];
 
+/// Ordinary words that contain the name of a credential, such as `auth` or `sid`.
+const PUBLIC_WORDS: &[&str] = &["author", "authority", "keyword", "keywords", "side", "residency"];
+
+/// The last words of the headers in which an auth service describes the user.
+const USER_WORDS: &[&str] = &["email", "user", "username", "group", "groups", "role", "roles"];
+
 /// The names and values of the added fields of one line. An absent value is empty.
 pub type AddedFields = Box<[(Arc<str>, String)]>;
 
@@ -158,8 +164,7 @@ impl LogMask<'_> {
                 out.extend_from_slice(b", ");
             }
             let value = String::from_utf8_lossy(field.value);
-            let has_scheme = value.split_once(' ').is_some_and(|(word, _)| names_scheme(word));
-            if has_scheme || self.is_secret_header(name) {
+            if is_credential(&value) || self.is_secret_header(name) {
                 out.extend_from_slice(MASK.as_bytes());
             } else {
                 let value = redact_userinfo(&value, Syntax::Valid);
@@ -169,7 +174,7 @@ impl LogMask<'_> {
     }
 
     fn is_secret_header(self, name: &str) -> bool {
-        names_secret(name) && !PUBLIC_HEADERS.iter().any(|public| is_alias(name, public))
+        names_credential(name) && !PUBLIC_HEADERS.iter().any(|public| is_alias(name, public))
             || self.0.iter().flat_map(|names| &names.headers).any(|secret| is_alias(name, secret))
     }
 }
@@ -208,5 +213,52 @@ impl SkipMatch {
 impl PartialEq for SkipMatch {
     fn eq(&self, other: &Self) -> bool {
         self.plans == other.plans
+    }
+}
+
+/// Like [`names_secret`], but with fewer false positives, because the operator chose to log `name`.
+fn names_credential(name: &str) -> bool {
+    let is_in = |list: &[&str], word: &str| list.iter().any(|item| item.eq_ignore_ascii_case(word));
+    let describes_user = name.rsplit(['-', '_']).next().is_some_and(|word| is_in(USER_WORDS, word));
+    let is_public = |word: &str| {
+        is_in(PUBLIC_WORDS, word)
+            || describes_user && is_in(&["auth", "authenticated", "authentik", "webauth"], word)
+    };
+    name.split(['-', '_']).any(|word| !is_public(word) && names_secret(word))
+}
+
+/// Whether `value` contains a JWT, or is an authentication scheme with credentials.
+fn is_credential(value: &str) -> bool {
+    let is_jwt = |word: &str| word.starts_with("eyJ") && word.matches('.').count() >= 2;
+    let is_plain_word = |word: &str| word.bytes().skip(1).all(|byte| byte.is_ascii_lowercase());
+    let has_scheme = value.split_once(' ').is_some_and(|(scheme, rest)| {
+        // `Basic` credentials are Base64, but the token of another scheme can be any word.
+        let is_prose = scheme.eq_ignore_ascii_case("basic") && rest.split(' ').all(is_plain_word);
+        names_scheme(scheme) && !is_prose
+    });
+    has_scheme
+        || value
+            .split([' ', ',', ';', '"'])
+            .any(|word| is_jwt(word) || word.split_once('=').is_some_and(|(_, rest)| is_jwt(rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_credentials_are_masked() {
+        for name in ["Authorization", "X-Auth", "X-Auth-Request-Access-Token", "X-Author-Key"] {
+            assert!(names_credential(name), "{name}");
+        }
+        for name in ["X-Author", "X-Auth-Request-Email"] {
+            assert!(!names_credential(name), "{name}");
+        }
+        for value in ["Basic YTpi", "Bearer word", "eyJhbGc=.eyJzdWI=.c2ln", "id=eyJh.e30.c2ln"] {
+            assert!(is_credential(value), "{value}");
+        }
+        for value in ["Basic plan", "Basic Plan", "www.example.com"] {
+            assert!(!is_credential(value), "{value}");
+        }
     }
 }
