@@ -255,7 +255,8 @@ fn write_forwarded_headers(
     if forwarded_headers.forwarded_port && !edits.replaces("X-Forwarded-Port") {
         out.add_number("X-Forwarded-Port", origin.port.into());
     }
-    let real_ip = forwarded_headers.real_ip || (origin.trusted && has_real_ip);
+    let real_ip =
+        forwarded_headers.real_ip || (has_real_ip && (origin.trusted || origin.is_client_from_cdn));
     if real_ip && !edits.replaces("X-Real-IP") {
         out.add_with("X-Real-IP", |out| encode::address(out, origin.client));
     }

@@ -172,8 +172,12 @@ impl RequestReader<'_> {
         let (trusted_fields, mut routed_head);
         routed_head = *head;
         if !origin.trusted && self.http.matches_trusted_header {
-            let requires_trusted_proxy =
-                |field: &&Field<'_>| self.http.identity_headers.requires_trusted_proxy(field.name);
+            // Unverified copies of this header have been removed already.
+            let verified = self.http.options.client_ip_header.as_ref();
+            let requires_trusted_proxy = |field: &&Field<'_>| {
+                self.http.identity_headers.requires_trusted_proxy(field.name)
+                    && verified.is_none_or(|header| !header.name.eq_ignore_ascii_case(field.name))
+            };
             trusted_fields =
                 Vec::from_iter(head.fields.iter().filter(|f| !requires_trusted_proxy(f)).copied());
             routed_head.fields = &trusted_fields;
