@@ -24,6 +24,7 @@ mod quotas;
 mod rates;
 mod rule;
 mod secret_files;
+mod secret_values;
 mod state_dir;
 mod tls;
 mod tls_files;
@@ -181,6 +182,7 @@ pub(super) fn plan(
         .chain(sync)
         .chain(cache)
         .collect();
+    secret_values::check(written, &mut diagnostics);
     likely_mistakes::check(written, &rules, &mut diagnostics);
     listeners::check(&rules, &internal_listeners, &mut diagnostics);
     let uses_trusted_proxies = |rule: &RuleSpec| rule.proxy_from.is_some() || rule.http.is_some();

@@ -7,6 +7,7 @@ use crate::config::error::quote;
 use crate::config::file;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
+use crate::config::validate::secret_values::is_redacted;
 use crate::http::client_ip_header::ClientIpHeader;
 use crate::http::field_name::Role;
 use crate::http::required_headers::RequiredHeader;
@@ -38,7 +39,9 @@ pub(super) fn required_headers(
         } else if role.is_connection_specific() {
             diagnostics.error(&field, "is a hop-by-hop or framing header", "use another header");
         }
-        headers.push(RequiredHeader::new(name, values.iter().flatten()));
+        // The output of `config show` must load, but anyone can guess its placeholders.
+        let secrets = values.iter().flatten().filter(|value| !is_redacted(value));
+        headers.push(RequiredHeader::new(name, secrets));
     }
     Arc::new(headers)
 }

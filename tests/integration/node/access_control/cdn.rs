@@ -50,3 +50,34 @@ async fn access_lists_and_limits_apply_to_the_reported_client() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_verified_x_real_ip_reaches_routes_and_backends() {
+    let (backend, condition) = (unique_host(), "match: { headers: { X-Real-IP: 192.0.2.1 } }");
+    let rule = http_rule(backend, &format!("routes: [{{ {condition}, respond: 200 }}]"));
+    let _backend =
+        TestNode::start(backend, &format!("trusted_proxies: [127.0.0.0/8]\n{rule}")).await;
+    for (cdn, status) in [(format!("{SOURCE}/32"), 200), ("10.0.0.0/8".to_owned(), 410)] {
+        let host = unique_host();
+        let keys = format!(
+            "client_ip_header: {{ name: X-Real-IP, from: [{cdn}] }}, \
+             routes: [{{ {condition}, backends: ['{backend}:8001'] }}, {{ respond: 410 }}]"
+        );
+        let node = TestNode::start(host, &http_rule(host, &keys)).await;
+        for version in VERSIONS {
+            let mut client = Client::plain(version, node.address(8001)).await;
+            assert_eq!(client.get("/", &[("x-real-ip", "192.0.2.1")]).await, Some(status));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn placeholder_of_config_show_is_not_a_valid_secret() {
+    let host = unique_host();
+    let keys = format!("require: {{ headers: {{ X-Cdn: '(hidden 1)' }} }}, {ALWAYS_200}");
+    let node = TestNode::start(host, &http_rule(host, &keys)).await;
+    for version in VERSIONS {
+        let mut client = Client::plain(version, node.address(8001)).await;
+        assert_eq!(client.get("/", &[("x-cdn", "(hidden 1)")]).await, Some(403));
+    }
+}
