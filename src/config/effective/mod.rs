@@ -67,7 +67,7 @@ fn show_with(
         plan,
         positions: &positions,
         dir,
-        secrets: Secrets::new(unexpanded, reveal_secrets),
+        secrets: Secrets::new(unexpanded, reveal_secrets).with_required_headers(&checked),
         overrides,
     };
     let canonical = File::fill_defaults(&checked)?;
