@@ -2,7 +2,7 @@
 
 mod access;
 mod backends;
-mod matches;
+pub(super) mod matches;
 
 use super::Diagnostics;
 use crate::config::file::Yaml;

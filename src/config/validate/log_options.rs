@@ -1,5 +1,6 @@
 //! Validation of the access log's `add_fields`, `redact_query` and `skip`.
 
+use super::likely_mistakes::matches::check_match;
 use super::{Diagnostics, conditions};
 use crate::config::file::{self, File};
 use crate::http::log_options::{FieldTemplate, LogOptions, SecretNames, SkipMatch};
@@ -50,7 +51,9 @@ fn skip_match(
         let message = "has no condition, so no request would be logged";
         diagnostics.error(field, message, "write a condition such as `path: /healthz`");
     }
-    let plans = match_plans(&matches, &conditions::plan(config)).map_err(|error| error.to_string());
+    let conditions = conditions::plan(config);
+    check_match(&matches, &conditions, None, field, diagnostics);
+    let plans = match_plans(&matches, &conditions).map_err(|error| error.to_string());
     let entry = plans.and_then(|plans| SkipMatch::new(plans).map_err(|error| error.to_string()));
     let hint = "see docs/reference/routes.md for the syntax";
     entry.map_err(|message| diagnostics.error(field, message, hint)).ok()

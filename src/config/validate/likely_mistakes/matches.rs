@@ -9,20 +9,33 @@ use crate::internal::proxy::http_plan::{PathMatch, RouteMatch, RoutePlan};
 
 /// Warns about each such condition of the route at `path`.
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
+    let (field, allowed) = (format!("{path}.match"), &route.options.allow_methods);
+    check_match(&route.matches, &route.conditions, Some(&allowed[..]), &field, diagnostics);
+}
+
+/// Warns about each such condition in the section `field`. `allowed_methods` is `None` if the
+/// conditions also apply to rejected requests.
+pub(in crate::config::validate) fn check_match(
+    matches: &RouteMatch,
+    conditions: &[Condition],
+    allowed_methods: Option<&[String]>,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
     let mut warn = |key: &str, problem: Option<Problem>| {
         if let Some(Problem { message, hint }) = problem {
-            diagnostics.warn(&format!("{path}.match.{key}"), message, hint);
+            diagnostics.warn(&format!("{field}.{key}"), message, hint);
         }
     };
-    for path in &route.matches.paths {
+    for path in &matches.paths {
         warn("path_regex", check_path(path));
     }
-    for method in &route.matches.methods {
-        warn("method", check_method(method, &route.options.allow_methods));
+    for method in &matches.methods {
+        warn("method", check_method(method, allowed_methods));
     }
-    for condition in all_conditions(route) {
+    for condition in all_conditions(matches, conditions) {
         match condition.subject {
-            Subject::Header => warn("headers", check_header(&condition, &route.matches.hosts)),
+            Subject::Header => warn("headers", check_header(&condition, &matches.hosts)),
             Subject::Query => warn("query", check_parameter(&condition)),
         }
     }
@@ -37,7 +50,7 @@ pub(super) fn check_letter_case(
 ) {
     let (mut indexes, mut matches, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
     for (index, route) in routes.iter().enumerate() {
-        let route_conditions = all_conditions(route);
+        let route_conditions = all_conditions(&route.matches, &route.conditions);
         if route_conditions.iter().any(Condition::ignores_case) {
             indexes.push(index);
             matches.push(RouteMatch { headers: Vec::new(), ..route.matches.clone() });
@@ -55,11 +68,11 @@ pub(super) fn check_letter_case(
 }
 
 /// The route's conditions on headers and query parameters, including exact header values.
-fn all_conditions(route: &RoutePlan) -> Vec<Condition> {
-    let headers = route.matches.headers.iter();
+fn all_conditions(matches: &RouteMatch, conditions: &[Condition]) -> Vec<Condition> {
+    let headers = matches.headers.iter();
     let exact =
         headers.map(|(name, values)| Condition::header(name, ValueTest::OneOf(values.clone())));
-    exact.chain(route.conditions.iter().cloned()).collect()
+    exact.chain(conditions.iter().cloned()).collect()
 }
 
 fn check_path(path: &PathMatch) -> Option<Problem> {
@@ -75,9 +88,9 @@ fn check_path(path: &PathMatch) -> Option<Problem> {
     })
 }
 
-fn check_method(method: &str, allowed: &[String]) -> Option<Problem> {
+fn check_method(method: &str, allowed: Option<&[String]>) -> Option<Problem> {
     let (reason, hint) = match method {
-        "TRACE" if allowed.is_empty() => {
+        "TRACE" if allowed.is_some_and(<[String]>::is_empty) => {
             ("such requests get 405", "add `http: { allow_methods: TRACE }` to the rule")
         }
         "*" | "ANY" | "ALL" => ("it is not a wildcard", "remove `method` to match every method"),
