@@ -207,7 +207,11 @@ impl Checker {
                 (_, Err(problem)) => Err(problem),
                 (Value::Scalar { text: key, .. }, _) => {
                     let message = format!("{} has no string value", quote(key));
-                    Err(Problem::new(message, "add a value"))
+                    let hint = match value_node.value {
+                        Value::Map(_) => "write a value that starts with `{` in quotes",
+                        _ => "add a value",
+                    };
+                    Err(Problem::new(message, hint))
                 }
                 _ => Err(Problem::new("a name must be a string", "write `name: value`")),
             };

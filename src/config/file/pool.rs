@@ -38,12 +38,12 @@ keywords! {
         "least_time header" => "peak_ewma",
     }
     mistakes {
-        "uri" => "write `consistent_hash`, and set `hash_by: path`",
-        "url_param" => "write `consistent_hash`, and set `hash_by: query:NAME`",
-        "hdr" => "write `consistent_hash`, and set `hash_by: header:NAME`",
-        "hash $uri" => "write `consistent_hash`, and set `hash_by: path`",
-        "hash $request_uri" => "write `consistent_hash`, and set `hash_by: '{path}{query}'`",
-        "hash $request_uri consistent" => "write `consistent_hash`, and set `hash_by: '{path}{query}'`",
+        "uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
+        "url_param" => "write `consistent_hash`, and give the rule or route `hash_by: query:NAME`",
+        "hdr" => "write `consistent_hash`, and give the rule or route `hash_by: header:NAME`",
+        "hash $uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
+        "hash $request_uri" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
+        "hash $request_uri consistent" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
     }
 }
 

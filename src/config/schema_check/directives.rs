@@ -43,10 +43,13 @@ const ACCESS_LOG: Table = &[
     ("if exclude", "write `skip: [{ path: /healthz }]`"),
 ];
 
-const UPSTREAM: Table = &[(
-    "retries sticky rate_limit cache request_headers response_headers protocol mode",
-    "move it to the rules that use this upstream",
-)];
+const UPSTREAM: Table = &[
+    ("protocol mode", "move it to the rules that use this upstream"),
+    (
+        "hash_by retries sticky rate_limit cache request_headers response_headers",
+        "move it to the rules that use this upstream, or to their routes",
+    ),
+];
 
 const RULE: Table = &[
     (
@@ -72,6 +75,10 @@ const ROUTE: Table = &[
         "server_name server_names host hostname domain domains",
         "write `match: { host: example.com }`",
     ),
+    (
+        "require",
+        "it applies to a whole rule; for one route, write `match: { headers: { NAME: VALUE } }`",
+    ),
     ("location path_beg acl", "write `match: { path_prefix: /api }`"),
     (
         "locations routes",
@@ -87,6 +94,10 @@ const TARGET: Table = &[(
 )];
 
 const REQUESTS: Table = &[
+    (
+        "access_log",
+        "it is a top-level key; to omit requests, write `skip: [{ path: /healthz }]` in it",
+    ),
     ("proxy_set_header", "write `request_headers: { set: { X-Name: value } }`"),
     ("add_header", "write `response_headers: { add: { X-Name: value } }`"),
     ("proxy_hide_header", "write `response_headers: { remove: [X-Name] }`"),

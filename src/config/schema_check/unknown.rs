@@ -71,6 +71,12 @@ pub(super) fn unknown_key_error(
         let parent = field.rfind('.').map_or("", |end| &field[..=end]);
         let hint = match positions.has(&format!("{parent}{name}")) {
             true => "it belongs to an outer section, which already sets it; remove it here",
+            false
+                if field.contains(".routes[")
+                    && !outer.iter().skip(2).any(|keys| known_in(keys)) =>
+            {
+                "it belongs to an outer section, where it affects all routes"
+            }
             false => "it belongs to an outer section; reduce its indentation",
         };
         return Problem::new(message, hint);

@@ -115,7 +115,7 @@ fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
                     return validate(rest).map(|()| format!("{prefix}{rest}"));
                 }
             }
-            Word::Mistake(word, hint) if matches_keyword(text, word) => {
+            Word::Mistake(word, hint) if starts_with_keyword(text, word) => {
                 return Err(invalid((*hint).to_owned()));
             }
             Word::Alias(..) | Word::Mistake(..) => {}
@@ -126,6 +126,13 @@ fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
         None => keyword_hint(words),
     };
     Err(invalid(hint))
+}
+
+/// Whether `text` is `word`, with or without arguments, as in `url_param id` and `hdr(host)`.
+fn starts_with_keyword(text: &str, word: &str) -> bool {
+    text.split_at_checked(word.len()).is_some_and(|(start, rest)| {
+        matches_keyword(start, word) && (rest.is_empty() || rest.starts_with([' ', '(']))
+    })
 }
 
 fn keyword_hint(words: &[Word]) -> String {
