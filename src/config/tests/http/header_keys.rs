@@ -14,6 +14,11 @@ fn reports_one_error_for_each_mistake_without_quoting_secrets() {
         ("require: { headers: { a: sesame, A: sesame } }", "appears twice"),
         ("require: { headers: 'a: sesame' }", "name: value"),
         ("require: { headers: { 'a:sesame': b } }", "not a valid header name"),
+        ("routes: [{ respond: 200, access_log: off }]", "`skip:"),
+        ("routes: [{ respond: 200, require: { headers: { a: sesame } } }]", "`match:"),
+        ("routes: [{ respond: 200, client_ip_header: a }]", "affects all routes"),
+        ("balance: url_param id", "rule or route `hash_by: query:NAME`"),
+        ("balance: hdr(host)", "`hash_by: header:NAME`"),
         ("client_ip_header: { name: a }", "from"),
         ("client_ip_header: { name: Forwarded, from: [10.0.0.0/8] }", "`trusted_proxies`"),
         ("request_headers: { cookie_flags: [Secure] }", "cookie_flags"),
@@ -30,11 +35,11 @@ fn reports_one_error_for_each_mistake_without_quoting_secrets() {
 }
 
 #[test]
-fn required_values_are_neither_shown_nor_part_of_the_digest() {
+fn required_values_are_hidden_but_change_the_digest() {
     let [first, second] = ["sesame", "other"].map(|secret| {
         load_rule(&format!("backends: ['b:1']\nrequire: {{ headers: {{ a: {secret} }} }}")).plan
     });
-    assert_eq!(first.digest, second.digest);
+    assert_ne!(first.digest, second.digest);
     assert_ne!(first, second);
     let shown = show(&first, &ShowOptions::default(), &[]).unwrap();
     for text in [shown.to_yaml(), shown.to_json().to_string(), format!("{first:?}")] {
@@ -59,6 +64,7 @@ fn rejects_invalid_log_options() {
         ("add_fields: { 'a b': a }", "not a valid field name"),
         ("add_fields: { a: '{header:}' }", "{header:NAME}"),
         ("add_fields: { a: '{1}' }", "regex captures"),
+        ("add_fields: { a: {header:X-T} }", "in quotes"),
         ("redact_query: ['utm_*']", "without wildcards"),
         ("skip: [{}]", "has no condition"),
         ("skip: [{ path: /a, path_prefix: /b }]", "cannot be combined"),
@@ -67,5 +73,40 @@ fn rejects_invalid_log_options() {
         let text = rule("") + &format!("access_log: {{ output: stdout, {keys} }}");
         let errors = load_invalid(&text).to_string();
         assert!(errors.contains(expected), "{keys}: {errors}");
+    }
+}
+
+#[test]
+fn required_values_are_hidden_in_other_headers() {
+    let loaded = load_rule(
+        "backends: ['b:1']\nrequire: { headers: { a: sesame } }\n\
+         request_headers: { set: { A: sesame2, b: sesame, c: 'v=sesame; w', d: visible } }",
+    );
+    let shown = show(&loaded.plan, &ShowOptions::default(), &[]).unwrap().to_yaml();
+    assert!(shown.contains("visible") && !shown.contains("sesame"), "{shown}");
+}
+
+#[test]
+fn warns_about_placeholders_and_variables_as_secrets() {
+    for (secret, count) in
+        [("(hidden 1)", 1), ("$CDN_TOKEN", 1), ("Bearer $(T)", 1), ("$xK3p", 0), ("pa$s", 0)]
+    {
+        let keys = format!("backends: ['b:1']\nrequire: {{ headers: {{ a: '{secret}' }} }}");
+        assert_eq!(load_rule(&keys).warnings.len(), count, "{secret}");
+    }
+}
+
+#[test]
+fn warns_about_ineffective_log_options() {
+    for (keys, expected) in [
+        ("skip: [{ path_regex: ^healthz }]", "never matches"),
+        ("skip: [{ headers: { User-Agent: 'probe*' } }]", "never matches"),
+        ("add_fields: { a: $http_x_tenant }", "{header:NAME}"),
+        ("add_fields: { a: 'header:X-T' }", "{header:NAME}"),
+    ] {
+        let text =
+            http_rule("backends: ['b:1']") + &format!("access_log: {{ output: stdout, {keys} }}");
+        let warnings = format!("{:?}", parse_http(&text, Path::new("")).unwrap().warnings);
+        assert!(warnings.contains(expected), "{keys}: {warnings}");
     }
 }
