@@ -843,51 +843,6 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
-  /api/v1/splits:
-    get:
-      operationId: getSplits
-      tags: [State]
-      summary: List the group weights of routes
-      parameters:
-        - name: route
-          in: query
-          description: A rule, or `RULE/ROUTE`.
-          schema: {type: string}
-      responses:
-        '200':
-          description: Success.
-          content:
-            application/json:
-              schema: {$ref: '#/components/schemas/Splits'}
-        '400': {$ref: '#/components/responses/BadRequest'}
-        '401': {$ref: '#/components/responses/Unauthorized'}
-        '403': {$ref: '#/components/responses/Forbidden'}
-        '404': {$ref: '#/components/responses/NotFound'}
-    post:
-      operationId: setSplit
-      tags: [Overrides]
-      summary: Change the group weights of a route on all nodes
-      description: The result has a warning for each node that did not apply the split.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: '#/components/schemas/SplitRequest'}
-            example: {route: site/shop, weights: {app: 80, app-next: 20}}
-      responses:
-        '200':
-          description: Success.
-          content:
-            application/json:
-              schema: {$ref: '#/components/schemas/Done'}
-        '400': {$ref: '#/components/responses/BadRequest'}
-        '401': {$ref: '#/components/responses/Unauthorized'}
-        '403': {$ref: '#/components/responses/Forbidden'}
-        '404': {$ref: '#/components/responses/NotFound'}
-        '408': {$ref: '#/components/responses/Timeout'}
-        '409': {$ref: '#/components/responses/Conflict'}
-        '413': {$ref: '#/components/responses/TooLarge'}
-
   /api/v1/ips/move:
     post:
       operationId: moveFloatingIp
@@ -1361,8 +1316,7 @@ components:
       properties:
         rule: {type: string}
         backend: {type: string}
-        label: {type: string, description: The backend's configured `name`.}
-        act: {type: string, enum: [drain, add, remove, weight, split]}
+        act: {type: string, enum: [drain, add, remove, weight]}
         weight: {type: [integer, 'null']}
         by: {type: string, description: Node that issued the override.}
         since: {type: string, format: date-time}
@@ -1523,7 +1477,6 @@ components:
         bytes_down: {type: integer, description: Bytes to clients.}
         backends_up: {type: integer, description: Usable backends.}
         backends_total: {type: integer}
-        upstreams: {type: array, items: {type: string}, description: Upstreams that the rule and its routes use.}
         panic: {type: boolean, description: Whether unhealthy backends are in use because of `panic_threshold`.}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
@@ -1550,7 +1503,6 @@ components:
       required: [name, requests, errors, statuses, latency_ms]
       properties:
         name: {type: string, description: 'Empty for the rule''s own backends, and `#none` for requests that took no route.'}
-        upstreams: {type: array, items: {type: [string, 'null']}, description: 'The upstream of each group, or null for inline backends. Omitted if the route uses none.'}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
         statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
@@ -1577,9 +1529,7 @@ components:
       description: Only backends of HTTP rules have the request fields.
       required: [rule, address, name, state, weight, backup, active, cluster_active, connections, connect_failures, last_check, votes, opinions, checked_here]
       properties:
-        rule: {type: string, description: '`rule`, `rule/route` or `upstream:NAME`.'}
-        upstream: {type: string, description: The upstream that contains the backend.}
-        label: {type: string, description: The backend's configured `name`.}
+        rule: {type: string, description: '`rule` or `rule/route`.'}
         address: {type: string, description: Resolved address.}
         name: {type: string, description: Address as configured.}
         state: {type: string, enum: [up, down, drain, ejected]}
@@ -1723,35 +1673,6 @@ components:
               node: {type: string}
               answer: {$ref: '#/components/schemas/FloatingIps'}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
-
-    SplitRequest:
-      type: object
-      additionalProperties: false
-      required: [route]
-      properties:
-        route: {type: string, description: '`RULE/ROUTE`, or a rule that has only one route with groups.'}
-        weights:
-          type: object
-          description: The weight of every group, by upstream name or one-based position.
-          additionalProperties: {type: integer, minimum: 0, maximum: 65535}
-        reset: {type: boolean, description: Restore the configured weights instead.}
-        force: {type: boolean, description: Proceed even if this leaves no available backend.}
-
-    Splits:
-      type: object
-      required: [groups]
-      properties:
-        groups:
-          type: array
-          items:
-            type: object
-            required: [route, group, weight, configured_weight, share]
-            properties:
-              route: {type: string}
-              group: {type: string, description: Upstream name or one-based position.}
-              weight: {type: integer}
-              configured_weight: {type: integer}
-              share: {type: number, description: Fraction of the route's total weight.}
 
     MoveIpRequest:
       type: object
@@ -1901,10 +1822,6 @@ components:
         more: {type: boolean, description: Whether the list is truncated.}
         unasked: {type: integer, description: Connections that could not be inspected in time.}
         connections: {type: array, items: {$ref: '#/components/schemas/Connection'}}
-        backend_names:
-          type: object
-          description: Configured names of the listed backends, by rule and then by address.
-          additionalProperties: {type: object, additionalProperties: {type: string}}
 
     Connection:
       type: object
@@ -2013,7 +1930,6 @@ components:
         down: {type: number, description: Bytes per second to clients.}
         backends_up: {type: integer}
         backends_total: {type: integer}
-        upstreams: {type: array, items: {type: string}, description: 'Upstreams that the route uses, or that the rule and its routes use.'}
         protocol: {type: [string, 'null'], enum: [http, tcp, null], description: Protocol of the rule.}
         statuses: {$ref: '#/components/schemas/StatusRates'}
         cache:
@@ -2042,8 +1958,6 @@ components:
       required: [rule, address, name, state, since, since_s, why, check, latency_ms, votes, active, limit, weight, backup]
       properties:
         rule: {type: string}
-        upstream: {type: [string, 'null'], description: 'The upstream that contains the backend. If both TCP and HTTP rules use it, `rate` counts requests and new connections.'}
-        label: {type: [string, 'null'], description: The backend's configured `name`.}
         address: {type: string}
         name: {type: string}
         state: {type: string, enum: [up, down, drain, ejected]}
@@ -2275,10 +2189,9 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
-        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         cut: {type: boolean, description: Also close the live connections.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
@@ -2287,20 +2200,18 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
-        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
 
     AddRequest:
       type: object
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` or `srv:NAME`. A name or `unix:PATH` only restores a configured backend.'}
+        backend: {type: string, description: '`host:port` or `srv:NAME`. `unix:PATH` only restores a configured backend.'}
         rule: {type: string, description: Required unless there is only one rule.}
         route: {type: string, description: Defaults to the rule's own backends.}
-        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
 
     RemoveRequest:
@@ -2308,10 +2219,9 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
-        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
     WeightRequest:
@@ -2319,10 +2229,9 @@ components:
       additionalProperties: false
       required: [backend, weight]
       properties:
-        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
-        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
@@ -2339,7 +2248,7 @@ components:
 
     PurgeRequest:
       type: object
-      description: Set exactly one field other than `soft`.
+      description: Set exactly one field.
       additionalProperties: false
       minProperties: 1
       properties:
@@ -2347,7 +2256,6 @@ components:
         prefix: {type: string, description: The start of a URL or path.}
         tags: {type: array, maxItems: 10000, items: {type: string, maxLength: 800}, description: Values of `Cache-Tag` or `Surrogate-Key`.}
         all: {type: boolean, description: Purge everything.}
-        soft: {type: boolean, description: Mark the responses as stale instead of removing them.}
 
     PurgedByNode:
       type: object
@@ -2364,7 +2272,7 @@ components:
                 type: object
                 required: [removed, has_cache]
                 properties:
-                  removed: {type: integer, description: Stored responses that the node removed or marked as stale.}
+                  removed: {type: integer, description: Stored responses that the node removed.}
                   has_cache: {type: boolean, description: Whether any rule of the node has a cache.}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 

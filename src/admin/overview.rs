@@ -97,9 +97,6 @@ pub struct RuleRow {
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
-    /// The upstreams that the route uses, or that the rule and all its routes use.
-    #[serde(default)]
-    pub upstreams: Vec<String>,
     /// The protocol of the rule: `http` or `tcp`.
     #[serde(default)]
     pub protocol: Option<String>,
@@ -142,12 +139,6 @@ pub struct BackendRow {
     pub weight: u32,
     /// Whether it is used only when no primary backend is available.
     pub backup: bool,
-    /// The name of the upstream, if the pool is an upstream.
-    #[serde(default)]
-    pub upstream: Option<String>,
-    /// The backend's `name` in the configuration.
-    #[serde(default)]
-    pub label: Option<String>,
     /// HTTP requests or TCP connections per second, including failed connection attempts.
     #[serde(default)]
     pub rate: Option<f64>,

@@ -26,10 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "config",
         ],
     ),
-    (
-        "Runtime overrides (cluster-wide)",
-        &["ban", "unban", "bans", "drain", "undrain", "backend", "split"],
-    ),
+    ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
     (
         "Setup and maintenance",
         &["init", "keys", "doctor", "health", "upgrade", "leave", "forget", "completions"],

@@ -27,23 +27,20 @@ pub(super) struct PurgeArgs {
     /// Purge everything
     #[arg(long, group = "selector")]
     all: bool,
-    /// Mark the responses as stale instead of removing them
-    #[arg(long)]
-    soft: bool,
     #[command(flatten)]
     view: ViewArgs,
 }
 
 /// Issues the purge and prints each node's result. Fails if any node did not confirm it.
 pub(super) fn run(args: PurgeArgs) -> Result<(), CliError> {
-    let PurgeArgs { urls, prefix, tags, all, soft, view } = args;
-    let request = PurgeRequest { urls, prefix, tags, all, soft };
+    let PurgeArgs { urls, prefix, tags, all, view } = args;
+    let request = PurgeRequest { urls, prefix, tags, all };
     request.to_purges().map_err(|error| CliError::Usage(error.message().into_owned()))?;
     let client = admin_client(&view.node)?.with_timeout(TIMEOUT);
     let (json, result) = block_on(client.purge(&request))?.map_err(failed)?;
     print(&match view.format {
         Format::Json => json,
-        Format::Table => tables::render_purge_result(&result, soft, terminal_width()),
+        Format::Table => tables::render_purge_result(&result, terminal_width()),
     })?;
     match result.missing.is_empty() {
         true => Ok(()),

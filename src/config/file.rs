@@ -18,7 +18,6 @@ mod cluster;
 mod compression;
 mod cors;
 mod floating_ips;
-mod hash_by;
 mod headers;
 mod health_check;
 mod http;
@@ -34,7 +33,6 @@ mod rule;
 mod sticky;
 mod tcp;
 mod tls;
-mod upstream;
 
 // The section files share these imports through `use super::*`.
 use std::net::SocketAddr;
@@ -80,7 +78,6 @@ pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
 pub(super) use tcp::*;
 pub(super) use tls::*;
-pub(super) use upstream::*;
 
 /// A value that is written as text.
 #[derive(Clone, Debug, PartialEq)]
@@ -162,11 +159,9 @@ section! {
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
-        upstreams: Items<Upstream>
-            => optional(List(&Section(Upstream::KEYS))), omit_if "Vec::is_empty";
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
-        floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
@@ -201,14 +196,6 @@ impl File {
     /// Removes disabled sections, which are treated as absent.
     fn without_disabled(mut self) -> File {
         self.cluster = self.cluster.filter(|cluster| cluster.enabled);
-        for upstream in self.upstreams.iter_mut().flatten() {
-            upstream.bandwidth_limit.take_if(|limit| !limit.enabled);
-            upstream.backend_tls.take_if(|tls| !tls.enabled);
-            normalize_backends(
-                upstream.backends.iter_mut().flatten(),
-                upstream.backend_tls.is_some(),
-            );
-        }
         for rule in self.rules.iter_mut().flatten() {
             normalize_limits(&mut rule.rate_limit);
             normalize_limits(rule.shared_limits.values_mut());

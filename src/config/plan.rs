@@ -12,7 +12,6 @@ use crate::acme::AcmePlan;
 pub use crate::base::source_path::SourcePath;
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
-use crate::http::log_options::LogOptions;
 use crate::internal::proxy::AccessLogPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
@@ -68,8 +67,6 @@ pub struct NodeSettings {
     pub log: LogPlan,
     /// Access log settings; `None` if disabled.
     pub access_log: Option<AccessLogPlan>,
-    /// The access log's added fields, masked parameters and skipped requests.
-    pub access_log_options: LogOptions,
     /// The admin listener.
     pub admin: AdminPlan,
     /// Socket options.

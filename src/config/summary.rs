@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::Loaded;
 use crate::internal::proxy::RuleSpec;
-use crate::internal::proxy::http_plan::StickyPlan;
+use crate::internal::proxy::http_plan::{HttpPlan, StickyPlan};
 use crate::internal::proxy::plan::WrittenRates;
 use crate::internal::upstream::BackendPlan;
 use crate::net::HeaderVersion;
@@ -19,11 +19,6 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     let mut out = String::new();
     for warning in warnings {
         let _ = writeln!(out, "warning: {}", warning.format_with_file(file));
-    }
-    for pool in plan.rules.pools() {
-        if let Some(name) = &pool.upstream {
-            let _ = writeln!(out, "upstream {name}: {}", pluralize(pool.backends.len(), "backend"));
-        }
     }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
@@ -73,7 +68,8 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
 
 /// The rule's own backends and those of its routes.
 fn backends(rule: &RuleSpec) -> impl Iterator<Item = &BackendPlan> {
-    rule.pools().flat_map(|pool| &pool.backends)
+    let pools = rule.http.iter().flat_map(HttpPlan::pools);
+    std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
 }
 
 /// Counts distinct addresses, so that a backend that several routes share counts once.

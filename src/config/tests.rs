@@ -15,13 +15,11 @@ mod golden;
 mod guards;
 mod hints;
 mod http;
-mod likely_mistakes;
 mod quotas;
 mod referenced_files;
 mod robust;
 mod spelling;
 mod tls;
-mod upstreams;
 
 use std::path::Path;
 use std::time::Duration;

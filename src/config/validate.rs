@@ -12,10 +12,8 @@ mod filters;
 mod floating_ips;
 mod foreign_syntax;
 mod http;
-mod likely_mistakes;
 mod limits;
 mod listeners;
-mod log_options;
 mod originate;
 mod pool;
 mod pool_settings;
@@ -23,13 +21,9 @@ mod protocol;
 mod quotas;
 mod rates;
 mod rule;
-mod secret_files;
-mod secret_values;
 mod state_dir;
 mod tls;
 mod tls_files;
-mod upstream_uses;
-mod upstreams;
 mod workers;
 
 use std::collections::HashSet;
@@ -56,7 +50,7 @@ use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, Ru
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
 
-/// Collects errors, warnings, referenced files and upstreams while the plan is built.
+/// Collects errors, warnings and referenced files while the plan is built.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<ConfigError>,
@@ -67,7 +61,6 @@ pub(super) struct Diagnostics<'a> {
     /// Set while shared rules are validated. Their paths resolve only inside the bundle.
     bundle: Option<&'a SharedRules>,
     cache: FileCache,
-    upstreams: upstreams::Upstreams,
     /// Files whose warnings have already been reported.
     warned_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
@@ -143,7 +136,6 @@ pub(super) fn plan(
         copies,
         bundle: None,
         cache: FileCache::default(),
-        upstreams: upstreams::Upstreams::default(),
         warned_files: HashSet::new(),
         system_roots: None,
     };
@@ -157,12 +149,10 @@ pub(super) fn plan(
     });
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
-    let upstreams = upstreams::define(file, tcp, &mut diagnostics);
     let mut rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     filters::apply(file, &mut rules, &mut diagnostics);
     let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
     pool_settings::apply(file, &mut rules, &mut diagnostics);
-    upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -182,8 +172,6 @@ pub(super) fn plan(
         .chain(sync)
         .chain(cache)
         .collect();
-    secret_values::check(written, &mut diagnostics);
-    likely_mistakes::check(written, &rules, &mut diagnostics);
     listeners::check(&rules, &internal_listeners, &mut diagnostics);
     let uses_trusted_proxies = |rule: &RuleSpec| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {
@@ -205,7 +193,6 @@ pub(super) fn plan(
             },
         },
         access_log: file.access_log.as_ref().and_then(|log| access_log(log, dir, &mut diagnostics)),
-        access_log_options: log_options::plan(file, &mut diagnostics),
         admin,
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
@@ -215,7 +202,7 @@ pub(super) fn plan(
     let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
     let plan = Plan {
         node,
-        rules: RuleSet { upstreams, ..RuleSet::new(rules, trusted) },
+        rules: RuleSet::new(rules, trusted),
         acme,
         digest: String::new(),
         settings_digest: String::new(),

@@ -204,7 +204,6 @@ impl Node {
         };
         self.services.prepare(self, &plan, Prepare::Reserve)?;
         plan.share_unchanged_rules(&self.plan());
-        self.copy_overrides_of_moved_backends(&plan);
         let running_plan = self.plan_for_build(&plan);
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
         drop(running_plan);
@@ -216,8 +215,6 @@ impl Node {
         listeners.close_removed(&pending, &self.workers).await;
         self.digest.publish(plan.digest.clone());
         self.memory.configure(plan.max_memory);
-        // A command may have arrived during the first health checks.
-        self.copy_overrides_of_moved_backends(&plan);
         self.plan.store(Arc::new(plan));
         self.services.reload(&self.plan(), Reload::Switch).await;
         self.publish_snapshot(next, &previous);

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use crate::admin::api_types::RuleChange;
 use crate::base::RuleName;
 use crate::cluster::ClusterPlan;
-use crate::config::effective::diff::{Diff, diff, first_key};
+use crate::config::effective::diff::{diff, first_key};
 use crate::config::{AdminPlan, LogPlan, Plan};
 use crate::net::TcpOptions;
 
@@ -24,11 +24,7 @@ pub(super) struct ConfigChanges {
 impl ConfigChanges {
     /// Compares the plan `old` with `new`.
     pub(super) fn between(old: &Plan, new: &Plan) -> ConfigChanges {
-        ConfigChanges::from_diff(old, new, diff(old, new))
-    }
-
-    /// Summarizes the `diff` of the two plans.
-    pub(super) fn from_diff(old: &Plan, new: &Plan, mut diff: Diff) -> ConfigChanges {
+        let mut diff = diff(old, new);
         let old_names: HashSet<_> = rule_names(old).collect();
         let new_names: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
@@ -108,12 +104,10 @@ fn rule_change(kind: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChang
 }
 
 /// The name under which a global setting is reported. Sections in which some keys need a restart
-/// are reported per key, as in [`keys_requiring_restart`], and so are upstreams.
+/// are reported per key, as in [`keys_requiring_restart`].
 fn global_key(path: &str) -> &str {
     match path.split_once('.') {
-        Some((section, rest))
-            if matches!(first_key(section), "log" | "admin" | "cluster" | "upstreams") =>
-        {
+        Some((section @ ("log" | "admin" | "cluster"), rest)) => {
             &path[..section.len() + 1 + first_key(rest).len()]
         }
         _ => first_key(path),

@@ -201,7 +201,6 @@ impl Node {
             [build::limiters(&next), self.services.auto_bans.configure(self, &plan)].concat();
         self.rule_deps.limiters.replace(limiters);
         self.sync_pool_overrides(&plan, &next);
-        super::moved_pools::adopt_connections(previous, &next);
         build::install_certificates(&next);
         if !self.is_superseded() {
             super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));

@@ -58,7 +58,7 @@ fn collect_config_metrics(node: &Node, out: &mut dyn Sink) {
 }
 
 fn collect_override_metrics(node: &Node, out: &mut dyn Sink) {
-    let help = "Active overrides by kind: ban, drain, backend or split.";
+    let help = "Active overrides by kind: ban, drain or backend.";
     for (kind, count) in node.override_counts() {
         out.gauge("tidegate_acts", help, &[("kind", kind)], count as f64);
     }

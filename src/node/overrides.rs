@@ -5,7 +5,6 @@
 //! connections are unaffected. It waits for any reload in progress.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,6 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use super::instance::{ClosingBans, Node};
-use super::split_overrides::{self, group_weights};
 use super::{backend_overrides, build};
 use crate::base::time;
 use crate::cluster::overrides::{
@@ -61,43 +59,18 @@ impl Node {
         })
     }
 
-    /// The overrides of backends, without those that a move has superseded.
+    /// The overrides of backends.
     pub(super) fn backend_overrides(&self) -> Vec<backend_overrides::OverrideEntry> {
         let (plan, now) = (self.plan(), time::now());
-        let superseded = self.superseded_keys();
-        let mut entries =
-            self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now));
-        entries.retain(|entry| {
-            !superseded.contains(&match entry.value {
-                OverrideValue::Drain { .. } => OverrideKey::Drain(entry.target.clone()),
-                _ => OverrideKey::Backend(entry.target.clone()),
-            })
-        });
-        entries
-    }
-
-    /// The keys of the overrides that a move has superseded, each with the key of a copy.
-    pub(super) fn superseded_overrides(&self) -> Vec<(OverrideKey, OverrideKey)> {
-        let (plan, now) = (self.plan(), time::now());
-        self.overrides
-            .with_store(|store| super::moved_pools::superseded_overrides(&plan, store, now))
-    }
-
-    fn superseded_keys(&self) -> HashSet<OverrideKey> {
-        self.superseded_overrides().into_iter().map(|(original, _)| original).collect()
+        self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now))
     }
 
     /// The number of active overrides, by kind.
     pub(super) fn override_counts(&self) -> Vec<(&'static str, u64)> {
         let now = time::now();
-        let superseded = self.superseded_keys();
-        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0), ("split", 0)];
+        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0)];
         self.overrides.with_store(|store| {
-            counts[3].1 = store.splits().len() as u64;
-            let entries = store
-                .clients()
-                .chain(store.backends().filter(|(key, _)| !superseded.contains(*key)));
-            for (key, _) in entries.filter(|(_, register)| register.value.is_active(now)) {
+            for (key, _) in store.iter().filter(|(_, register)| register.value.is_active(now)) {
                 let index = match key {
                     OverrideKey::Client(_) => 0,
                     OverrideKey::Drain(_) => 1,
@@ -145,32 +118,17 @@ impl Node {
         let added = self
             .overrides
             .with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
-        for pool in snapshot.pools() {
+        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
             pool.update(Source::Admin, backends);
         }
     }
 
-    /// Copies the overrides of the backends that `next` moves into or out of an upstream.
-    pub(super) fn copy_overrides_of_moved_backends(&self, next: &Plan) {
-        let (running, now) = (self.plan(), time::now());
-        let copies = self
-            .overrides
-            .with_store(|store| super::moved_pools::copied_overrides(&running, next, store, now));
-        for (key, (value, version)) in copies {
-            if let Err(error) = self.overrides.issue(now, version, &[(key, value)], None) {
-                return tracing::error!(target: LOG_TARGET, %error, "cannot keep the overrides of moved backends");
-            }
-        }
-    }
-
     /// The plan from which pools are built: the configuration file with the operator's backend
-    /// removals, weight changes and splits applied.
+    /// removals and weight changes applied.
     pub(super) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        self.overrides.with_store(|store| {
-            let plan = backend_overrides::plan_for_build(plan, store, time::now());
-            split_overrides::apply(plan, &store.splits())
-        })
+        self.overrides
+            .with_store(|store| backend_overrides::plan_for_build(plan, store, time::now()))
     }
 
     /// Updates the added and drained backends of each pool in `snapshot`.
@@ -189,7 +147,7 @@ impl Node {
             |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
         let new_drains: Vec<&BackendRef> =
             closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
-        for pool in snapshot.pools() {
+        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let name = &pool.plan().rule;
             let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
             pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());
@@ -223,7 +181,7 @@ impl Node {
     }
 
     /// Rebuilds the pools whose backends an operator has changed, after any reload in progress.
-    pub(super) async fn apply_overrides(&self) {
+    async fn apply_overrides(&self) {
         if !self.backends_changed() {
             return;
         }
@@ -238,10 +196,7 @@ impl Node {
         let rules = build::rules_by_name(&snapshot);
         self.plan_for_build(&plan).rules.iter().any(|desired| {
             let current = rules.get(&desired.name);
-            current.is_some_and(|current| {
-                !backend_overrides::same_backends(&current.plan, desired)
-                    || group_weights(&current.plan).ne(group_weights(desired))
-            })
+            current.is_some_and(|current| !backend_overrides::same_backends(&current.plan, desired))
         })
     }
 

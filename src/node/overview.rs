@@ -3,7 +3,6 @@
 
 mod backends;
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use tokio::time::{interval_at, sleep};
 
 use super::admin_view::{cache_stats, current_problems, limits_view, local_views, status_view};
 use super::instance::Node;
-use super::listed_pools::listed_pools;
 use super::peer_calls::PeerQuery;
 use crate::admin::api_types::{NodeResponses, ProblemKind};
 use crate::admin::overview::aggregate::{
@@ -49,7 +47,7 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let totals = node.traffic_totals();
         node.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
         let snapshot = node.snapshot.current();
-        let pools = listed_pools(&snapshot).into_iter().map(backends::pool_counters);
+        let pools = snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule));
         node.traffic.lock().backends.record(pools);
         current_problems(&node);
         node.config_since();
@@ -109,10 +107,7 @@ impl Node {
         NodeReport {
             faults: problems.map(NodeProblem::from).collect(),
             config_since: Some(config_since),
-            down: listed_pools(&snapshot)
-                .iter()
-                .flat_map(|listed| down_backends(listed.pool))
-                .collect(),
+            down: snapshot.rules.iter().flat_map(|rule| down_backends(rule)).collect(),
             // An empty report still distinguishes this node from an older one.
             backends: Some(match with_backends {
                 true => history.backends.report(MAX_BACKEND_BYTES),
@@ -278,13 +273,6 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
 /// Concurrency and queue usage of the rule and its routes, where there is a limit or a queue.
 fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
     let now = time::now();
-    let queues: HashMap<_, _> = rule
-        .pools()
-        .map(|pool| {
-            let status = pool.snapshot();
-            (&pool.plan().rule, (u64::from(status.queued), status.longest_wait.as_secs_f64()))
-        })
-        .collect();
     let measure = |caps: Option<&Arc<ConnectionCaps>>, pools: &[Arc<Pool>]| {
         let mut occupancy = Occupancy::default();
         if let Some(caps) = caps {
@@ -293,8 +281,9 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
             occupancy.shared = caps.plan().shared.is_some();
             occupancy.add_waiting(caps.waiting().into(), caps.longest_wait(now).as_secs_f64());
         }
-        for (waiting, wait_s) in pools.iter().filter_map(|pool| queues.get(&pool.plan().rule)) {
-            occupancy.add_waiting(*waiting, *wait_s);
+        for pool in pools {
+            let status = pool.snapshot();
+            occupancy.add_waiting(status.queued.into(), status.longest_wait.as_secs_f64());
         }
         occupancy
     };
@@ -303,22 +292,24 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
         route: route.map(str::to_owned),
         limit: None,
     };
-    // Routes can share an upstream, whose queue counts once in the rule's total.
-    let mut total = measure(rule.caps.as_ref(), &[]);
-    queues.values().for_each(|(waiting, wait_s)| total.add_waiting(*waiting, *wait_s));
-    let mut routes = Vec::new();
-    for route in rule.http.iter().flat_map(|http| http.routes()) {
-        let caps = route.parts.caps.as_ref();
-        let own_queue = measure(caps, &[]);
-        total.add_waiting(own_queue.waiting, own_queue.longest_wait_s);
-        routes.push((key(Some(&route.name)), measure(caps, &route.parts.pools)));
-    }
+    let routes = rule.http.iter().flat_map(|http| http.routes());
+    let routes: Vec<_> = routes
+        .map(|route| {
+            (key(Some(&route.name)), measure(route.parts.caps.as_ref(), &route.parts.pools))
+        })
+        .collect();
+    // An HTTP rule's own pool is included in its routes.
+    let rule_pools = if rule.http.is_some() { &[][..] } else { std::slice::from_ref(&rule.pool) };
+    let mut total = measure(rule.caps.as_ref(), rule_pools);
+    routes
+        .iter()
+        .for_each(|(_, occupancy)| total.add_waiting(occupancy.waiting, occupancy.longest_wait_s));
     let entries = std::iter::once((key(None), total)).chain(routes);
     entries.filter(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0).collect()
 }
 
 /// The backends that this node's own checks report as down, with the last check result.
-fn down_backends(pool: &Pool) -> Vec<DownBackend> {
+fn down_backends(rule: &Rule) -> Vec<DownBackend> {
     let down_reason = |backend: &BackendStatus| {
         let local_report =
             backend.own.filter(|local_report| local_report.verdict == Verdict::Down)?;
@@ -330,12 +321,16 @@ fn down_backends(pool: &Pool) -> Vec<DownBackend> {
             last_check.clone()
         })
     };
-    let name = pool.plan().rule.to_string();
-    let down = pool.snapshot().backends.into_iter();
-    let down = down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
-    let row = move |backend: BackendStatus| {
-        let (rule, address) = (name.clone(), backend.address.as_ref()?.to_string());
-        Some(DownBackend { rule, address, why: down_reason(&backend)? })
+    let down_in_pool = |pool: &Arc<Pool>| {
+        let name = pool.plan().rule.to_string();
+        let down = pool.snapshot().backends.into_iter();
+        let down =
+            down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
+        let row = move |backend: BackendStatus| {
+            let (rule, address) = (name.clone(), backend.address.as_ref()?.to_string());
+            Some(DownBackend { rule, address, why: down_reason(&backend)? })
+        };
+        down.filter_map(row).collect::<Vec<_>>()
     };
-    down.filter_map(row).collect()
+    rule.pools().chain(rule.authorities()).flat_map(down_in_pool).collect()
 }

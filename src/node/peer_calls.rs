@@ -63,8 +63,6 @@ pub(super) enum PeerQuery {
     Connections(ConnectionOperation),
     /// Confirmation that the node has applied these cache purges.
     Purged(PurgeRange),
-    /// Confirmation that the node has applied these group weights, which are empty for a reset.
-    Split { route: String, weights: Vec<u16> },
     /// A request that the holder of a floating IP hand it over to the node with this name.
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
@@ -132,10 +130,6 @@ impl Node {
                 to_json(&self.local_key_usage(&buckets, reset, reset_id).await?)
             }
             PeerQuery::Purged(range) => to_json(&confirm_purge(self, range).await?),
-            PeerQuery::Split { route, weights } => {
-                self.confirm_split(&route, &weights).await?;
-                to_json(&true)
-            }
             PeerQuery::MoveFloatingIp { address, node } => {
                 to_json(&self.services.floating_ips.hand_to(address, &node).await?)
             }

@@ -9,7 +9,6 @@ mod legibility;
 mod manual;
 mod memory_leaks;
 mod proxied;
-mod recovery;
 mod remote_access;
 mod screen_reader;
 mod screenshots;

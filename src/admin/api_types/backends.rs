@@ -14,20 +14,14 @@ pub struct Backends {
     pub backends: Vec<Backend>,
 }
 
-/// One backend of one pool.
+/// One backend of one rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// The pool: `rule`, `rule/route` or `upstream:NAME`.
+    /// The pool: `rule` or `rule/route`.
     pub rule: String,
-    /// The name of the upstream, if the pool is an upstream.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub upstream: Option<String>,
-    /// The backend's `name` in the configuration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub label: Option<String>,
     /// Resolved address.
     pub address: String,
-    /// The configured hostname or address.
+    /// The configured name or address.
     pub name: String,
     /// `up`, `down`, `drain` or `ejected`; `down` before the first result.
     pub state: String,

@@ -34,10 +34,7 @@ pub struct BackendOverride {
     pub rule: String,
     /// Backend.
     pub backend: String,
-    /// The backend's `name` in the configuration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub label: Option<String>,
-    /// `drain`, `add`, `remove`, `weight`, or `split`, for which `backend` lists the group weights.
+    /// `drain`, `add`, `remove` or `weight`.
     pub act: String,
     /// The weight, for `add` and `weight`.
     pub weight: Option<u32>,

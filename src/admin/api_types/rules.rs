@@ -43,9 +43,6 @@ pub struct Rule {
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
-    /// The upstreams that the rule and its routes use.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub upstreams: Vec<String>,
     /// Whether the rule is below its panic threshold and uses all backends.
     pub panic: bool,
     /// The requests of all routes; `None` for TCP rules.
@@ -68,9 +65,6 @@ pub struct Route {
     /// The route's request counters.
     #[serde(flatten)]
     pub requests: Requests,
-    /// The upstream of each group, or `None` for inline backends. Empty if the route uses none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub upstreams: Vec<Option<String>>,
     /// The weight of each backend group, by its pool name in `GET /api/v1/backends`. Empty if the
     /// route has a single group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -11,8 +11,9 @@ import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
 import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
-/** The number of rules, limits, events and certificates that are shown until the user expands the list. */
-const [FIRST_RULES, FIRST_LIMITS, FIRST_EVENTS, FIRST_CERTIFICATES] = [12, 5, 6, 12];
+const MAX_EVENTS = 50;
+/** The number of rules, limits and certificates that are shown until the user expands the list. */
+const [FIRST_RULES, FIRST_LIMITS, FIRST_CERTIFICATES] = [12, 5, 12];
 const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
@@ -21,7 +22,7 @@ const cacheSummary = section("cache").appendChild(h("dl", { class: "totals" }));
 const cacheTable = table(section("cache"), "HTTP caches on all nodes", cacheColumns, (r) => r.rule);
 const backendGroups = section("backends").appendChild(h("div", { class: "groups" }));
 const limitsTable = table(section("limits"), "Rate limits on all nodes", limitColumns, limitKey);
-const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id);
+const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id, undefined, MAX_EVENTS);
 
 const nodeLevel = (node) => {
   if (node.state === "failed" || node.state === "suspect") return "bad";
@@ -69,9 +70,9 @@ const acmeOmitted = section("certificates").appendChild(h("p", { class: "quiet",
 const filesTable = table(section("certificates"), "TLS files, earliest expiry first", fileColumns, (c) => `${c.file}\n${c.serial}\n${c.name}`);
 
 /** The first `maxRows` rows by `order`. Adds a button below the list `id` that shows the rest. */
-function firstOf(id, rows, maxRows, all, order, title = "Rows with problems come first") {
+function firstOf(id, rows, maxRows, all, order) {
   const more = section(id).querySelector(".more") ?? section(id).appendChild(
-    h("button", { type: "button", class: "more", title, click: () => (more.all = !more.all) }));
+    h("button", { type: "button", class: "more", title: "Rows with problems come first", click: () => (more.all = !more.all) }));
   more.hidden = all || rows.length <= maxRows;
   set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${id}`);
   return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, maxRows);
@@ -136,8 +137,7 @@ export function draw(state, words) {
   show("limits", filter(limitRows(state), (limit) => limit.clients.map((client) => client.client)),
     (rows) => limitsTable(worstFirst(firstLimits(rows, filtered), limitLevel), limitLevel));
   show("nodes", filter(state.nodes, (node) => [nodeState(node), node.drift && "differs"]), (rows) => nodesTable(worstFirst(rows, nodeLevel), nodeLevel));
-  show("events", mergeBackendEvents(filter(state.events)),
-    (rows) => eventsTable(firstOf("events", rows, FIRST_EVENTS, filtered, () => 0, "The latest events come first")));
+  show("events", mergeBackendEvents(filter(state.events)), (rows) => eventsTable(rows));
   show("bans", filter(state.bans), (rows) => bansTable(rows));
   // The section has the button that adds the first ban.
   section("bans").hidden &&= filtered || !actions.allowed();

@@ -3,7 +3,7 @@
 mod rates;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use super::cache::CacheRow;
 use super::history::{SeriesKey, TrafficRates, round_significant};
@@ -19,7 +19,6 @@ use crate::admin::api_types::{
 use crate::admin::humanize::{self, natural_order};
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 use crate::base::time;
-use crate::internal::upstream::PoolPlan;
 
 /// Maximum number of limited clients in the overview, and in each node's report.
 pub const MAX_OVERVIEW_CLIENTS: usize = 50;
@@ -90,8 +89,7 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
     rates::fill_backend_rates(&mut overview.backends, &reports);
     rates::fill_node_rates(&mut overview.nodes, &reports);
     let routes = views.rules.rules.iter().flat_map(|rule| &rule.routes);
-    let sole_upstreams = sole_upstreams(&views.rules);
-    let groups: Vec<_> = routes.map(|route| &route.groups).chain(&sole_upstreams).collect();
+    let groups: Vec<_> = routes.map(|route| &route.groups).collect();
     overview.verdict = summarize(&overview, &groups, &reports, now);
     overview
 }
@@ -123,19 +121,6 @@ pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
         key_for(limit, *index - 1)
     });
     keys.collect()
-}
-
-/// A group of one pool for each upstream that some rule or route has no alternative to.
-fn sole_upstreams(rules: &Rules) -> Vec<BTreeMap<String, u32>> {
-    let mut names = BTreeSet::<&String>::new();
-    for rule in &rules.rules {
-        if rule.routes.is_empty() {
-            names.extend(&rule.upstreams);
-        }
-        let ungrouped = rule.routes.iter().filter(|route| route.groups.is_empty());
-        names.extend(ungrouped.flat_map(|route| &route.upstreams).flatten());
-    }
-    names.iter().map(|name| [(PoolPlan::upstream_key(name).to_string(), 1)].into()).collect()
 }
 
 /// Builds a dashboard row for each rule, followed by rows for its routes if it has several.
@@ -183,16 +168,12 @@ fn rule_rows(
             active: Some(active),
             backends_up: rule.backends_up,
             backends_total: rule.backends_total,
-            upstreams: rule.upstreams.clone(),
             ..row(&rule.name, None)
         });
         // A single route would only repeat the rule's row.
         if rule.routes.len() > 1 {
-            rows.extend(rule.routes.iter().map(|route| RuleRow {
-                protocol: protocol.clone(),
-                upstreams: route.upstreams.iter().flatten().cloned().collect(),
-                ..row(&rule.name, Some(&route.name))
-            }));
+            let routes = rule.routes.iter().map(|route| row(&rule.name, Some(&route.name)));
+            rows.extend(routes.map(|route| RuleRow { protocol: protocol.clone(), ..route }));
         }
     }
     rows
@@ -282,8 +263,6 @@ fn backend_row(
         limit: backend.limit,
         weight: backend.weight,
         backup: backend.backup,
-        upstream: backend.upstream.clone(),
-        label: backend.label.clone(),
         ..BackendRow::default()
     }
 }

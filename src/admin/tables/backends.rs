@@ -25,8 +25,10 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
     ];
     let mut table = Table::new(&header);
     for backend in &view.backends {
-        let has_hostname = backend.name != backend.address && !backend.name.is_empty();
-        let address = address_cell(backend, has_hostname.then_some(&*backend.name));
+        let mut address = backend.address.clone();
+        if backend.name != backend.address && !backend.name.is_empty() {
+            address = format!("{address} ({})", backend.name);
+        }
         let up = backend.votes.values().filter(|vote| *vote == "up").count();
         table.rows.push(vec![
             backend.rule.clone(),
@@ -56,7 +58,7 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
     let mut text = table.render(width);
     let with_requests = view.backends.iter().filter_map(|backend| {
         let requests = backend.requests.as_ref().filter(|requests| requests.requests > 0)?;
-        Some((vec![backend.rule.clone(), address_cell(backend, None)], requests))
+        Some((vec![backend.rule.clone(), backend.address.clone()], requests))
     });
     let mut with_requests = with_requests.peekable();
     if with_requests.peek().is_some() {
@@ -64,15 +66,6 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
         text.push_str(&render_requests(&["RULE", "ADDRESS"], with_requests, width));
     }
     text
-}
-
-/// The address, followed by the backend's name and `hostname` in parentheses.
-fn address_cell(backend: &Backend, hostname: Option<&str>) -> String {
-    let names: Vec<&str> = backend.label.as_deref().into_iter().chain(hostname).collect();
-    match names.is_empty() {
-        true => backend.address.clone(),
-        false => format!("{} ({})", backend.address, names.join(", ")),
-    }
 }
 
 /// How long a backend has been in its state.

@@ -117,7 +117,6 @@ web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 M
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };
         view.rules[0].requests = Some(requests.clone());
         let route = |name: &str| Route {
-            upstreams: Vec::new(),
             name: name.into(),
             requests: requests.clone(),
             groups: BTreeMap::new(),

@@ -10,6 +10,7 @@ use crate::cli::check::unwritable_path_errors;
 use crate::cli::ip_problems::{self, IpProblem};
 use crate::config::{self, Plan};
 use crate::internal::proxy::AccessLogOutput;
+use crate::internal::proxy::http_plan::HttpPlan;
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
 
@@ -76,7 +77,11 @@ impl ConfigFileState {
 impl ConfigFacts {
     /// Extracts the ports, backends, certificates and directories that the host checks examine.
     fn from_plan(plan: &Plan) -> ConfigFacts {
-        let backends = plan.rules.pools().flat_map(|pool| &pool.backends);
+        let pools = plan.rules.iter().flat_map(|rule| {
+            let routes = rule.http.iter().flat_map(HttpPlan::pools);
+            std::iter::once(&rule.pool).chain(routes)
+        });
+        let backends = pools.flat_map(|pool| &pool.backends);
         let literal = backends.filter_map(|backend| backend.address.literal());
         let now = time::unix_ms();
         let describe_expiry = |certificate: Expiring| {

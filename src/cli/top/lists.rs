@@ -204,7 +204,7 @@ fn backend_row(backend_row: &BackendRow) -> Row {
     Row {
         cells: vec![
             (&backend_row.rule).into(),
-            humanize::backend(backend_row.label.as_deref(), &backend_row.address).into(),
+            (&backend_row.address).into(),
             (&backend_row.state).into(),
             duration_cell(backend_row.since_s),
             ratio_cell(up_votes, backend_row.votes.len()),

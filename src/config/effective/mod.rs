@@ -67,7 +67,7 @@ fn show_with(
         plan,
         positions: &positions,
         dir,
-        secrets: Secrets::new(unexpanded, reveal_secrets).with_required_headers(&checked),
+        secrets: Secrets::new(unexpanded, reveal_secrets),
         overrides,
     };
     let canonical = File::fill_defaults(&checked)?;
@@ -87,10 +87,7 @@ fn show_with(
                 }
             }
         })?;
-        let used: std::collections::HashSet<_> =
-            plan.rules[index].pools().flat_map(|pool| &pool.upstream).collect();
-        let is_used: Vec<_> = plan.rules.upstreams.iter().map(|name| used.contains(name)).collect();
-        root.keep_rule(index, &is_used);
+        root.keep_rule(index);
     }
     Ok(EffectiveConfig::new(root))
 }

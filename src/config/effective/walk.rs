@@ -129,9 +129,7 @@ impl Walker<'_> {
     ) -> Option<Node> {
         let (canonical, default) = filled;
         let is_scalar = !value.is_mapping() && !value.is_sequence();
-        let is_default = is_scalar && canonical == default && !canonical.is_null();
-        // An explicit `protocol: tcp` silences a warning, so it differs from the default.
-        if mode == Mode::Changed && is_default && !field.ends_with("].protocol") {
+        if mode == Mode::Changed && is_scalar && canonical == default && !canonical.is_null() {
             return None;
         }
         let origin = self.position(field).map(|position| (self.positions, position));
@@ -177,7 +175,7 @@ impl Walker<'_> {
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
                 Content::List(with_overrides(items, field, self.plan, self.overrides))
             }
-            (Kind::Map(_, item) | Kind::OneOrMap(_, item), Yaml::Mapping(map)) => {
+            (Kind::Map(_, item), Yaml::Mapping(map)) => {
                 let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str().unwrap_or_default();
                     let no_defaults = (&Yaml::Null, &Yaml::Null);

@@ -26,7 +26,7 @@ keywords! {
         "source" => "consistent_hash",
         "random(1)" => "random",
         "random(2)" => "power_of_two",
-        // nginx. Hashes of anything but the client address are configured with `hash_by`.
+        // nginx. Hashes of anything but the client address are configured with `sticky`.
         "hash" => "consistent_hash",
         "hash $remote_addr" => "consistent_hash",
         "hash $remote_addr consistent" => "consistent_hash",
@@ -36,14 +36,6 @@ keywords! {
         "random two least_conn" => "power_of_two",
         "least_time" => "peak_ewma",
         "least_time header" => "peak_ewma",
-    }
-    mistakes {
-        "uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
-        "url_param" => "write `consistent_hash`, and give the rule or route `hash_by: query:NAME`",
-        "hdr" => "write `consistent_hash`, and give the rule or route `hash_by: header:NAME`",
-        "hash $uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
-        "hash $request_uri" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
-        "hash $request_uri consistent" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
     }
 }
 
@@ -60,9 +52,8 @@ pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 section! {
     struct Backend {
         address: Option<Scalar<BackendAddress>>
-            => required_unless(Text(any::<BackendAddress>), &["srv"]);
+            => required_unless(Text(any::<BackendAddress>), "srv");
         srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>)), omit_if "Option::is_none";
-        name: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
         weight: u32 = 1 => optional(Int(0, 65_535));
         backup: bool => optional(Bool);
         max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");

@@ -1,6 +1,5 @@
 //! The keys of rules and routes.
 
-use super::hash_by::HASH_BY;
 use super::*;
 use crate::base::Ratio;
 use crate::config::schema::parsers::{non_empty_header_value, route_name, route_path};
@@ -11,7 +10,6 @@ rule_and_route! {
     route name: Option<String> => optional(Text(route_name));
     route matches as "match": Match => guard(Match::KIND, "the route matches every request");
     route backends: Option<Items<Backend>> => optional(BACKENDS);
-    route upstream: Option<String> => optional(IDENTIFIER);
     route groups: Option<Items<Group>> => optional(List(&Section(Group::KEYS)));
     route redirect: Option<Redirect> => optional(Shorthand(Redirect::KEYS));
     route respond: Option<Respond> => optional(Shorthand(Respond::KEYS));
@@ -21,8 +19,7 @@ rule_and_route! {
     rule protocol: Protocol = Protocol::Tcp => optional(Protocol::KIND);
 
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
-    rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
-    rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
+    rule backends: Option<Items<Backend>> => required_unless(BACKENDS, "routes");
     inherited backup_policy: BackupPolicy = BackupPolicy::All
         => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
     inherited health_check: HealthCheck => optional(Section(HealthCheck::KEYS));
@@ -55,12 +52,6 @@ rule_and_route! {
         => guard(AnyOf(&["client", "backend"], BandwidthLimit::KEYS), NO_BANDWIDTH_LIMIT);
     shared access: Access
         => guard(AnyOf(&["allow", "deny"], Access::KEYS), "every client can connect");
-    rule require: Option<Require>
-        => guard(Section(Require::KEYS), "no header is required").http_only(),
-        omit_if "Option::is_none";
-    rule client_ip_header: Option<ClientIpHeader>
-        => guard(Section(ClientIpHeader::KEYS), "a CDN counts as one client").http_only(),
-        omit_if "Option::is_none";
 
     rule proxy_protocol: ProxyProtocol => guard(
         AnyOf(&["accept", "send"], ProxyProtocol::KEYS),
@@ -74,7 +65,6 @@ rule_and_route! {
         "every client can use every backend",
     );
 
-    shared hash_by: Option<String> => optional(HASH_BY).http_only(), omit_if "Option::is_none";
     inherited sticky: Option<Sticky>
         => optional(Shorthand(Sticky::KEYS)).http_only(), omit_if "Option::is_none";
     shared strip_prefix: Option<String>
@@ -85,7 +75,7 @@ rule_and_route! {
     shared rewrite_responses: Option<bool>
         => optional(Bool).http_only(), omit_if "Option::is_none";
     shared request_headers: Headers
-        => optional(Section(Headers::REQUEST_KEYS)).http_only(), omit_if "Headers::is_empty";
+        => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
     shared response_headers: Headers
         => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
     rule routes: Items<Route> => optional(List(&Section(ROUTE_KEYS))).http_only();

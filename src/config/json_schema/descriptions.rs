@@ -58,7 +58,7 @@ impl Scope {
     /// Whether a key here may have a heading of its own. Elsewhere the same word means something
     /// else: `routes` inside `tls` is not the section `routes`.
     fn has_subsections(&self) -> bool {
-        [TOP_LEVEL, "upstreams", "rules", "routes"].contains(&self.section)
+        [TOP_LEVEL, "rules", "routes"].contains(&self.section)
     }
 }
 
@@ -119,7 +119,7 @@ impl Reference {
     /// introduction of its section or the row of its parent.
     pub(super) fn describe(&self, scope: &Scope, key: &str) -> Option<String> {
         let find_row = |path: &str| {
-            let is_rule = ["upstreams", "rules", "routes"].contains(&scope.section);
+            let is_rule = ["rules", "routes"].contains(&scope.section);
             let shared = RULE_SECTIONS.iter().filter(|_| is_rule);
             let mut sections = [&scope.section].into_iter().chain(shared);
             sections.find_map(|section| self.0.get(section)?.rows.get(path))

@@ -72,13 +72,13 @@ pub(super) fn for_each_rule_material(rule: &mut RuleSpec, visit: &mut impl FnMut
         }
     }
     let mut visited_tls = VisitedTlsPlans::new();
-    rule.update_pools(|pool| {
+    for pool in rule.pools_mut() {
         let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
         let check_tls = check_tls(&mut pool.check_tls);
         for tls in backend_tls.chain(pool.tls.as_mut()).chain(check_tls) {
             visit_backend_tls(tls, &mut visited_tls, visit);
         }
-    });
+    }
     let Some(http) = &mut rule.http else { return };
     let quotas =
         iter::once(&mut http.quotas).chain(http.routes.iter_mut().map(|route| &mut route.quotas));

@@ -175,20 +175,6 @@ pub(in crate::config) fn route_name(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Checks the name of an upstream or backend, which commands must not mistake for an address or a
-/// position.
-pub(in crate::config) fn identifier(text: &str) -> Result<(), Problem> {
-    let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && text.len() <= 64
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    let hint = match text.contains(':') {
-        true => "use a name here; for addresses, write `backends:`",
-        false => "write up to 64 letters, digits, `-`, `_` and `.`, starting with a letter",
-    };
-    let problem = || Problem::new(format!("{} is not a valid name", quote(text)), hint);
-    is_valid.then_some(()).ok_or_else(problem)
-}
-
 /// A request host, exact or `*.example.com`, with an optional port.
 pub(in crate::config) fn host_pattern(text: &str) -> Result<(), Problem> {
     let parsed = HostPattern::parse(text).map(drop);

@@ -29,7 +29,6 @@ const TEXTS: &[[&str; 2]] = &[
     ["Via", "Forwarded"],
     ["2030-01-01T00:00:00Z", "2031-01-01T00:00:00Z"],
     ["cookie", "client"],
-    ["path", "host"],
     ["_a._tcp.a.test", "_b._tcp.a.test"],
 ];
 

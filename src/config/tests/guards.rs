@@ -7,13 +7,11 @@ use crate::config::schema::{Key, Kind, Presence};
 /// schema.
 const UNGUARDED: &str = "
 workers shutdown_timeout drain_delay upgrade_timeout max_memory log log.level log.format access_log access_log.output access_log.format
-access_log.add_fields access_log.skip rule.response_headers.replace
 admin admin.listen admin.health_endpoint admin.trusted_origins admin.tls.cert admin.tls.key trusted_proxies tcp tcp.nodelay tcp.keepalive tcp.keepalive.idle tcp.keepalive.interval
 tcp.keepalive.count tcp.backlog tcp.max_handshakes
 rule.name rule.protocol rule.balance rule.backends.weight rule.backends.backup rule.backends.server_name
 rule.backends.tls.enabled rule.backends.tls.server_name rule.backends.tls.cert rule.backends.tls.key
 rule.backends.tls.insecure_skip_verify
-upstreams rule.upstream rule.groups.upstream rule.tls.routes.upstream rule.backends.name
 rule.backends.srv rule.backends.check_port rule.backup_policy
 rule.health_check.tls.enabled rule.health_check.tls.server_name rule.health_check.tls.cert rule.health_check.tls.key
 rule.health_check.tls.insecure_skip_verify
@@ -51,11 +49,10 @@ rule.http.max_streams
 rule.http.allow_methods rule.http.forwarded_headers rule.error_pages
 rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout rule.retries.budget rule.retries.methods
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
-rule.sticky.same_site rule.hash_by
+rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
 rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
-rule.cache.ignore_query rule.cache.ignore_cookies rule.cache.wait_timeout
 rule.auto_ban.exempt rule.auto_ban.ipv6_prefix
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age
@@ -110,8 +107,7 @@ impl KeySite {
 
     /// The key's name as listed in `UNGUARDED`, such as `rule.tls.cert`.
     pub(super) fn name(&self) -> String {
-        let name =
-            self.field.replace("upstreams[0]", "rule").replace("rules", "rule").replace("[0]", "");
+        let name = self.field.replace("rules", "rule").replace("[0]", "");
         // Keys shared by rules and routes are listed only once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
             .replace("rule.routes.", "rule.")
@@ -197,8 +193,7 @@ fn guard_keys_require_a_value() {
 
 #[test]
 fn rejects_empty_strings_and_empty_allow_list() {
-    // An empty replacement deletes the matched text.
-    for site in key_sites().iter().filter(|site| site.key.name != "with") {
+    for site in key_sites() {
         assert_ne!(site.errors_for("\"\""), [], "{}", site.field);
     }
     for (field, is_rejected) in [

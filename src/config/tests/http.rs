@@ -5,7 +5,6 @@ mod cache;
 mod compression;
 mod cors;
 mod errors;
-mod header_keys;
 mod inherited;
 mod matches;
 mod pages;

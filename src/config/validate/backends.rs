@@ -69,7 +69,6 @@ pub(super) fn plans(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<BackendPlan> {
     let mut index_by_address: HashMap<_, usize> = HashMap::new();
-    let mut index_by_name = HashMap::new();
     let mut plans = Vec::with_capacity(backends.len());
     for (i, backend) in backends.iter().enumerate() {
         let Some(backend) = backend else { continue };
@@ -82,16 +81,6 @@ pub(super) fn plans(
                 &format!("{field_path}.address"),
                 message,
                 "keep one, and set its share with `weight`",
-            );
-        }
-        if let Some(name) = &backend.name
-            && let Some(first) = index_by_name.insert(name, i)
-        {
-            let message = format!("`{name}` is already the name of backends[{first}]");
-            diagnostics.error(
-                &format!("{field_path}.name"),
-                message,
-                "give each backend a unique name",
             );
         }
         if backend.srv.is_some() && backend.address.is_some() {
@@ -119,7 +108,6 @@ pub(super) fn plans(
             originate::check_setup(tls, address, &field_path, diagnostics);
         }
         plans.push(BackendPlan {
-            name: backend.name.as_deref().map(Arc::from),
             address: address.clone(),
             weight: backend.weight,
             backup: backend.backup,

@@ -2,11 +2,8 @@
 
 mod auto_ban;
 mod cache;
-mod cdn;
 mod client_cert;
 mod cors;
-mod hash_by;
-mod header_rewrites;
 mod rewrites;
 mod shadowing;
 
@@ -67,7 +64,6 @@ pub(super) fn apply(
         }
         let is_cached = http.all_options().any(|options| options.cache.is_some());
         http.cache_size = is_cached.then_some(max_size);
-        hash_by::apply(http, &plan.pool, context, diagnostics);
         shadowing::check(http, context, diagnostics);
     }
 }
@@ -93,9 +89,6 @@ fn for_rule(
         session_cookie: session_cookie(rule.sticky.as_ref()),
         sign_in: sign_in(rule.auth.as_ref()),
         rewrites_responses: rewrites::responses_for_rule(context, diagnostics),
-        required_headers: cdn::required_headers(context, diagnostics),
-        client_ip_header: cdn::client_ip_header(context, diagnostics),
-        header_rewrites: header_rewrites::plan(&rule.response_headers, None, context, diagnostics),
         ..options.clone()
     }
 }
@@ -122,14 +115,6 @@ fn for_route(
         session_cookie: session_cookie(route.sticky.as_ref().or(context.rule.sticky.as_ref())),
         sign_in: sign_in(route.auth.as_ref().or(context.rule.auth.as_ref())),
         rewrites_responses: rewrites::responses_for_route(route, plan, context, diagnostics),
-        required_headers: Arc::clone(&base.required_headers),
-        client_ip_header: base.client_ip_header.clone(),
-        header_rewrites: header_rewrites::plan(
-            edits,
-            base.header_rewrites.as_ref(),
-            context,
-            diagnostics,
-        ),
         ..HttpOptions::clone(&plan.options)
     }
 }

@@ -22,10 +22,7 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
         let is_rejected = context == Context::Redirect && !is_valid_template(value.text, context);
         let problem = check_placeholders(value.text, context, is_rejected)
             .or_else(|| check_special_value(&value));
-        let Some(mut problem) = problem else { return };
-        if value.keys == ["access_log", "add_fields"] {
-            problem.hint += "; to log a header, write `{header:NAME}` or `{response_header:NAME}`";
-        }
+        let Some(problem) = problem else { return };
         match is_rejected {
             true => diagnostics.error(value.field, problem.message, problem.hint),
             false => diagnostics.warn(value.field, problem.message, problem.hint),
@@ -43,11 +40,8 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
-        (_, ["access_log", "add_fields"] | [.., "replace", "with"]) => Context::Header,
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
-        (_, [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]) => {
-            Context::PathMatch
-        }
+        (_, [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"]) => Context::PathMatch,
         _ => Context::Literal,
     })
 }
@@ -160,13 +154,8 @@ fn is_valid_template(text: &str, context: Context) -> bool {
 fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
     let text = value.text;
     match value.keys {
-        ["access_log", "add_fields"] if text.starts_with("header:") => {
-            Some(Problem::new("is logged literally", "add braces and quotes"))
-        }
         ["access_log", "output"] => log_output::check(text),
-        [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]
-            if text.contains('*') =>
-        {
+        [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"] if text.contains('*') => {
             let key = if value.keys.ends_with(&["strip_prefix"]) { "strip" } else { "path" };
             let prefix = ["(.*)", ".*", "**", "*"].iter().find_map(|end| text.strip_suffix(end));
             let prefix = prefix.filter(|prefix| !prefix.contains('*'));

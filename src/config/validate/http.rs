@@ -16,8 +16,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use self::names::name_routes;
-pub(super) use self::route::route_match;
-pub(super) use self::sticky::{apply_sticky_policy, uses_hashing};
+pub(super) use self::sticky::apply_sticky_policy;
 use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, conditions, limits};
@@ -88,7 +87,7 @@ pub(super) fn plan(
         let route = route::plan(config, name, &base, context, diagnostics);
         if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
-            other_conditions.push(conditions::case_sensitive_plan(&config.matches));
+            other_conditions.push(conditions::plan(&config.matches));
             file_indexes.push(i);
         }
         // A missing redirect target has already been reported.
@@ -138,14 +137,6 @@ pub(super) fn plan(
         let message = "receive no traffic, because a route without `match` matches every request";
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);
-    }
-    if has_catch_all && rule.upstream.is_some() {
-        let message = "has no effect, because a route without `match` matches every request";
-        diagnostics.warn(
-            &context.field("upstream"),
-            message,
-            "add `match:` to that route, or remove it",
-        );
     }
     rule_plan.routes = routes;
     let auth = rule_plan.all_options().filter_map(|options| options.auth.as_ref());

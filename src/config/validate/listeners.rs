@@ -109,7 +109,7 @@ fn check_overlap(
                     rule.name, owner.name
                 )
             };
-            diagnostics.error(field, message, conflict_hint(rule, owner));
+            diagnostics.error(field, message, "give one of them another address or port");
             return;
         }
         // One rule may listen on both families: `0.0.0.0` and `[::]`.
@@ -125,20 +125,6 @@ fn check_overlap(
     }
 }
 
-/// The fix for two listeners with the same address. nginx users write one rule per site, and want
-/// the sites to share the port.
-fn conflict_hint(rule: &RuleSpec, other: &RuleSpec) -> &'static str {
-    if std::ptr::eq(rule, other) {
-        "remove one of them"
-    } else if [rule, other].iter().all(|rule| rule.http.is_none() && rule.tls.is_some()) {
-        "to share the port, merge the rules and select backends by `server_name` in `tls.routes`; \
-         otherwise give one of them another address or port"
-    } else {
-        "to share the port between sites, write one rule with `protocol: http`, and one route per \
-         site with `match: { host: example.com }`; otherwise give one of them another address or port"
-    }
-}
-
 /// Whether a connection to `backend` would reach `listen`.
 pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
     let is_local = backend.ip().is_loopback() && ListenAddr(listen).covers(backend.ip());
@@ -147,9 +133,7 @@ pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
 
 /// Reports backends that would connect back to the rule's own listener.
 fn check_loop(listen: SocketAddr, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
-    // `upstream_uses` checks the backends of upstreams.
-    let Some(inline) = rule.pool_uses().find(|pool| pool.rule == rule.name) else { return };
-    for (backend_index, backend) in inline.backends.iter().enumerate() {
+    for (backend_index, backend) in rule.pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
             let message =

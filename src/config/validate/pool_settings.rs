@@ -1,8 +1,6 @@
 //! Adds the backup policy and the health check's ports and TLS to each pool, and validates them
 //! against its backends.
 
-use std::sync::Arc;
-
 use super::{Diagnostics, backends, originate};
 use crate::config::file::{self, CheckType, File, HealthCheck, Items};
 use crate::health::{BackupPolicy, CheckKind};
@@ -20,13 +18,8 @@ pub(super) fn apply(
     for (i, plan) in rules {
         let Some(rule) = &file.rules[*i] else { continue };
         let path = format!("rules[{i}]");
-        let base = inherit(rule.into(), &Default::default(), &path, diagnostics);
-        let name = plan.name.clone();
-        plan.update_pools(|pool| {
-            if pool.rule == name {
-                for_pool(pool, rule.backends.as_ref(), &base, &path, diagnostics);
-            }
-        });
+        let base = inherit(rule.into(), &plan.pool, &path, diagnostics);
+        for_pool(&mut plan.pool, rule.backends.as_ref(), &base, &path, diagnostics);
         warn_about_plaintext_check(plan, &path, diagnostics);
         // The plan also omits rejected routes and groups, so the orders agree.
         let routes = rule.routes.iter().enumerate();
@@ -35,15 +28,14 @@ pub(super) fn apply(
             routes.zip(plan.http.iter_mut().flat_map(|http| &mut http.routes))
         {
             let path = format!("{path}.routes[{j}]");
-            let base = inherit(route.into(), &base, &path, diagnostics);
+            let base = inherit(route.into(), &plan.pool, &path, diagnostics);
             let RouteAction::Forward(group_plans) = &mut route_plan.action else { continue };
             let groups = route.groups.iter().flatten().flatten();
             let lists = route.backends.iter().chain(groups.flat_map(|group| &group.backends));
-            let inline = group_plans.iter_mut().filter(|group| group.pool.upstream.is_none());
-            for (list, group) in lists.zip(inline) {
-                for_pool(Arc::make_mut(&mut group.pool), Some(list), &base, &path, diagnostics);
+            for (list, group) in lists.zip(group_plans) {
+                for_pool(&mut group.pool, Some(list), &base, &path, diagnostics);
             }
-            let pools = route_plan.action.groups().iter().map(|group| &*group.pool);
+            let pools = route_plan.action.groups().iter().map(|group| &group.pool);
             check_backup_policy(route.backup_policy, pools, &path, diagnostics);
         }
         let route_pools = plan.http.iter().flat_map(|http| http.pools());
@@ -52,33 +44,21 @@ pub(super) fn apply(
     }
 }
 
-/// Completes the pool of the upstream at `path`, whose keys are in `config`.
-pub(super) fn for_upstream(
-    pool: &mut PoolPlan,
-    config: &file::Rule,
-    path: &str,
-    diagnostics: &mut Diagnostics<'_>,
-) {
-    let settings = inherit(config.into(), &Default::default(), path, diagnostics);
-    for_pool(pool, config.backends.as_ref(), &settings, path, diagnostics);
-    check_backup_policy(Some(config.backup_policy), std::iter::once(&*pool), path, diagnostics);
-}
-
 /// Applies the keys that the rule or route at `path` sets to the values of `base`.
 fn inherit(
     keys: file::InheritedSettings<'_>,
-    (base_policy, base_tls): &(BackupPolicy, CheckTls),
+    base: &PoolPlan,
     path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> (BackupPolicy, CheckTls) {
-    let policy = keys.backup_policy.map_or(*base_policy, |policy| match policy {
+    let policy = keys.backup_policy.map_or(base.backup_policy, |policy| match policy {
         file::BackupPolicy::All => BackupPolicy::All,
         file::BackupPolicy::First => BackupPolicy::First,
     });
     let tls = keys
         .health_check
         .map(|check| check_tls(check, &format!("{path}.health_check.tls"), diagnostics));
-    (policy, tls.unwrap_or_else(|| base_tls.clone()))
+    (policy, tls.unwrap_or_else(|| base.check_tls.clone()))
 }
 
 fn check_tls(check: &HealthCheck, field: &str, diagnostics: &mut Diagnostics<'_>) -> CheckTls {
@@ -135,7 +115,6 @@ fn warn_about_plaintext_check(rule: &RuleSpec, path: &str, diagnostics: &mut Dia
         Some(CheckKind::Http { .. } | CheckKind::Grpc { .. } | CheckKind::Redis { .. })
     );
     if sends_request
-        && rule.pool.check_tls == CheckTls::Inherited
         && rule.tls.as_ref().is_some_and(|tls| matches!(tls.mode, TlsMode::Passthrough))
         && !diagnostics.positions.has(&format!("{path}.health_check.tls"))
         && rule.pool.backends.iter().any(|backend| {

@@ -1,14 +1,12 @@
 //! Rules, with their connections and requests.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::{cache_stats, requests};
 use crate::admin::api_types;
 use crate::balance::Policy;
 use crate::internal::proxy::http_plan::RoutePlan;
 use crate::internal::proxy::{RequestCounts, Rule};
-use crate::internal::upstream::Pool;
 use crate::node::instance::Node;
 
 /// Builds the response to `GET /api/v1/rules`.
@@ -38,7 +36,6 @@ fn rule(rule: &Rule) -> api_types::Rule {
     // The rule's own backends and `#none` follow the configured routes and have no groups.
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
     let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
-    let mut route_upstreams = route_upstreams(rule);
     api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
@@ -51,7 +48,6 @@ fn rule(rule: &Rule) -> api_types::Rule {
         bytes_down: counts.bytes_down,
         backends_up: usable,
         backends_total: total,
-        upstreams: rule.pools().filter_map(upstream_name).collect(),
         panic: pool.panic,
         requests,
         cache: cache_stats(rule),
@@ -61,7 +57,6 @@ fn rule(rule: &Rule) -> api_types::Rule {
             .map(|((name, counts), groups)| api_types::Route {
                 name: (*name).to_owned(),
                 requests: requests::view(counts),
-                upstreams: route_upstreams.remove(*name).unwrap_or_default(),
                 groups,
             })
             .collect(),
@@ -74,19 +69,6 @@ fn group_weights(route: &RoutePlan) -> BTreeMap<String, u32> {
         [_] => BTreeMap::new(),
         groups => groups.iter().map(|group| (group.pool.rule.to_string(), group.weight)).collect(),
     }
-}
-
-fn upstream_name(pool: &Arc<Pool>) -> Option<String> {
-    pool.plan().upstream.as_deref().map(str::to_owned)
-}
-
-/// The upstream of each group by route name, for the routes that use an upstream.
-fn route_upstreams(rule: &Rule) -> BTreeMap<&str, Vec<Option<String>>> {
-    let routes = rule.http.iter().flat_map(|http| http.routes());
-    routes
-        .filter(|route| route.parts.pools.iter().any(|pool| pool.plan().upstream.is_some()))
-        .map(|route| (&*route.name, route.parts.pools.iter().map(upstream_name).collect()))
-        .collect()
 }
 
 /// The name of the policy in the configuration.

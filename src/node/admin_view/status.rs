@@ -12,7 +12,7 @@ use crate::net::tls::Expiring;
 use crate::node::backend_overrides::OverrideEntry;
 use crate::node::changes::keys_requiring_restart;
 use crate::node::instance::Node;
-use crate::node::listed_pools::listed_groups;
+use crate::node::pool_group::PoolGroup;
 
 /// The warning for unauthenticated gossip.
 const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can join";
@@ -48,12 +48,7 @@ pub(in crate::node) fn view(node: &Node) -> api_types::Status {
         acme,
         connections: node.open_connections(),
         bans: node.ban_count(),
-        overlay: node
-            .backend_overrides()
-            .into_iter()
-            .map(api_backend_override)
-            .chain(node.split_overrides())
-            .collect(),
+        overlay: node.backend_overrides().into_iter().map(api_backend_override).collect(),
         workers: node.boot_plan.workers,
         pid: std::process::id(),
         tickets: ticket_status(node),
@@ -68,7 +63,10 @@ pub(in crate::node) fn view(node: &Node) -> api_types::Status {
 /// Rules and routes that need a backend and have none available.
 fn unserved_rules(node: &Node) -> Vec<api_types::UnservedRule> {
     let snapshot = node.snapshot.current();
-    let groups = listed_groups(&snapshot).into_iter();
+    let groups = snapshot
+        .rules
+        .iter()
+        .flat_map(|rule| PoolGroup::for_rule(rule).map(move |group| (rule, group)));
     let unserved = groups.filter(|(_, group)| !group.has_usable_backend(|_, _| true));
     let entries = unserved.filter_map(|(rule, group)| {
         let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
@@ -188,7 +186,6 @@ fn api_backend_override(entry: OverrideEntry) -> api_types::BackendOverride {
     api_types::BackendOverride {
         rule: entry.target.rule.to_string(),
         backend: entry.target.backend.to_string(),
-        label: entry.label.as_deref().map(str::to_owned),
         act: kind.to_owned(),
         weight,
         by: entry.issued_by,

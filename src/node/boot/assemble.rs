@@ -18,7 +18,7 @@ use crate::health::NoVotes;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::{Snapshot, Workers};
-use crate::internal::upstream::Checker;
+use crate::internal::upstream::CheckSlots;
 use crate::net::Resolver;
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
@@ -199,7 +199,7 @@ fn standalone_deps(
     Ok(RuleDeps {
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),
-        checker: Checker::default(),
+        check_slots: CheckSlots::default(),
         verdicts: Arc::default(),
         votes: Arc::new(NoVotes),
         limiters: Arc::default(),

@@ -7,12 +7,12 @@ use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;
 use crate::internal::upstream::{BackendStatus, Pool};
-use crate::node::listed_pools::listed_groups;
+use crate::node::pool_group::PoolGroup;
 
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve
     /// overrides across a restart.
-    pub(in crate::node) fn persistence_warning(&self) -> Option<String> {
+    pub(super) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
         let has_no_peers = match &self.cluster {
             Some(cluster) => !cluster.has_active_peer(),
@@ -53,7 +53,7 @@ impl Node {
         let remains = |pool: &Pool, status: &BackendStatus| {
             !in_scope(pool) || status.name != *backend && !has_address(status, backend)
         };
-        let groups = listed_groups(&snapshot).into_iter().map(|(_, group)| group);
+        let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
         let unserved = groups.filter(|group| {
             group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains)
         });

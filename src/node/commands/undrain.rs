@@ -94,7 +94,6 @@ mod tests {
             };
             OverrideEntry {
                 target,
-                label: None,
                 value,
                 issued_by: String::new(),
                 since_ms: 0,

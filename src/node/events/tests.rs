@@ -31,12 +31,9 @@ impl TestCluster {
     }
 
     fn emit(&mut self, node: &str, kind: EventKind, subject: &str) {
-        self.emit_text(node, kind, subject, format!("{subject}, says {node}"));
-    }
-
-    fn emit_text(&mut self, node: &str, kind: EventKind, subject: &str, text: String) {
         let (now, unix_ms) = (self.now, self.unix_ms());
         let (_, ring) = self.rings.iter_mut().find(|(name, _)| *name == node).unwrap();
+        let text = format!("{subject}, says {node}");
         ring.add(now, unix_ms, Event { kind, subject: subject.to_owned(), text });
     }
 
@@ -134,30 +131,6 @@ fn event_from_a_stopped_node_is_not_repeated_by_others() {
     nodes.emit("n1", BackendDown, "web/b");
     nodes.advance_ms(600);
     assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_down web/b n1"]);
-}
-
-#[test]
-fn failure_is_not_merged_into_one_that_has_ended() {
-    let mut nodes = TestCluster::new(&["n1", "n2"]);
-    for (node, kind) in
-        [("n1", BackendDown), ("n1", BackendUp), ("n2", BackendDown), ("n1", BackendDown)]
-    {
-        nodes.emit(node, kind, "web/b");
-        nodes.advance_ms(600);
-    }
-    let expected = ["backend_down web/b n1", "backend_up web/b n1", "backend_down web/b n1+n2"];
-    assert_eq!(summaries(&nodes.read(&mut initial_cursor())), expected);
-}
-
-#[test]
-fn failures_with_different_causes_are_separate_events() {
-    let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
-    for (node, status) in [("n1", 404), ("n2", 503), ("n3", 503)] {
-        nodes.emit_text(node, BackendDown, "web/b", format!("b is down: status {status}"));
-        nodes.advance_ms(600);
-    }
-    let expected = ["backend_down web/b n1", "backend_down web/b n2+n3"];
-    assert_eq!(summaries(&nodes.read(&mut initial_cursor())), expected);
 }
 
 #[test]

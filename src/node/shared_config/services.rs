@@ -5,12 +5,13 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::net::SocketAddr;
 
-use super::availability::{Availability, PoolSummaries};
+use super::availability::Availability;
 use super::overlap_index::OverlapIndex;
 use super::request_scope::RequestScope;
 use crate::base::ListenAddr;
 use crate::internal::proxy::http_plan::PathMatch;
 use crate::internal::proxy::{Rule, Snapshot};
+use crate::internal::upstream::BackendStatus;
 use crate::net::tls::TlsRoute;
 use crate::node::pool_group::PoolGroup;
 
@@ -30,8 +31,7 @@ pub(super) struct Service {
 
 /// The services of all running rules.
 pub(super) fn services(snapshot: &Snapshot) -> Vec<Service> {
-    let mut pools = PoolSummaries::default();
-    numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule, &mut pools)))
+    numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule)))
 }
 
 /// Whether a health check that could change the result of [`find_lost`] is pending.
@@ -226,23 +226,13 @@ impl Service {
     }
 }
 
-fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
-    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes).enumerate();
+fn services_of(rule: &Rule) -> Vec<Service> {
+    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes);
     let backends = rule.pool.snapshot().backends;
     let by_name = group_by(&backends, |backend| &backend.name);
-    let tls_services = tls_routes.filter_map(|(index, route)| {
-        if let Some(Some(pool)) = rule.tls_pools.get(index) {
-            if pool.plan().upstream.is_some() {
-                let state = pools.availability(&PoolGroup::single(pool), "backend")?;
-                return Some(tls_service(rule, route, state));
-            }
-            let mut backends = pool.snapshot().backends;
-            backends.retain(|backend| route.backends.contains(&backend.name));
-            let state = Availability::of_backends(&Vec::from_iter(&backends))?;
-            return Some(tls_service(rule, route, state));
-        }
+    let tls_services = tls_routes.filter_map(|route| {
         let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
-        Some(tls_service(rule, route, Availability::of_backends(&Vec::from_iter(listed.copied()))?))
+        tls_service(rule, route, &Vec::from_iter(listed.copied()))
     });
     let mut services: Vec<_> = tls_services.collect();
     let routed = rule.plan.pool.backends.iter().filter(|backend| backend.routed);
@@ -256,8 +246,7 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
     };
     for (index, route) in http.routes().enumerate() {
         let auth = route.parts.auth.as_ref().and_then(|auth| auth.pool());
-        let auth =
-            auth.and_then(|pool| pools.availability(&PoolGroup::single(pool), "auth service"));
+        let auth = auth.and_then(|pool| Availability::of(&PoolGroup::single(pool), "auth service"));
         // The default backends come last, and have no plan.
         let Some(plan) = plan.routes.get(index) else {
             let state = default.max(auth);
@@ -266,8 +255,8 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
             );
             break;
         };
-        let backends = match PoolGroup::for_route(plan, &route.parts) {
-            Some(group) => pools.availability(&group, "backend"),
+        let backends = match PoolGroup::for_route(plan, &route.parts.pools) {
+            Some(group) => Availability::of(&group, "backend"),
             None => Some(Availability::Serving),
         };
         let conditions = plan.conditions.clone();
@@ -280,12 +269,13 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
     services
 }
 
-fn tls_service(rule: &Rule, route: &TlsRoute, availability: Availability) -> Service {
+fn tls_service(rule: &Rule, route: &TlsRoute, backends: &[&BackendStatus]) -> Option<Service> {
+    let availability = Availability::of_backends(backends)?;
     let mut scope = RequestScope { alpn: route.alpn.clone(), ..RequestScope::default() };
     scope.matches.hosts.extend(route.server_name.clone());
     let protocols = route.alpn.iter().map(|protocol| protocol.escape_ascii().to_string());
     let name = route.server_name.iter().cloned().chain(protocols).collect::<Vec<_>>().join(" ");
-    Service::new(rule, Some(name.as_str()), scope, availability)
+    Some(Service::new(rule, Some(name.as_str()), scope, availability))
 }
 
 #[cfg(test)]

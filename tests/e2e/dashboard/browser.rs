@@ -108,7 +108,7 @@ impl Browser {
     pub(super) fn navigate(&self, url: &str) {
         self.session_command("POST", "/url", &json!({ "url": url }));
         // Chromium aborts all requests when an address of the host changes, as it can shortly after
-        // a test with containers. The page would reload itself, but in the middle of the test.
+        // a test with containers. A page does not recover from a lost script or style sheet.
         let has_lost_file = "return performance.getEntriesByType('resource')\
             .some((entry) => /[.](js|css)$/.test(entry.name) && entry.responseStatus === 0)";
         for _ in 0..MAX_RELOADS {

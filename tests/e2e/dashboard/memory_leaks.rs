@@ -87,10 +87,12 @@ fn open_page_leaks_no_memory_in_browser_or_node() {
     // The first minutes fill the bounded event lists and charts. After that, only leaks keep
     // growing.
     simulate(0..3);
-    let toggle_events = "document.querySelector('#events .more').click(); \
-                         return document.querySelectorAll('#events tbody tr').length";
-    assert_eq!(browser.run_script(toggle_events), 200, "all events appear immediately");
-    assert_eq!(browser.run_script(toggle_events), 6, "the collapsed list is short");
+    let overflow_notice = "return document.querySelector('#events p:not([hidden])')?.textContent";
+    assert_eq!(
+        browser.run_script(overflow_notice),
+        "150 more rows; use the filter to find them",
+        "a truncated list shows a notice"
+    );
     let mut before = browser_memory(&browser);
     let growth = (1..=3).map(|round| {
         simulate(round * 3..round * 3 + 3);

@@ -3,7 +3,6 @@
 
 mod floating_ips;
 mod notify;
-mod reload;
 mod restrictions;
 mod unit;
 

@@ -19,7 +19,7 @@ use crate::namespace::isolated;
 
 /// The user `user` with the password `secret`.
 const HTPASSWD: &str = "user:$apr1$sandbox$h5BxWcuZ0V/.k4pgM1ohc0\n";
-/// The default admin address. Each test has a private network.
+/// The default admin address, which `ExecReload=` relies on. Each test has a private network.
 const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 
 /// Traces a node with strace, and checks that the systemd unit's sandbox allows every system call.
@@ -68,7 +68,7 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
             .arg(root.join(key))
             .arg(binary())
             .args(unit.arguments(key));
-        command.env_clear().envs(unit.environment()).env("PATH", std::env::var_os("PATH").unwrap());
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         command.env("NOTIFY_SOCKET", &notify).env("WATCHDOG_USEC", "3000000").current_dir("/");
         command
     };
@@ -110,7 +110,7 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
 fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
     let etc = root.join("etc/tidegate");
     fs::create_dir_all(&etc).unwrap();
-    let [state, logs, _] =
+    let [state, logs] =
         unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
     tidegate::cli::keys::generate(&etc.join("cluster.keys")).unwrap();

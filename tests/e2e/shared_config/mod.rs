@@ -56,7 +56,7 @@ fn apply_dry_run_history_and_rollback() {
         lb2.run("apply tls.yaml").expect(true, &["+ rule tls", "10.0.0.254:82", "revision 2"]);
     let client = TlsClient::new(&certs);
     drop(certs);
-    lb3.run("reload").expect(true, &["nothing has changed", "ignores any rules in its file"]);
+    lb3.run("reload").expect(true, &["nothing has changed"]);
     lb3.host().run_inside(|| client.open(([127, 0, 0, 1], 8443).into())).unwrap();
     site.wait_for_revision(2, "green");
     shown += &lb3.run("config show").expect(true, &["name: tls", "shared_config: true"]);

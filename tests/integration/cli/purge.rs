@@ -24,8 +24,6 @@ fn arguments_become_the_request_body() {
         assert!(request.starts_with("POST /api/v1/cache/purge "), "{request}");
         assert!(request.ends_with(body), "{request}");
     }
-    assert_eq!(text(&run("purge --soft --all", address).stdout), "marked 1 response as stale\n");
-    assert!(requests.recv().unwrap().ends_with(r#"{"all":true,"soft":true}"#));
     let invalid = run("purge ftp://example.com/a", address);
     assert_eq!(invalid.status.code(), Some(2));
     assert!(text(&invalid.stderr).contains("cannot purge `ftp://example.com/a`"));

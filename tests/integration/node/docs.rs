@@ -25,7 +25,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
     std::fs::write(path_of("a.key"), key).unwrap();
     tidegate::cli::keys::generate(&dir.path().join("keys")).unwrap();
     let rule = format!(
-        "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [{{ name: a, address: \"{to}\" }}], {limit} }}\n  \
+        "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [\"{to}\"], {limit} }}\n  \
          - {{ name: tls, listen: \"{host}:8002\", backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
          - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
          routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, backends: [\"{to}\"] }}] }}] }}\n\

@@ -148,7 +148,7 @@ impl Fill {
     pub fn commit(&self, stored: Stored, request: &Fields<'_>) {
         let (url, _) = &self.handle.slot;
         let mut index = self.store.index.lock();
-        if self.handle.unregister(&mut index) && !self.store.has_outdated_tag(&stored.entry) {
+        if self.handle.unregister(&mut index) && !self.store.has_purged_tag(&stored.entry) {
             self.store.insert(&mut index, url, stored, request);
             drop(index);
             self.store.uncacheable.forget(url);
@@ -158,19 +158,11 @@ impl Fill {
     /// Records that the response is not stored. If other clients would get such a response too, it
     /// supersedes the stored one.
     pub fn reject(&self, key: &CacheKey, request: &Fields<'_>, response: UncacheableResponse) {
-        self.store.uncacheable.record(key, response);
-        if response.supersedes_stored() {
-            self.remove_stored(key, request);
-        } else {
-            self.handle.unregister(&mut self.store.index.lock());
-        }
-    }
-
-    /// Gives up the right to store a response, and removes the response that it would have replaced.
-    pub fn remove_stored(&self, key: &CacheKey, request: &Fields<'_>) {
         let (url, _) = &self.handle.slot;
+        self.store.uncacheable.record(key, response);
         let mut index = self.store.index.lock();
         if self.handle.unregister(&mut index)
+            && response.supersedes_stored()
             && let Some(resource) = self.store.peek(url)
         {
             let others = Resource::new(resource.without(&key.context, request));

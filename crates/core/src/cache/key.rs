@@ -33,8 +33,6 @@ pub struct KeyPrefix<'a> {
     /// Whether the route has `rewrite_responses`, which changes the stored headers. It is not part of
     /// the digest, because nodes of different versions must agree on that.
     pub rewrites_responses: bool,
-    /// The ID of the route's `ignore_query` list, or nothing. Purges select responses by it.
-    pub ignored_query: &'a str,
 }
 
 impl<'a> KeyPrefix<'a> {
@@ -49,10 +47,6 @@ impl<'a> KeyPrefix<'a> {
         }
         if self.rewrites_responses {
             context.push(b'r');
-        }
-        if !self.ignored_query.is_empty() {
-            context.push(b' ');
-            context.extend_from_slice(self.ignored_query.as_bytes());
         }
         context.push(b'\n');
         context
@@ -76,7 +70,6 @@ impl<'a> KeyPrefix<'a> {
                 raw_path,
                 port,
                 rewrites_responses,
-                ignored_query: parts.next().unwrap_or_default(),
             },
             &headers[1..],
         ))

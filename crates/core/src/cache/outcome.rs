@@ -22,9 +22,6 @@ pub enum FillOutcome {
     /// The response is only for the request that fetched it, or the fetch failed or was cancelled.
     /// Even a timeout may be specific to one client's request.
     NotShared,
-    /// Another node was fetching the response, but the node is gone or the response was purged. The
-    /// waiters share a new fetch.
-    Lost,
 }
 
 /// The body of a shared response.

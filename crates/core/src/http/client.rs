@@ -76,8 +76,6 @@ pub struct Origin<'b> {
     pub trusted: bool,
     /// The client address.
     pub client: IpAddr,
-    /// `client` comes from `client_ip_header`, which overrides the lists of forwarded addresses.
-    pub is_client_from_cdn: bool,
     /// The scheme that the client used.
     pub scheme: Scheme,
     /// The host that the client requested, if a trusted peer reports it in a forwarding header.
@@ -93,15 +91,7 @@ impl<'b> Origin<'b> {
         let peer = connection.peer.to_canonical();
         let connection = Connection { peer, ..connection };
         let Connection { scheme, port, .. } = connection;
-        let direct = Self {
-            connection,
-            trusted: false,
-            client: peer,
-            is_client_from_cdn: false,
-            scheme,
-            host: None,
-            port,
-        };
+        let direct = Self { connection, trusted: false, client: peer, scheme, host: None, port };
         if !contains(trusted, peer) {
             return direct;
         }
@@ -140,15 +130,15 @@ impl<'b> Origin<'b> {
 impl Origin<'_> {
     /// The same origin with another forwarded host.
     pub fn with_host<'h>(&self, host: Option<&'h str>) -> Origin<'h> {
-        let Self { connection, trusted, client, is_client_from_cdn, scheme, port, .. } = *self;
-        Origin { connection, trusted, client, is_client_from_cdn, scheme, host, port }
+        let Self { connection, trusted, client, scheme, port, .. } = *self;
+        Origin { connection, trusted, client, scheme, host, port }
     }
 
     /// Returns this origin as an auth service sees it: without the forwarded host, and with a port
     /// that does not come from that host. Many front proxies pass on a client's `X-Forwarded-Host`,
     /// so the auth service must evaluate only the `Host` that `head` was routed by.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
-        let Self { trusted, scheme, .. } = *self;
+        let Self { connection, trusted, client, scheme, .. } = *self;
         let has_forwarded_port =
             elements_from_right(head.fields, Role::ForwardedPort).next().is_some();
         let port = match port_of(head.host) {
@@ -158,13 +148,13 @@ impl Origin<'_> {
             }
             _ => self.port,
         };
-        Origin { port, ..self.with_host(None) }
+        Origin { connection, trusted, client, scheme, host: None, port }
     }
 
     /// The part of `X-Forwarded-For` that trusted proxies wrote: the client and the hops after it.
     pub(super) fn verified_hops<'f>(&self, fields: &[Field<'f>]) -> Vec<&'f str> {
         let mut hops = Vec::new();
-        if self.client == self.connection.peer || self.is_client_from_cdn {
+        if self.client == self.connection.peer {
             return hops;
         }
         for hop in elements_from_right(fields, Role::ForwardedFor) {
@@ -242,7 +232,7 @@ fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, index: usize) -> Option<
 }
 
 /// Parses an address with optional port, brackets and zone.
-pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let address = if let Some(rest) = text.strip_prefix('[') {
         let (address, port) = rest.split_once(']')?;
         if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {

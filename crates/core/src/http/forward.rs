@@ -233,13 +233,13 @@ fn write_forwarded_headers(
 ) {
     let RequestHop { origin, edits, forwarded_headers, .. } = hop;
     let peer = origin.connection.peer;
-    let received = if origin.trusted && !origin.is_client_from_cdn { head.fields } else { &[] };
+    let received = if origin.trusted { head.fields } else { &[] };
     let host = origin.host.unwrap_or(head.host);
 
     if forwarded_headers.forwarded_for && !edits.replaces("X-Forwarded-For") {
         out.add_with("X-Forwarded-For", |out| {
             if !write_received_values(out, received, Role::ForwardedFor) && origin.client != peer {
-                // Earlier proxies reported the client in another header.
+                // Earlier proxies reported the client only in `Forwarded`.
                 encode::address(out, origin.client);
                 out.extend_from_slice(b", ");
             }
@@ -255,8 +255,7 @@ fn write_forwarded_headers(
     if forwarded_headers.forwarded_port && !edits.replaces("X-Forwarded-Port") {
         out.add_number("X-Forwarded-Port", origin.port.into());
     }
-    let real_ip =
-        forwarded_headers.real_ip || (has_real_ip && (origin.trusted || origin.is_client_from_cdn));
+    let real_ip = forwarded_headers.real_ip || (origin.trusted && has_real_ip);
     if real_ip && !edits.replaces("X-Real-IP") {
         out.add_with("X-Real-IP", |out| encode::address(out, origin.client));
     }

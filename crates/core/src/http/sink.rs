@@ -56,45 +56,6 @@ pub trait HeadSink: FieldSink {
     }
 }
 
-/// Passes each header of a head through a function on its way to another sink.
-pub struct EditingSink<'a, S> {
-    /// Receives the edited head.
-    pub inner: &'a mut S,
-    /// Called once for each header.
-    pub edit: ValueEditor<'a>,
-}
-
-/// Receives a header's name, a buffer that ends with its value, and the offset of that value. It may
-/// change the value, and returns whether to keep the header.
-pub type ValueEditor<'a> = &'a mut dyn FnMut(&str, &mut Vec<u8>, usize) -> bool;
-
-impl<S: FieldSink> FieldSink for EditingSink<'_, S> {
-    fn add_if(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
-        self.inner.add_if(name, |buffer| {
-            let start = buffer.len();
-            write(buffer) && (self.edit)(name, buffer, start)
-        })
-    }
-}
-
-impl<S: HeadSink> HeadSink for EditingSink<'_, S> {
-    fn start_request(&mut self, method: &str, path: &str, query: Option<&str>) {
-        self.inner.start_request(method, path, query);
-    }
-
-    fn start_response(&mut self, status: u16, reason: &str) {
-        self.inner.start_response(status, reason);
-    }
-
-    fn end_head(&mut self) {
-        self.inner.end_head();
-    }
-
-    fn is_http2(&self) -> bool {
-        self.inner.is_http2()
-    }
-}
-
 impl FieldSink for Vec<u8> {
     #[inline]
     fn add_if(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {

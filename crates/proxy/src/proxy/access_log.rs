@@ -22,7 +22,6 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::plan::{AccessLogOutput, AccessLogPlan};
-use crate::http::log_options::LogOptions;
 use crate::net::line_writer::LineWriter;
 
 mod fields;
@@ -30,9 +29,7 @@ mod file;
 mod format;
 mod record;
 
-#[doc(hidden)]
-pub use format::is_built_in_field;
-pub(crate) use record::{BackendNames, Record, RequestDetails, TlsDetails};
+pub(crate) use record::{Record, RequestDetails, TlsDetails};
 
 const LOG_TARGET: &str = "tidegate::proxy::access_log";
 
@@ -48,7 +45,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct AccessLog {
     plan: AccessLogPlan,
-    options: Arc<LogOptions>,
     queue: Arc<LogQueue>,
     writer: Mutex<Option<Writer>>,
 }
@@ -82,27 +78,15 @@ impl AccessLog {
     /// # Errors
     /// The file cannot be opened for appending, or the thread cannot be spawned.
     pub fn open(plan: &AccessLogPlan) -> io::Result<Arc<AccessLog>> {
-        AccessLog::open_with(plan, Arc::default())
-    }
-
-    /// Like [`AccessLog::open`], with added fields, masked values and skipped requests.
-    #[doc(hidden)]
-    pub fn open_with(plan: &AccessLogPlan, options: Arc<LogOptions>) -> io::Result<Arc<AccessLog>> {
         let output = open_output(&plan.output)?;
         let queue = Arc::new(LogQueue::default());
         let writer = Mutex::new(Some(Writer::start(&queue, plan, output)?));
-        Ok(Arc::new(AccessLog { plan: plan.clone(), options, queue, writer }))
+        Ok(Arc::new(AccessLog { plan: plan.clone(), queue, writer }))
     }
 
     /// The settings with which the log was opened.
     pub fn plan(&self) -> &AccessLogPlan {
         &self.plan
-    }
-
-    /// The options with which the log was opened.
-    #[doc(hidden)]
-    pub fn options(&self) -> &Arc<LogOptions> {
-        &self.options
     }
 
     /// Reopens the file before the next line, for log rotation.

@@ -88,6 +88,6 @@ mod tests {
             size_of::<SessionRecord>(),
             size_of::<Connected>()
         );
-        assert!(size <= 864, "{size} bytes");
+        assert!(size <= 856, "{size} bytes");
     }
 }

@@ -25,13 +25,9 @@ use ipnet::IpNet;
 use super::auth_plan::AuthPlan;
 use super::http::filter::cors::CorsPolicy;
 use super::http::filter::sign_in::SignInUrl;
-use crate::http::client_ip_header::ClientIpHeader;
 use crate::http::compression::CompressionPlan;
 use crate::http::error_page::ErrorPages;
 use crate::http::forward::ForwardedHeaders;
-use crate::http::hash_by::HashBy;
-use crate::http::header_rewrites::HeaderRewrites;
-use crate::http::required_headers::RequiredHeader;
 use crate::http::retry::RetryPlan;
 use crate::http::rewrite::Rewrite;
 use crate::http::route::Condition;
@@ -76,7 +72,7 @@ pub struct HttpPlan {
 impl HttpPlan {
     /// The pools of all routes, excluding the rule's own pool.
     pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
-        self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &*group.pool)
+        self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &group.pool)
     }
 
     /// The options of the rule and of each route.
@@ -138,8 +134,6 @@ pub struct HttpOptions {
     pub compression: Option<Arc<CompressionPlan>>,
     /// Sticky sessions. `None` disables them.
     pub sticky: Option<StickyPlan>,
-    /// The input of consistent hashing. `None` means the client address.
-    pub hash_by: Option<Arc<HashBy>>,
     /// Authentication. `None` disables it.
     pub auth: Option<Arc<AuthPlan>>,
     /// Headers that backends trust. They are removed from client requests.
@@ -160,12 +154,6 @@ pub struct HttpOptions {
     pub rewrites_responses: bool,
     /// `http.request_buffer` in bytes. 0 streams every body.
     pub request_buffer: usize,
-    /// `require.headers`, which is the same for all routes of a rule.
-    pub required_headers: Arc<Vec<RequiredHeader>>,
-    /// `client_ip_header`, which is the same for all routes of a rule.
-    pub client_ip_header: Option<Arc<ClientIpHeader>>,
-    /// `replace` and `cookie_flags` of `response_headers`.
-    pub header_rewrites: Option<Arc<HeaderRewrites>>,
 }
 
 impl Default for HttpOptions {
@@ -186,7 +174,6 @@ impl Default for HttpOptions {
             retries: None,
             compression: None,
             sticky: None,
-            hash_by: None,
             auth: None,
             reserved_headers: Arc::default(),
             cors: None,
@@ -197,9 +184,6 @@ impl Default for HttpOptions {
             sign_in: None,
             rewrites_responses: false,
             request_buffer: 0,
-            required_headers: Arc::default(),
-            client_ip_header: None,
-            header_rewrites: None,
         }
     }
 }
@@ -307,8 +291,8 @@ pub struct Group {
     /// The share relative to the other groups. A group with weight 0 receives no requests.
     pub weight: u32,
     /// The group's pool. Its `rule` is `rule/route`, or `rule/route#2` for the second group, and is
-    /// the key for health, load and concurrency limits. Groups of one upstream share its key and plan.
-    pub pool: Arc<PoolPlan>,
+    /// the key for health, load and concurrency limits.
+    pub pool: PoolPlan,
 }
 
 /// Header edits, applied in the order `remove`, `set`, `add`. Values may contain the same

@@ -1,14 +1,9 @@
 //! Metrics of the data plane: workers, rules and routes.
 
-use std::collections::HashSet;
-
 use super::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
 use crate::base::metrics::{Sample, Sink};
 use crate::http::cache::status::CacheResult;
 use crate::http::grpc::GrpcStatus;
-
-const GROUP_WEIGHT_HELP: &str =
-    "Configured weight of a backend group, for routes with several groups.";
 
 impl Workers {
     /// Reports the metrics that do not belong to a rule.
@@ -32,7 +27,6 @@ impl Snapshot {
         let help = "Access log lines dropped because the output was too slow or failed.";
         let dropped = self.access_log.as_ref().map_or(0, |log| log.dropped());
         out.counter("tidegate_access_log_dropped_total", help, &[], dropped);
-        collect_upstream_metrics(self, out);
         for rule in &self.rules {
             let name = rule.plan.name.to_string();
             collect_connection_metrics(rule, &name, out);
@@ -44,34 +38,6 @@ impl Snapshot {
                 collect_request_metrics(rule, &name, out);
                 collect_route_metrics(http, &name, out);
                 collect_cache_metrics(http, &name, out);
-            }
-        }
-    }
-}
-
-/// Reports the backends of each upstream once, however many rules use it.
-fn collect_upstream_metrics(snapshot: &Snapshot, out: &mut dyn Sink) {
-    let http_rules = snapshot.rules.iter().filter(|rule| rule.http.is_some());
-    let http_upstreams: HashSet<_> = http_rules
-        .flat_map(|rule| rule.pool_uses())
-        .filter_map(|pool| pool.plan().upstream.as_ref())
-        .collect();
-    let mut with_traffic = HashSet::new();
-    for rule in &snapshot.rules {
-        let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
-        let groups = routes.flat_map(|route| route.action.groups());
-        let weighted = groups.filter(|group| group.weight > 0).map(|group| &*group.pool);
-        let tls_pools = rule.plan.tls_pools.iter().filter_map(Option::as_deref);
-        let pools = weighted.chain(tls_pools).chain([&rule.plan.pool]);
-        with_traffic.extend(pools.filter_map(|pool| pool.upstream.as_ref()));
-    }
-    for pool in snapshot.pools() {
-        if let Some(name) = &pool.plan().upstream {
-            pool.snapshot().collect(&pool.plan().rule.0, http_upstreams.contains(name), out);
-            // The alerting rules ignore pools that have weight 0.
-            if !with_traffic.contains(name) {
-                let labels = &[("rule", &*pool.plan().rule.0)];
-                out.gauge("tidegate_group_weight", GROUP_WEIGHT_HELP, labels, 0.0);
             }
         }
     }
@@ -116,9 +82,7 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let (mut usable, mut queued) = (0, 0.0);
     for (index, pool) in rule.pools().enumerate() {
         let status = pool.snapshot();
-        if pool.plan().upstream.is_none() {
-            status.collect(&pool.plan().rule.to_string(), is_http, out);
-        }
+        status.collect(&pool.plan().rule.to_string(), is_http, out);
         usable += status.usable;
         queued += f64::from(status.queued);
         // The rule's own pool comes first.
@@ -139,20 +103,13 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let help = "Connections and requests waiting in backend and route queues.";
     out.gauge("tidegate_queued_connections", help, labels, queued);
 
+    let help = "Configured weight of a backend group, for routes with several groups.";
     let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
-    for route in routes.filter(|route| route.action.groups().len() > 1) {
-        for (index, group) in route.action.groups().iter().enumerate() {
-            let label = match index {
-                0 => format!("{name}/{}", route.name),
-                _ => format!("{name}/{}#{}", route.name, index + 1),
-            };
-            out.gauge(
-                "tidegate_group_weight",
-                GROUP_WEIGHT_HELP,
-                &[("rule", label.as_str())],
-                group.weight.into(),
-            );
-        }
+    let weighted_groups =
+        routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
+    for group in weighted_groups.flatten() {
+        let pool = group.pool.rule.to_string();
+        out.gauge("tidegate_group_weight", help, &[("rule", pool.as_str())], group.weight.into());
     }
 }
 

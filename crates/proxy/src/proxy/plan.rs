@@ -1,10 +1,9 @@
 //! The validated configuration of a rule and of the access log.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::iter;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -24,8 +23,6 @@ pub struct RuleSpec {
     pub listen: Vec<SocketAddr>,
     /// Backends.
     pub pool: PoolPlan,
-    /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
-    pub tls_pools: Vec<Option<Arc<PoolPlan>>>,
     /// Closes connections that transfer nothing in either direction for this long. Zero disables
     /// it.
     pub idle_timeout: Duration,
@@ -54,34 +51,14 @@ pub struct RuleSpec {
 }
 
 impl RuleSpec {
-    /// The pools of the rule and of its routes. An upstream appears once for each use.
-    pub fn pool_uses(&self) -> impl Iterator<Item = &PoolPlan> {
-        let tls_pools = self.tls_pools.iter().filter_map(Option::as_deref);
-        iter::once(&self.pool).chain(tls_pools).chain(self.http.iter().flat_map(HttpPlan::pools))
-    }
-
-    /// The distinct pools of the rule and of its routes. The rule's own pool comes first.
-    pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
-        let mut seen = HashSet::new();
-        self.pool_uses().filter(move |pool| seen.insert(pool.rule.clone()))
-    }
-
-    /// Applies `update` to all pools. Routes that share a plan continue to do so.
-    pub fn update_pools(&mut self, mut update: impl FnMut(&mut PoolPlan)) {
-        update(&mut self.pool);
+    /// The pools of the rule and of its routes.
+    pub fn pools_mut(&mut self) -> impl Iterator<Item = &mut PoolPlan> {
         let routes = self.http.iter_mut().flat_map(|http| &mut http.routes);
         let groups = routes.flat_map(|route| match &mut route.action {
             RouteAction::Forward(groups) => &mut groups[..],
             RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
         });
-        let mut updated = HashMap::new();
-        for pool in groups.map(|group| &mut group.pool).chain(self.tls_pools.iter_mut().flatten()) {
-            let shared = updated.entry(Arc::as_ptr(pool)).or_insert_with(|| {
-                update(Arc::make_mut(pool));
-                Arc::clone(pool)
-            });
-            *pool = Arc::clone(shared);
-        }
+        iter::once(&mut self.pool).chain(groups.map(|group| &mut group.pool))
     }
 }
 

@@ -27,8 +27,6 @@ pub struct Rule {
     pub plan: Arc<RuleSpec>,
     /// Backends.
     pub pool: Arc<Pool>,
-    /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
-    pub tls_pools: Vec<Option<Arc<Pool>>>,
     /// The IP allow and deny lists.
     pub access: Access,
     /// The limits on concurrent connections, if any.
@@ -48,22 +46,11 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// The distinct pools of the rule and its routes. The rule's own pool comes first.
+    /// The pools of the rule and its routes.
     pub fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
-        distinct(self.pool_uses().map(Pool::base))
-    }
-
-    /// The pool of the TLS route `route`, unless the route selects backends from the rule's pool.
-    pub fn tls_pool(&self, route: &TlsRoute) -> Option<&Arc<Pool>> {
-        let mut pools = self.tls.as_ref()?.routes.iter().zip(&self.tls_pools);
-        pools.find(|(candidate, _)| std::ptr::eq(*candidate, route))?.1.as_ref()
-    }
-
-    /// The pools of the rule and its routes. An upstream appears once for each use.
-    pub fn pool_uses(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
         let route_pools = routes.flat_map(|route| &route.parts.pools);
-        [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
+        [&self.pool].into_iter().chain(route_pools.filter(|pool| !Arc::ptr_eq(pool, &self.pool)))
     }
 
     /// Whether both rules agree on the use of TLS and of PROXY headers.
@@ -89,8 +76,10 @@ impl Rule {
 
     /// The distinct pools of the rule's forward-auth services.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        let mut seen = HashSet::new();
         let routes = self.http.iter().flat_map(|http| http.routes());
-        distinct(routes.filter_map(|route| route.parts.auth.as_ref()?.pool()))
+        let pools = routes.filter_map(|route| route.parts.auth.as_ref()?.pool());
+        pools.filter(move |pool| seen.insert(Arc::as_ptr(pool)))
     }
 }
 
@@ -181,11 +170,6 @@ impl Snapshot {
         !self.rules.iter().filter(|rule| rule.http.is_some()).all(has_successor)
     }
 
-    /// The distinct pools of all rules and routes.
-    pub fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
-        distinct(self.rules.iter().flat_map(|rule| rule.pool_uses()).map(Pool::base))
-    }
-
     /// The rule called `name`.
     pub fn rule(&self, name: &crate::base::RuleName) -> Option<&Arc<Rule>> {
         self.rules.iter().find(|rule| rule.plan.name == *name)
@@ -233,9 +217,4 @@ fn client_requirements(plan: &RuleSpec) -> Option<(Option<&ClientsPlan>, TlsVers
         TlsMode::Terminate(plan) => Some((plan.clients.as_ref(), plan.min_version)),
         TlsMode::Passthrough => None,
     }
-}
-
-fn distinct<'a>(pools: impl Iterator<Item = &'a Arc<Pool>>) -> impl Iterator<Item = &'a Arc<Pool>> {
-    let mut seen = HashSet::new();
-    pools.filter(move |pool| seen.insert(Arc::as_ptr(pool).addr()))
 }

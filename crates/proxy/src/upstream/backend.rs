@@ -1,7 +1,5 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
-mod moves;
-
 use std::fmt;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -91,7 +89,6 @@ pub(super) struct BackendCounters {
     pub(super) request_stats: RequestStats,
     /// The time at which the backend's circuit last closed.
     last_circuit_close: LastCut,
-    moves: moves::MoveLinks,
     pub(super) observer: Arc<dyn SlotObserver>,
 }
 
@@ -121,7 +118,6 @@ impl BackendCounters {
             request_failures: AtomicU64::new(0),
             request_stats: RequestStats::default(),
             last_circuit_close: LastCut::new(time::now()),
-            moves: moves::MoveLinks::default(),
             observer,
         }
     }
@@ -211,10 +207,6 @@ pub(super) struct PoolBackend {
     pub(super) pool: Weak<dyn FailureObserver>,
     /// The endpoint as configured.
     pub(super) name: Endpoint,
-    /// The backend's `name` in the configuration.
-    pub(super) label: Option<Arc<str>>,
-    /// The name of the backend's upstream.
-    pub(super) upstream: Option<Arc<str>>,
     /// A hash of the address, the same on every node.
     pub(super) id: u64,
     pub(super) weight: u32,
@@ -230,8 +222,6 @@ pub(super) struct PoolBackend {
     pub(super) shared_cap: Option<Arc<SharedCap>>,
     /// TLS toward the backend.
     pub(super) tls: Option<Arc<Originator>>,
-    /// `tls` offers only HTTP/1.1, whichever protocol the route uses.
-    pub(super) forces_http1: bool,
     /// The settings behind `tls`, which can be compared across reloads.
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections start with a PROXY header, so each belongs to one client.
@@ -298,13 +288,7 @@ impl PoolBackend {
                 }
             },
         };
-        acquired.then(|| self.lease())
-    }
-
-    /// The lease for a slot that was just counted.
-    fn lease(self: &Arc<Self>) -> Lease {
-        self.counters.update_successors();
-        Lease(Arc::clone(self))
+        acquired.then(|| Lease(Arc::clone(self)))
     }
 
     /// The current connection limit.
@@ -344,7 +328,7 @@ impl PoolBackend {
         self.within_request_cap(|| {
             permits.acquire_shared_unconfirmed(shared_cap).then(|| {
                 self.counters.load.own.fetch_add(1, Ordering::SeqCst);
-                self.lease()
+                Lease(Arc::clone(self))
             })
         })
     }
@@ -364,7 +348,7 @@ impl PoolBackend {
     /// A copy of this backend that offers only HTTP/1.1 in ALPN.
     pub(super) fn clone_for_http1(&self) -> PoolBackend {
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.offering(&[b"http/1.1"])));
-        PoolBackend { tls, forces_http1: true, ..self.clone_detached() }
+        PoolBackend { tls, ..self.clone_detached() }
     }
 
     /// Copies this backend for one-off use. The copy shares the counters and limits, but is not
@@ -374,15 +358,12 @@ impl PoolBackend {
             counters: Arc::clone(&self.counters),
             pool: Weak::clone(&self.pool),
             name: self.name.clone(),
-            label: self.label.clone(),
-            upstream: self.upstream.clone(),
             id: self.id,
             weight: self.weight,
             rank: self.rank,
             cap: self.cap,
             shared_cap: self.shared_cap.clone(),
             tls: self.tls.clone(),
-            forces_http1: self.forces_http1,
             tls_plan: self.tls_plan.clone(),
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
@@ -408,18 +389,6 @@ impl Lease {
     /// The backend's address.
     pub fn address(&self) -> BackendSocket {
         self.0.counters.address.clone()
-    }
-
-    /// The backend's `name` in the configuration.
-    #[doc(hidden)]
-    pub fn backend_name(&self) -> Option<&Arc<str>> {
-        self.0.label.as_ref()
-    }
-
-    /// The name of the backend's upstream.
-    #[doc(hidden)]
-    pub fn upstream(&self) -> Option<&Arc<str>> {
-        self.0.upstream.as_ref()
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.
@@ -620,6 +589,5 @@ impl Drop for Lease {
             cap.release();
         }
         counters.observer.slot_released();
-        counters.update_successors();
     }
 }

@@ -34,7 +34,7 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of a check, with a description for operators.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) enum CheckOutcome {
     Healthy(String),
     Unhealthy(String),

@@ -34,15 +34,6 @@ pub(crate) struct ConnectionRequirements {
     pub(crate) client: ClientKey,
 }
 
-impl ConnectionRequirements {
-    fn new_connection(self) -> ConnectionLookup {
-        match self.http1 {
-            true => ConnectionLookup::NeedsNewHttp1,
-            false => ConnectionLookup::NeedsNew,
-        }
-    }
-}
-
 /// The result of looking for a reusable connection.
 #[derive(Debug)]
 pub(crate) enum ConnectionLookup {
@@ -79,8 +70,6 @@ impl WorkerConnections {
         requirements: ConnectionRequirements,
     ) -> ConnectionLookup {
         match pool.plan().protocol {
-            // Other rules may have left connections without a PROXY header to the same upstream.
-            _ if pool.plan().send_proxy.is_some() => requirements.new_connection(),
             BackendProtocol::Http1 => {
                 self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew)
             }
@@ -117,7 +106,10 @@ impl WorkerConnections {
         protocol: BackendProtocol,
     ) -> ConnectionLookup {
         let Some(shared) = self.shared.for_lease(pool, lease) else {
-            return requirements.new_connection();
+            return match requirements.http1 {
+                true => ConnectionLookup::NeedsNewHttp1,
+                false => ConnectionLookup::NeedsNew,
+            };
         };
         let negotiates_protocol = protocol == BackendProtocol::Auto;
         if negotiates_protocol && shared.has_negotiated_http1(now) {

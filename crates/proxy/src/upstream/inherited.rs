@@ -57,5 +57,4 @@ fn set_inherited(counters: &BackendCounters, count: u32) {
     let previous = counters.inherited.swap(count, SeqCst);
     counters.load.own.fetch_add(count.wrapping_sub(previous), SeqCst);
     (count..previous).for_each(|_| counters.observer.slot_released());
-    counters.update_successors();
 }

@@ -31,7 +31,6 @@ mod capped_idle;
 mod carryover;
 mod check;
 mod check_slots;
-mod checker;
 mod connect;
 mod connections;
 mod deps;
@@ -68,7 +67,7 @@ pub use backend::Lease;
 #[doc(hidden)]
 pub use carryover::{Carryover, SavedHealth, SharedCarryover};
 #[doc(hidden)]
-pub use checker::Checker;
+pub use check_slots::CheckSlots;
 pub use connect::Preamble;
 pub(crate) use connections::{ConnectionLookup, ConnectionRequirements, WorkerConnections};
 pub use deps::PoolDeps;
@@ -81,7 +80,7 @@ pub use inherited::InheritedLoad;
 #[doc(hidden)]
 pub use lookups::Lookups;
 pub use plan::{BackendPlan, BackendProtocol, CheckTls, OnDown, PoolPlan, QueuePlan};
-pub use pool::{Pool, Predecessor};
+pub use pool::Pool;
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};

@@ -24,11 +24,8 @@ pub(crate) const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolPlan {
-    /// The pool's key: the name of its rule or route, or [`PoolPlan::upstream_key`].
+    /// The name of the rule or route.
     pub rule: RuleName,
-    /// The name of the upstream, or `None` for inline backends. The plans of one upstream differ
-    /// only in `protocol`, in `send_proxy` and in whether consistent hashing replaces `policy`.
-    pub upstream: Option<Arc<str>>,
     /// The configured backends, in order. A host name can resolve to any number of addresses.
     pub backends: Vec<BackendPlan>,
     /// The load balancing algorithm.
@@ -82,7 +79,6 @@ impl PoolPlan {
     pub fn new(rule: impl Into<RuleName>) -> Self {
         PoolPlan {
             rule: rule.into(),
-            upstream: None,
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
             check: CheckPlan::default(),
@@ -107,16 +103,6 @@ impl PoolPlan {
             protocol: BackendProtocol::default(),
             tcp: crate::net::TcpOptions::default(),
         }
-    }
-
-    /// The key of the upstream called `name` in overrides, metrics and gossip.
-    pub fn upstream_key(name: &str) -> RuleName {
-        RuleName::from(format!("upstream:{name}").as_str())
-    }
-
-    /// The settings in which the plans of one upstream can differ.
-    pub fn variant_key(&self) -> (Policy, BackendProtocol, Option<HeaderVersion>) {
-        (self.policy, self.protocol, self.send_proxy)
     }
 
     /// The separate port on which `backend` is checked, if any. A Unix socket has none.
@@ -183,8 +169,6 @@ pub enum OnDown {
 /// One configured backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BackendPlan {
-    /// The name for commands and logs, unique within the pool.
-    pub name: Option<Arc<str>>,
     /// An IP address or host name, with a port.
     pub address: Endpoint,
     /// Relative share of the traffic; 0 receives none.
@@ -203,7 +187,6 @@ impl BackendPlan {
     /// A backend with weight 1, no connection limit and no TLS.
     pub fn new(address: impl Into<Endpoint>) -> Self {
         BackendPlan {
-            name: None,
             address: address.into(),
             weight: 1,
             backup: false,

@@ -307,11 +307,6 @@ impl Drop for PermitRequestGuard<'_> {
 }
 
 impl QueueEntry {
-    /// Whether this is a position in `queue`.
-    pub(super) fn is_in(&self, queue: &SharedQueue) -> bool {
-        Arc::ptr_eq(&self.queue, queue)
-    }
-
     /// Keeps this queue position after a reload, and continues to wait with `request`, which refers
     /// to the replacement pool.
     pub(super) fn move_to_new_pool(&mut self, request: SlotRequest) {

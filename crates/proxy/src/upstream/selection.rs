@@ -26,8 +26,6 @@ mod waiting;
 
 pub(crate) use waiting::{WaitContext, WaitingDialError};
 
-const ALL_BACKENDS: BackendFilter<'static> = &|_, _| true;
-
 /// The inputs to a backend selection.
 #[derive(Clone, Copy)]
 pub(crate) struct SelectionParams<'a> {
@@ -116,16 +114,8 @@ impl Pool {
     pub(crate) fn select<'a>(
         &'a self,
         SelectionParams { hash_key, filter, tried, may_queue, sticky, retryable, resume_seed }: SelectionParams<'a>,
-        mut wait_context: WaitContext<'a>,
+        wait_context: WaitContext<'a>,
     ) -> Result<Selection<'a>, DialError> {
-        // A reload can send a queued client to another upstream, in whose queue it has no position.
-        wait_context.entry.take_if(|entry| !entry.is_in(self.queue()));
-        // A variant with another policy needs its own selection order, which a subset provides.
-        let has_other_policy = self.plan().policy != self.inner().plan.policy;
-        let filter = match filter {
-            None if has_other_policy => Some(ALL_BACKENDS),
-            filter => filter,
-        };
         // Sticky requests never serve as probes.
         if retryable && sticky.is_none() {
             self.record_retryable_request();
@@ -167,7 +157,7 @@ impl Pool {
     /// an allowed host name is merely unresolved, and `NotAllowed` otherwise.
     fn find_subset(&self, seed: PickSeed, filter: BackendFilter<'_>) -> Result<Subset, DialError> {
         let set = self.view().load();
-        let subset = set.ordered_subset(filter, self.plan().policy, seed.noise);
+        let subset = set.subset(filter, seed.noise);
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
             let allows_unresolved =
@@ -299,8 +289,7 @@ impl Selection<'_> {
         let (seed, excluded) = (self.seed, &self.excluded);
         let Some(filter) = self.filter else { return read(set.order(), seed, excluded) };
         let subset = self.subset.take().filter(|subset| subset.belongs_to(set.inputs()));
-        let subset = subset
-            .unwrap_or_else(|| set.ordered_subset(filter, self.pool.plan().policy, seed.noise));
+        let subset = subset.unwrap_or_else(|| set.subset(filter, seed.noise));
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }
 

@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
-use super::checker::Subscription;
 use super::exclusions::Exclusions;
 use super::plan::{BackendPlan, PoolPlan};
 use super::probe_permit::ProbePermit;
@@ -73,8 +73,9 @@ pub(super) struct BackendEntry {
     /// The health check does nothing but connect to the traffic port. A client's own connect then
     /// tests the same thing, and is more recent.
     pub(super) has_connect_check: bool,
-    /// `None` if health checks are disabled.
-    pub(super) check: Option<Subscription>,
+    /// Triggers an immediate health check.
+    pub(super) check_now: Arc<Notify>,
+    pub(super) _checker: Option<AbortOnDropTask>,
 }
 
 /// The health of an address, which persists across reloads.
@@ -111,11 +112,6 @@ impl Drop for AbortOnDropTask {
 impl BackendEntry {
     pub(super) fn address(&self) -> &BackendSocket {
         &self.backend.counters.address
-    }
-
-    /// Triggers a health check ahead of the interval.
-    pub(super) fn check_now(&self) {
-        self.check.iter().for_each(Subscription::check_now);
     }
 
     /// The state that a replacement for this entry starts with.
@@ -181,7 +177,6 @@ impl BackendEntry {
         };
         BackendStatus {
             name: self.backend.name.clone(),
-            label: self.backend.label.clone(),
             address: Some(counters.address.clone()),
             state: self.state(plan),
             weight: self.backend.weight,
@@ -414,7 +409,6 @@ impl PoolState {
                 let error = self.sources.lookup_error(&configured.address);
                 backends.push(BackendStatus {
                     name: configured.address.clone(),
-                    label: configured.name.clone(),
                     address: None,
                     state: match error {
                         Some(_) => BackendState::Down,

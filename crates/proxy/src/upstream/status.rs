@@ -29,8 +29,6 @@ pub struct PoolStatus {
 pub struct BackendStatus {
     /// The endpoint as configured.
     pub name: Endpoint,
-    /// The backend's `name` in the configuration, if it has one.
-    pub label: Option<std::sync::Arc<str>>,
     /// The resolved address; `None` for an unresolved name.
     pub address: Option<BackendSocket>,
     /// Whether the backend receives traffic.

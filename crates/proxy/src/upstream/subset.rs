@@ -5,7 +5,6 @@
 //! exact among them. These orders are cached in the set and dropped with it.
 
 use std::collections::HashMap;
-use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -48,17 +47,17 @@ impl SetInputs {
 
     /// The selection order of all backends.
     pub(super) fn order(&self) -> SelectionOrder {
-        self.order_where(self.policy, |_| true)
+        self.order_where(|_| true)
     }
 
     /// The order of the backends that `mask` allows.
-    fn order_for_mask(&self, policy: Policy, mask: &Mask) -> SelectionOrder {
-        self.order_where(policy, |index| mask.allows(index))
+    fn order_for_mask(&self, mask: &Mask) -> SelectionOrder {
+        self.order_where(|index| mask.allows(index))
     }
 
     /// The order of the backends whose index `allows` accepts. If none of them is usable, the
     /// last-resort backends are treated as unchecked, so that they are tried.
-    fn order_where(&self, policy: Policy, allows: impl Fn(usize) -> bool) -> SelectionOrder {
+    fn order_where(&self, allows: impl Fn(usize) -> bool) -> SelectionOrder {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
         let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();
@@ -68,7 +67,7 @@ impl SetInputs {
         };
         let selection = select_from(&eligibility);
         if !selection.first.is_empty() {
-            return SelectionOrder::new(policy, &backends, &selection);
+            return SelectionOrder::new(self.policy, &backends, &selection);
         }
         let as_unchecked = |index: usize| match self.last_resort[index] {
             true => Eligibility { condition: Condition::Unknown, ..self.eligibility[index] },
@@ -76,7 +75,7 @@ impl SetInputs {
         };
         let eligibility: Vec<_> = allowed().map(as_unchecked).collect();
         let selection = select_from(&eligibility);
-        let mut order = SelectionOrder::new(policy, &backends, &selection);
+        let mut order = SelectionOrder::new(self.policy, &backends, &selection);
         order.last_resort = !selection.first.is_empty();
         order
     }
@@ -109,7 +108,7 @@ impl Mask {
 
 /// The subsets that have been requested so far.
 #[derive(Debug, Default)]
-pub(super) struct SubsetCache(Mutex<HashMap<(Discriminant<Policy>, Mask), Subset>>);
+pub(super) struct SubsetCache(Mutex<HashMap<Mask, Subset>>);
 
 impl SubsetCache {
     /// The subset of `inputs` that `filter` allows. A new subset starts round robin at the random
@@ -119,29 +118,26 @@ impl SubsetCache {
         &self,
         inputs: &Arc<SetInputs>,
         filter: BackendFilter<'_>,
-        policy: Policy,
         start: u64,
     ) -> Subset {
-        let key = (discriminant(&policy), Mask::new(&inputs.backends, filter));
+        let mask = Mask::new(&inputs.backends, filter);
         // Build under the lock, so that two threads cannot create separate counters for one subset.
         let mut cache = self.0.lock();
-        if let Some(subset) = cache.get(&key) {
+        if let Some(subset) = cache.get(&mask) {
             return subset.clone();
         }
         if cache.len() >= MAX_CACHED_SUBSETS {
             cache.clear();
         }
-        let (_, mask) = &key;
         let count = mask.count();
-        let needs_order = count < inputs.backends.len() || policy != inputs.policy;
-        let restricted = needs_order.then(|| SubsetOrder {
-            order: inputs.order_for_mask(policy, mask),
+        let restricted = (count < inputs.backends.len()).then(|| SubsetOrder {
+            order: inputs.order_for_mask(&mask),
             dial_counter: AtomicU64::new(start),
             requesting_permits: AtomicBool::new(false),
         });
         let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };
         let subset = Subset(Arc::new(inner));
-        cache.insert(key, subset.clone());
+        cache.insert(mask, subset.clone());
         subset
     }
 
@@ -159,7 +155,7 @@ pub(super) struct Subset(Arc<SubsetInner>);
 #[derive(Debug)]
 struct SubsetInner {
     inputs: Arc<SetInputs>,
-    /// `None`: all backends are allowed, and the set's policy applies.
+    /// `None`: all backends are allowed.
     restricted: Option<SubsetOrder>,
     is_empty: bool,
 }

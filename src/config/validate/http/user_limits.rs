@@ -56,9 +56,7 @@ impl Destination<'_> {
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let rule = context.rule;
     let mut destinations = Vec::new();
-    if rule.upstream.is_some()
-        || rule.backends.as_ref().is_some_and(|backends| !backends.is_empty())
-    {
+    if rule.backends.as_ref().is_some_and(|backends| !backends.is_empty()) {
         let (name, path) = ("the rule".to_owned(), context.path.to_owned());
         destinations.push(Destination {
             name,

@@ -223,28 +223,3 @@ async fn name_of_an_extension_is_not_a_restriction() {
         assert!(response.cache_status().contains("detail=private"), "{mistake}");
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn required_header_protects_stored_responses_and_preflights() {
-    let site =
-        Site::start("cache: true, cors: { origins: '*' }, require: { headers: { X-Cdn: a } }")
-            .await;
-    site.miss("GET /a", "X-Cdn: a", (FRESH, "a")).await;
-    site.hit("GET /a", "X-Cdn: a").await;
-    assert_eq!(site.send("GET /a", "").complete().await.status, 403);
-    let preflight = "Origin: https://a.test|Access-Control-Request-Method: GET";
-    assert_eq!(site.send("OPTIONS /a", preflight).complete().await.status, 403);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn header_rewrites_apply_once_to_each_response() {
-    let site = Site::start(
-        "cache: true, response_headers: { cookie_flags: [secure], \
-         replace: [{ name: X-A, regex: a, with: aa }] }",
-    )
-    .await;
-    let miss = site.miss("GET /a", "", (&format!("{FRESH}|X-A: a"), "a")).await;
-    assert_eq!([miss.header("x-a"), site.hit("GET /a", "").await.header("x-a")], ["aa", "aa"]);
-    let login = site.miss("GET /b", "", ("Set-Cookie: a=1|Set-Cookie: b=2", "b")).await;
-    assert_eq!(login.header("set-cookie"), "a=1; Secure, b=2; Secure");
-}

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::OverrideRow;
-use super::split::Split;
 use super::store::{AutomaticBan, OverrideStore, StoreFull};
 use super::sums::Digest;
 use crate::base::{Actor, BootId, NodeId, NodeName};
@@ -78,17 +77,6 @@ impl Overrides {
         }
         self.notify_changed();
         result
-    }
-
-    /// Issues `split` for the whole cluster. It replaces the route's previous split.
-    ///
-    /// # Errors
-    /// The store has no room for the split.
-    pub fn issue_split(&self, now: Instant, unix_ms: u64, split: &Split) -> Result<(), StoreFull> {
-        let keys = self.store.lock().issue_split(now, unix_ms, split)?;
-        keys.into_iter().for_each(|key| self.queue_unsent(key, MAX_UNSENT));
-        self.notify_changed();
-        Ok(())
     }
 
     /// Issues an automatic ban for the whole cluster. Returns `false` if an operator has banned the

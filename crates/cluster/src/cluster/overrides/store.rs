@@ -2,7 +2,6 @@
 
 mod automatic;
 mod reissue;
-mod splits;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,14 +9,12 @@ use std::time::{Duration, Instant};
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::{OverrideRow, shorten_name};
-use super::split::Split;
 use super::sums::{BucketSums, Digest, EntryHash};
 use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
 
 pub use automatic::{AutomaticBan, issued_at_ms};
-pub use splits::IssuedSplit;
 
 /// Maximum stored bans, including lifted and expired bans that are still retained.
 pub const MAX_BANS: usize = 65_536;
@@ -283,7 +280,7 @@ impl OverrideStore {
 
     /// Returns all overrides with their versions, including lifted and expired ones.
     pub fn iter(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        self.clients().chain(self.backends.iter().map(|(key, existing, _)| (key, existing)))
+        self.clients().chain(self.backends())
     }
 
     /// Returns the client overrides (bans).
@@ -291,10 +288,9 @@ impl OverrideStore {
         self.clients.iter().map(|(key, existing, _)| (key, existing))
     }
 
-    /// Returns the backend overrides, including drains but not splits.
+    /// Returns the backend overrides, including drains.
     pub fn backends(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        let entries = self.backends.iter().map(|(key, existing, _)| (key, existing));
-        entries.filter(|(key, _)| Split::from_key(key).is_none())
+        self.backends.iter().map(|(key, existing, _)| (key, existing))
     }
 
     /// The override of `key`, if it is in effect.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::directives::{Directives, delta_seconds};
-use super::freshness::{Freshness, is_error_status};
+use super::freshness::Freshness;
 use super::request::{Audience, Requester};
 use super::stored_head::StoredHead;
 use super::{date, parse_digits, values, vary};
@@ -81,8 +81,6 @@ pub struct Exchange<'a> {
     pub request_fields: Fields<'a>,
     /// When the response arrived, in Unix seconds.
     pub unix_now: u64,
-    /// The lifetime that the route lists for the response's status. It replaces [`Defaults::ttl`].
-    pub status_ttl: Option<Duration>,
 }
 
 /// Evaluates the response to a GET request.
@@ -103,12 +101,12 @@ pub fn evaluate(
     let expires = || expires_lifetime(head, exchange.unix_now).filter(|_| targeted.is_none());
     let stated_lifetime = directives.s_maxage.or(directives.max_age).or_else(expires);
     let lifetime = match stated_lifetime {
-        None if exchange.status_ttl.is_none() && !is_heuristically_cacheable(head.status) => {
+        None if !is_heuristically_cacheable(head.status) => {
             return Err(Uncacheable::NoLifetime);
         }
         _ if directives.no_cache => Duration::ZERO,
         Some(lifetime) => lifetime,
-        None => default_lifetime(head, exchange.status_ttl.unwrap_or(defaults.ttl))?,
+        None => default_lifetime(head, defaults)?,
     };
     let lifetime = directives.max_lifetime.map_or(lifetime, |max| max.min(lifetime));
     // Applications often send personal pages without a lifetime of their own. A validation does not
@@ -126,11 +124,9 @@ pub fn evaluate(
     let forbids_stale =
         directives.no_cache || directives.must_revalidate || directives.proxy_revalidate;
     // `s-maxage` implies `proxy-revalidate`, but frameworks send it together with the `stale-*`
-    // directives and expect them to apply. A stale error would hide the backend's recovery.
-    let allows_implicit_stale = !forbids_stale
-        && directives.s_maxage.is_none()
-        && !lifetime.is_zero()
-        && !is_error_status(head.status);
+    // directives and expect them to apply.
+    let allows_implicit_stale =
+        !forbids_stale && directives.s_maxage.is_none() && !lifetime.is_zero();
     let stale_window = |stated: Option<Duration>, default: Duration| {
         let window = stated.or(allows_implicit_stale.then_some(default));
         window.filter(|_| !forbids_stale).unwrap_or_default()
@@ -195,7 +191,7 @@ fn expires_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
 }
 
 /// The route's lifetime for a response that states none.
-fn default_lifetime(head: &StoredHead, ttl: Duration) -> Result<Duration, Uncacheable> {
+fn default_lifetime(head: &StoredHead, defaults: &Defaults) -> Result<Duration, Uncacheable> {
     // `CDN-Cache-Control` overrides these directives only if it states a lifetime itself.
     let general = Directives::from_cache_control(head.fields.iter());
     let mut pragmas = values(head.fields.iter(), "pragma").flat_map(elements);
@@ -203,7 +199,11 @@ fn default_lifetime(head: &StoredHead, ttl: Duration) -> Result<Duration, Uncach
         || general.no_store
         || general.no_cache
         || pragmas.any(|pragma| pragma.eq_ignore_ascii_case(b"no-cache"));
-    if ttl.is_zero() || is_discouraged { Err(Uncacheable::NoLifetime) } else { Ok(ttl) }
+    if defaults.ttl.is_zero() || is_discouraged {
+        Err(Uncacheable::NoLifetime)
+    } else {
+        Ok(defaults.ttl)
+    }
 }
 
 /// Whether the response is a stream of events, each of which is only for the clients of its time.
@@ -225,7 +225,7 @@ fn reported_age(fields: Fields<'_>) -> Duration {
 
 /// Excludes the responses to a particular client's conditions, range or credentials, and the
 /// statuses that RFC 6585 forbids storing.
-pub fn is_storable_status(status: u16) -> bool {
+fn is_storable_status(status: u16) -> bool {
     status >= 200
         && !matches!(status, 206 | 226 | 304 | 401 | 407 | 412 | 416 | 428 | 429 | 431 | 511)
 }

@@ -135,7 +135,6 @@ impl RouteParts {
     pub(in crate::compat) fn to_internal(&self) -> internal::RouteParts {
         internal::RouteParts {
             pools: self.pools.iter().map(|pool| Arc::clone(&pool.inner)).collect(),
-            full_name: None,
             limits: self.limits.clone(),
             caps: self.caps.clone(),
             client_pacers: self.client_pacers.clone(),

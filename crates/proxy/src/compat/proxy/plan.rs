@@ -50,7 +50,6 @@ impl RulePlan {
             name: self.name.clone(),
             listen: self.listen.clone(),
             pool: self.pool.to_internal(),
-            tls_pools: Vec::new(),
             idle_timeout: self.idle_timeout,
             rate_limit: self.rate_limit.clone(),
             caps: self.caps,

@@ -150,7 +150,6 @@ impl BackendPlan {
 
     pub(in crate::compat) fn to_internal(&self) -> internal::BackendPlan {
         internal::BackendPlan {
-            name: None,
             address: self.address.clone(),
             weight: self.weight,
             backup: self.backup,

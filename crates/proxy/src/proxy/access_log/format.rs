@@ -12,30 +12,12 @@ use crate::http::message::Version;
 use crate::proxy::http::RequestStrings;
 use crate::proxy::plan::AccessLogFormat;
 
-const BUILT_IN_FIELDS: &str = "time rule client listener backend wait_ms connect_ms total_ms \
-    bytes_up bytes_down attempts reason side tls server_name identity denied_by fault handshake_ms \
-    method host path status route request_id user_agent referer first_byte_ms protocol grpc_status \
-    encoding cache shadow_rejected_by rejected_by upstream backend_name";
-
-/// Whether the log has a field called `name`. Letter case is ignored, as in some log parsers.
-pub fn is_built_in_field(name: &str) -> bool {
-    BUILT_IN_FIELDS.split(' ').any(|field| field.eq_ignore_ascii_case(name))
-}
-
 /// Appends the line for `record`, including the newline.
 pub(super) fn write_line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
     match format {
         AccessLogFormat::Json => write_fields(FieldWriter::json(out), record),
         AccessLogFormat::Text => write_fields(FieldWriter::key_value(out), record),
-        AccessLogFormat::Combined => {
-            write_combined(out, record);
-            for (name, value) in &record.added_fields {
-                out.push(b' ');
-                out.extend_from_slice(name.as_bytes());
-                out.push(b'=');
-                write_quoted(out, &[non_empty(value).unwrap_or("-")]);
-            }
-        }
+        AccessLogFormat::Combined => write_combined(out, record),
     }
     out.push(b'\n');
 }
@@ -69,18 +51,8 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
     if let Some(request) = &record.request {
         write_request_fields(&mut line, request);
     }
-    for (name, value) in [
-        ("shadow_rejected_by", record.shadow_limits.as_deref()),
-        ("rejected_by", record.request.as_ref().and_then(|request| request.rejected_by.as_deref())),
-        ("upstream", record.names.upstream.as_deref()),
-        ("backend_name", record.names.backend.as_deref()),
-    ] {
-        if value.is_some() {
-            line.text(name, value);
-        }
-    }
-    for (name, value) in &record.added_fields {
-        line.text(name, non_empty(value));
+    if let Some(limits) = &record.shadow_limits {
+        line.text("shadow_rejected_by", Some(&**limits));
     }
     line.finish();
 }

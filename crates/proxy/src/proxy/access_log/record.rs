@@ -2,11 +2,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{BackendSocket, ClientAddr, ListenAddr, RuleName};
-use crate::http::log_options::AddedFields;
 use crate::http::message::Version;
 use crate::proxy::Outcome;
 use crate::proxy::http::RequestStrings;
-use crate::upstream::{Lease, Pool};
 
 /// A finished session or request.
 #[derive(Clone, Debug)]
@@ -33,35 +31,6 @@ pub(crate) struct Record {
     pub(crate) request: Option<RequestDetails>,
     /// The comma-separated names of the shadow limits that would have rejected the client.
     pub(crate) shadow_limits: Option<Box<str>>,
-    pub(crate) names: BackendNames,
-    pub(crate) added_fields: AddedFields,
-}
-
-/// The configured names of a backend and its upstream.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BackendNames {
-    pub(crate) upstream: Option<Arc<str>>,
-    pub(crate) backend: Option<Arc<str>>,
-}
-
-impl BackendNames {
-    pub(crate) fn from_lease(lease: &Lease) -> Self {
-        BackendNames { upstream: lease.upstream().cloned(), backend: lease.backend_name().cloned() }
-    }
-
-    /// Searches `pools` for the backend at `address`, for callers without a lease. If no backend was
-    /// tried, the upstream is known only if there is a single pool.
-    pub(crate) fn find<'p>(
-        mut pools: impl Iterator<Item = &'p Arc<Pool>>,
-        address: Option<&BackendSocket>,
-    ) -> Self {
-        let found = match address {
-            Some(address) => pools.find_map(|pool| Some((pool, pool.backend_name_at(address)?))),
-            None => pools.next().filter(|_| pools.next().is_none()).map(|pool| (pool, None)),
-        };
-        let Some((pool, backend)) = found else { return BackendNames::default() };
-        BackendNames { upstream: pool.plan().upstream.clone(), backend }
-    }
 }
 
 /// The additional fields of an HTTP request.
@@ -85,8 +54,6 @@ pub(crate) struct RequestDetails {
     pub(crate) encoding: Option<&'static str>,
     /// What the cache did, if the request reached it.
     pub(crate) cache: Option<&'static str>,
-    /// The name of the limit that rejected the request.
-    pub(crate) rejected_by: Option<Box<str>>,
 }
 
 /// The TLS details of a session, and any error text.

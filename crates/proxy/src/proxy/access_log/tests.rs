@@ -23,8 +23,6 @@ fn sample_record(reason: Reason, backend: Option<&str>) -> Record {
         tls: None,
         request: None,
         shadow_limits: None,
-        names: BackendNames::default(),
-        added_fields: Box::default(),
     }
 }
 
@@ -162,7 +160,7 @@ fn slow_writer_drops_lines_instead_of_blocking() {
     let queue = Arc::new(LogQueue::default());
     let output = File::from(std::os::fd::OwnedFd::from(write));
     let writer = Writer::start(&queue, &plan, output).unwrap();
-    let log = AccessLog { options: Arc::default(), plan, queue, writer: Mutex::new(Some(writer)) };
+    let log = AccessLog { plan, queue, writer: Mutex::new(Some(writer)) };
     const PUSHED: u64 = 3 * MAX_QUEUED as u64;
     for _ in 0..PUSHED {
         log.push(sample_record(Reason::Ok, None));
@@ -203,20 +201,4 @@ fn open_error_includes_path() {
     };
     let error = AccessLog::open(&plan).unwrap_err().to_string();
     assert!(error.contains("/nowhere/at/all.log"), "{error}");
-}
-
-#[test]
-fn every_written_field_is_reserved() {
-    let (encoding, cache, rejected_by) = (Some("br"), Some("hit"), Some("web".into()));
-    let record = Record {
-        request: Some(RequestDetails { encoding, cache, rejected_by, ..Default::default() }),
-        shadow_limits: Some("web".into()),
-        names: BackendNames { upstream: Some("app".into()), backend: Some("app1".into()) },
-        ..denied_record()
-    };
-    let line = format_line(AccessLogFormat::Json, &record);
-    let line: serde_json::Value = serde_json::from_str(&line).unwrap();
-    for name in line.as_object().unwrap().keys() {
-        assert!(is_built_in_field(name), "{name}");
-    }
 }

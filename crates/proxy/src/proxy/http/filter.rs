@@ -111,9 +111,7 @@ impl Filter {
             FilterKind::Concurrency => {
                 parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency)
             }
-            FilterKind::Sticky => {
-                (options.sticky.is_some() || options.hash_by.is_some()).then_some(Filter::Sticky)
-            }
+            FilterKind::Sticky => options.sticky.is_some().then_some(Filter::Sticky),
             FilterKind::Headers => Some(Filter::Headers),
             FilterKind::ClientCert => (options.forwards_client_cert
                 && client_cert::is_wanted(plan))

@@ -196,8 +196,7 @@ impl Caller for ProxiedRequest<'_, '_> {
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let mut choice = pool.selection_params(self.cx.request.client);
-        choice.hash_key = self.cx.request.hash_key.map_or(choice.hash_key, u64::from);
+        let choice = pool.selection_params(self.cx.request.client);
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,
@@ -296,18 +295,13 @@ impl Caller for ProxiedRequest<'_, '_> {
         match event {
             FetchEvent::Connected { pool, reached: acquired } => {
                 record.timings.record_connect(acquired);
-                record.set_backend_names(Some(&acquired.lease));
                 self.bind_sticky_session(pool, &acquired.lease);
             }
             FetchEvent::Resumed { pool, lease } => {
                 record.timings.backend = Some(lease.address());
-                record.set_backend_names(Some(lease));
                 self.bind_sticky_session(pool, lease);
             }
-            FetchEvent::ConnectFailed(error) => {
-                record.timings.record_connect_failure(error);
-                record.set_backend_names(None);
-            }
+            FetchEvent::ConnectFailed(error) => record.timings.record_connect_failure(error),
             FetchEvent::Waiting { is_request_sent: true } => {
                 record.report(Activity::Answering, |_| ())
             }

@@ -11,7 +11,6 @@
 //!
 //! An idle connection holds only its own future, and no buffer.
 
-mod added_log_fields;
 mod auth;
 mod backend_timings;
 mod bandwidth;

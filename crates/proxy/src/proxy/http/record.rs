@@ -8,16 +8,13 @@ use crate::base::{ClientAddr, time};
 use crate::http::cache::status::CacheResult;
 use crate::http::compression::ContentEncoding;
 use crate::http::grpc::GrpcStatus;
-use crate::http::log_options::{LogMask, SecretNames};
 use crate::net::ByteCounter;
-use crate::proxy::access_log::{BackendNames, Record, RequestDetails};
+use crate::proxy::access_log::{Record, RequestDetails};
 use crate::proxy::live_connection::{Activity, LiveConnection};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::Lease;
 
-use super::added_log_fields::FieldInputs;
 use super::backend_timings::BackendTimings;
 use super::error::RequestReason;
 use super::grpc_call::GrpcCall;
@@ -48,9 +45,6 @@ struct LogFields {
     details: RequestDetails,
     client: ClientAddr,
     shadow_limits: Option<Box<str>>,
-    /// `None` unless the last attempt of this request reached a backend.
-    names: Option<BackendNames>,
-    field_inputs: Option<Box<FieldInputs>>,
     /// Body bytes. They are atomic because a relay counts them through a shared reference.
     up: AtomicU64,
     down: AtomicU64,
@@ -58,19 +52,15 @@ struct LogFields {
 
 impl<'c> RequestRecord<'c> {
     pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
-        let snapshot = request.is_logged.then(|| session.listener.worker.snapshot.load());
-        let log = snapshot.as_ref().and_then(|snapshot| snapshot.access_log.as_ref());
-        let log_fields = log.map(|log| {
+        let log_fields = request.is_logged.then(|| {
             let route = request.route.as_ref().map(|route| Arc::clone(&route.name));
-            let mask = LogMask([&log.options().secrets, limit_keys(rule)]);
-            let strings = RequestStrings::new(&request.head, request.host(), mask);
+            let secrets = rule.http.as_ref().map_or(&[][..], |http| &http.key_parameters[..]);
+            let strings = RequestStrings::new(&request.head, request.host(), secrets);
             let version = request.head.version;
             Box::new(LogFields {
                 details: RequestDetails { strings, version, route, ..Default::default() },
                 client: request.client,
                 shadow_limits: None,
-                names: None,
-                field_inputs: FieldInputs::new(log.options(), request),
                 up: AtomicU64::new(0),
                 down: AtomicU64::new(0),
             })
@@ -104,25 +94,6 @@ impl<'c> RequestRecord<'c> {
             names.sort_unstable();
             log_fields.shadow_limits = (!names.is_empty()).then(|| names.join(",").into());
         }
-    }
-
-    /// Sets the name of the limit that rejected the request.
-    pub(super) fn set_rejected_by(&mut self, limit: &str) {
-        if let Some(log_fields) = &mut self.log_fields {
-            log_fields.details.rejected_by = Some(limit.into());
-        }
-    }
-
-    /// Takes the names of the backend from the `lease` of the latest attempt, if it got one.
-    pub(super) fn set_backend_names(&mut self, lease: Option<&Lease>) {
-        if let Some(log_fields) = &mut self.log_fields {
-            log_fields.names = lease.map(BackendNames::from_lease);
-        }
-    }
-
-    /// The inputs of the access log's `add_fields`, if it has any.
-    pub(super) fn field_inputs(&self) -> Option<&FieldInputs> {
-        self.log_fields.as_ref()?.field_inputs.as_deref()
     }
 
     /// Sets what the cache did for the request.
@@ -204,26 +175,17 @@ impl<'c> RequestRecord<'c> {
             shard.record_request_failure(Reason::NoLocalPort);
         }
         let Some(log_fields) = self.log_fields.take() else { return };
-        let LogFields { mut details, client, shadow_limits, names, field_inputs, up, down } =
-            *log_fields;
+        let LogFields { mut details, client, shadow_limits, up, down } = *log_fields;
         (details.status, details.reason, details.first_byte) =
             (status, reason.label(), self.first_byte);
         details.grpc_status = grpc.map(GrpcStatus::name);
         let snapshot = worker.snapshot.load();
         let Some(log) = &snapshot.access_log else { return };
-        let names = names.unwrap_or_else(|| {
-            let pools = self.route.iter().flat_map(|route| &route.parts.pools);
-            BackendNames::find(pools, self.timings.backend.as_ref())
-        });
-        let added_fields = field_inputs.map(|inputs| {
-            let identity = details.user.as_deref().or(self.session.identity());
-            inputs.render(&details.strings, client.ip(), identity, limit_keys(self.rule))
-        });
         log.push(Record {
             ended_ms: time::unix_ms(),
             rule: self.rule.plan.name.clone(),
             client,
-            listener: self.session.local_address(),
+            listener: self.session.listener.address,
             backend: self.timings.backend.clone(),
             handshake: Duration::ZERO,
             wait: self.timings.wait,
@@ -236,8 +198,6 @@ impl<'c> RequestRecord<'c> {
             tls: self.session.tls.clone(),
             request: Some(details),
             shadow_limits,
-            names,
-            added_fields: added_fields.unwrap_or_default(),
         });
     }
 }
@@ -281,8 +241,4 @@ impl Drop for RequestRecord<'_> {
         }
         self.finish_with_sent_status(reason.into(), Side::Proxy);
     }
-}
-
-fn limit_keys(rule: &Rule) -> &SecretNames {
-    rule.http.as_ref().map_or(SecretNames::NONE, |http| &http.limit_keys)
 }

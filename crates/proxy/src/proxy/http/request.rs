@@ -4,7 +4,6 @@ mod backend_head;
 mod reader;
 
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -81,8 +80,6 @@ pub(super) struct Request {
     pub(super) has_second_limit_keys: bool,
     /// Set by the sticky session filter.
     pub(super) binding: Option<Binding>,
-    /// The result of `hash_by`, which replaces the client in consistent hashing.
-    pub(super) hash_key: Option<NonZeroU64>,
     /// The client's preferred content encoding. Set by the compression filter.
     pub(super) coding: Option<ContentEncoding>,
     /// Set by the auth filter.
@@ -146,7 +143,6 @@ impl Request {
             limit_keys: None,
             has_second_limit_keys: false,
             binding: None,
-            hash_key: None,
             coding: None,
             auth: None,
             cache_status: None,

@@ -1,6 +1,8 @@
 //! The parts of a request that appear in the access log.
 
-use crate::http::log_options::LogMask;
+use std::borrow::Cow;
+
+use crate::http::key_values::mask_query;
 use crate::http::owned_head::OwnedRequestHead;
 
 /// The logged strings of a request, in one allocation. A part that could not be parsed is empty.
@@ -12,22 +14,25 @@ pub(crate) struct RequestStrings {
 }
 
 impl RequestStrings {
-    /// Copies the logged strings from `head`. `host` is the host that the request is for. `mask`
-    /// applies to the target and the referer.
-    pub(super) fn new(head: &OwnedRequestHead, host: &str, mask: LogMask<'_>) -> Self {
+    /// Copies the logged strings from `head`. `host` is the host that the request is for. The
+    /// values of the query parameters in `secrets` are masked, also in the referer.
+    pub(super) fn new(head: &OwnedRequestHead, host: &str, secrets: &[Box<str>]) -> Self {
         // A value is cut at its first byte that is not UTF-8.
         let header = |name: &str| {
             let value = head.fields().value_of(name).unwrap_or_default();
             value.utf8_chunks().next().map_or("", |chunk| chunk.valid())
         };
-        let query = mask.query(head.query().unwrap_or_default());
-        // The path of a malformed request may contain parameters too.
-        let (path, referer) = (mask.url(head.path()), mask.url(header("referer")));
+        let query = mask_query(head.query().unwrap_or_default(), secrets);
+        let referer = header("referer");
+        let referer = match referer.split_once('?').filter(|_| !secrets.is_empty()) {
+            Some((url, query)) => Cow::Owned(format!("{url}?{}", mask_query(query, secrets))),
+            None => Cow::Borrowed(referer),
+        };
         let parts = [
             head.request_id(),
             head.method(),
             host,
-            &*path,
+            head.path(),
             if head.query().is_some() { "?" } else { "" },
             &*query,
             header("user-agent"),
@@ -76,7 +81,6 @@ impl RequestStrings {
 mod tests {
     use super::*;
     use crate::http::head::{FieldStorage, HeadLimits};
-    use crate::http::log_options::SecretNames;
     use crate::http::request::parse_request;
 
     #[test]
@@ -84,11 +88,7 @@ mod tests {
         let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: d\xff\r\nReferer: e\r\n\r\n";
         let mut space = FieldStorage::new();
         let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
-        let strings = RequestStrings::new(
-            &OwnedRequestHead::new(&head, "7", None),
-            head.host,
-            LogMask([SecretNames::NONE; 2]),
-        );
+        let strings = RequestStrings::new(&OwnedRequestHead::new(&head, "7", None), head.host, &[]);
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
         assert_eq!(
             [strings.target(), strings.user_agent(), strings.referer()],

@@ -13,10 +13,8 @@ use crate::http::compression::ContentEncoding;
 use crate::http::edits::ValueWriter;
 use crate::http::forward::{ClientFraming, ResponseHop, write_response};
 use crate::http::head::HeadLimits;
-use crate::http::header_list::HeaderList;
 use crate::http::local::{LocalHop, LocalResponse};
 use crate::http::message::{Framing, ResponseHead, Version};
-use crate::http::sink::{EditingSink, FieldSink as _, HeadSink};
 use crate::net::ByteCounter as _;
 
 use super::error::RequestReason;
@@ -237,36 +235,6 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
     /// Encodes the response head into `out`. Returns the framing toward the client and the body of a
     /// local response. The body is empty for a backend's response, which is streamed separately.
     fn encode(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
-        let (cx, source) = (self.cx, self.response.source);
-        // The headers of an error must keep it uncacheable, and tell the client how to proceed.
-        let is_error = matches!(source, ResponseSource::Local(Reply::Error(_)));
-        let rewrites = cx.options().header_rewrites.as_deref();
-        let log = cx.record.field_inputs();
-        if rewrites.is_none() && log.is_none() {
-            return self.write_head(out);
-        }
-        let values = cx.request.template_values(cx.info.identity());
-        let mut logged = HeaderList::default();
-        let edit = &mut |name: &str, buffer: &mut Vec<u8>, start: usize| {
-            let rewrites =
-                rewrites.filter(|_| !is_error || name.eq_ignore_ascii_case("set-cookie"));
-            let is_kept =
-                rewrites.is_none_or(|rewrites| rewrites.apply(name, buffer, start, &values));
-            if is_kept && log.is_some_and(|log| log.options.uses_header(name)) {
-                logged.add(name, &buffer[start..]);
-            }
-            is_kept
-        };
-        let encoded = self.write_head(&mut EditingSink { inner: out, edit });
-        if let Some(log) = log {
-            let received =
-                if let ResponseSource::Backend(head) = source { head.fields } else { &[] };
-            log.set_response_headers(logged, received);
-        }
-        encoded
-    }
-
-    fn write_head(&self, out: &mut impl HeadSink) -> (ClientFraming, Cow<'r, [u8]>) {
         let response = self.response;
         let local = match response.source {
             ResponseSource::Backend(head) => {
@@ -314,7 +282,7 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
     }
 
     /// Encodes a head that another server sent.
-    fn encode_forwarded(&self, out: &mut impl HeadSink, head: &ResponseHead<'_>) -> ClientFraming {
+    fn encode_forwarded(&self, out: &mut OutgoingHead, head: &ResponseHead<'_>) -> ClientFraming {
         let worker = self.response.worker;
         let hop = ResponseHop {
             version: self.cx.request.head.version,
@@ -329,7 +297,7 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
     }
 
     /// Encodes a response of this proxy, and returns its body.
-    fn encode_local(&self, out: &mut impl HeadSink, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
+    fn encode_local(&self, out: &mut OutgoingHead, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
         let (request, response) = (&*self.cx.request, self.response);
         let (mut accept, mut page) = (Accept::ANY, None);
         if let ResponseSource::Local(Reply::Error(error)) = response.source {

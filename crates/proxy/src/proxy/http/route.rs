@@ -114,7 +114,6 @@ impl Route {
             _ => plan.rewrite.as_ref().map_or(0, Rewrite::max_group),
         };
         let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
-        let max_group = max_group.max(options.hash_by.as_ref().map_or(0, |key| key.max_group()));
         Ok(Route {
             cache: cache.map(|(cache, rule)| RouteCache::new(plan, cache, rule)),
             rewrite: plan.rewrite.clone(),
@@ -134,8 +133,8 @@ impl Route {
             response_edits,
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(sticky, pool)| {
-                let name = parts.full_name.as_ref().unwrap_or(&pool.plan().rule);
-                StickySessions::new(sticky, &name.0, &parts.cookie_keys).with_session_cookie(plan)
+                StickySessions::new(sticky, &pool.plan().rule.0, &parts.cookie_keys)
+                    .with_session_cookie(plan)
             }),
             protections: Protections::new(
                 plan,

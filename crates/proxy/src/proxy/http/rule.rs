@@ -8,7 +8,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::cache::Store;
-use crate::http::log_options::SecretNames;
 use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};
@@ -44,8 +43,8 @@ pub struct HttpRule {
     /// The edits for responses to requests without a route.
     pub(super) response_edits: RouteEdits,
     pub(super) filters: RuleFilters,
-    /// The headers and parameters by which any limit counts. The access log masks their values.
-    pub(super) limit_keys: SecretNames,
+    /// The query parameters by which any limit counts. The access log masks their values.
+    pub(super) key_parameters: Vec<Box<str>>,
     sends_proxy_header: bool,
     /// The source of http-01 responses.
     managed: Option<Arc<ManagedCertificates>>,
@@ -78,8 +77,8 @@ impl HttpRule {
         let matches_trusted_header =
             plan.matched_headers().any(|name| identity_headers.requires_trusted_proxy(name));
         let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
-        let limit_keys: HashSet<_> = limits.flat_map(|limit| limit.value_names()).collect();
-        let limit_keys = SecretNames::from_limit_keys(limit_keys);
+        let key_parameters: HashSet<Box<str>> =
+            limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
         let sends_proxy_header = parts
             .iter()
             .chain(&default_parts)
@@ -108,7 +107,7 @@ impl HttpRule {
             fallback: fallback.transpose()?,
             response_edits,
             filters,
-            limit_keys,
+            key_parameters: key_parameters.into_iter().collect(),
             sends_proxy_header,
             managed: None,
             unrouted: Arc::default(),
@@ -181,11 +180,10 @@ impl HttpRule {
         self.routes.iter().chain(&self.fallback)
     }
 
-    /// Whether `peer` may report client addresses, as a trusted proxy or in `client_ip_header`.
+    /// Whether `peer` is a trusted proxy.
     pub(in crate::proxy) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
         let peer = peer.to_canonical();
         self.trusted_proxies.iter().any(|network| network.contains(&peer))
-            || self.options.client_ip_header.as_ref().is_some_and(|header| header.is_sender(peer))
     }
 
     /// Whether any backend receives a PROXY header.

@@ -130,8 +130,7 @@ impl AcceptLoop {
         // No rule was ever published for this address, so close the connection.
         let Some(rule) = &self.rule else { return };
         let handshake = self.context.take_slot();
-        let mut record = SessionRecord::start(Arc::clone(&self.context), Arc::clone(rule), client);
-        record.record_local_address(&stream);
+        let record = SessionRecord::start(Arc::clone(&self.context), Arc::clone(rule), client);
         // Boxed, because the runtime would otherwise copy the whole future about ten times.
         tokio::spawn(Box::pin(serve(Accepted::new(stream, handshake), record)));
     }

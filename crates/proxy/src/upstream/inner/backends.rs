@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use super::{LOG_TARGET, PoolInner, dns, srv};
+use tokio::sync::Notify;
+
+use super::{LOG_TARGET, PoolInner, checker, dns, srv};
 use crate::balance::Policy;
 use crate::base::{BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time};
-use crate::health::BreakerPlan;
+use crate::health::{BreakerPlan, CheckKind};
 use crate::net::resolver::SrvRecord;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
-use crate::upstream::checker::{Demand, Subscriber};
-use crate::upstream::plan::{BackendPlan, BackendProtocol};
+use crate::upstream::plan::{BackendPlan, BackendProtocol, CheckTls};
 use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
@@ -211,8 +212,6 @@ impl PoolInner {
             counters: self.counters_with_circuit(&address, is_shared),
             pool: Arc::<PoolInner>::downgrade(self),
             name: configured.address.clone(),
-            label: configured.name.clone(),
-            upstream: self.plan.upstream.clone(),
             id: stable_id,
             weight,
             rank,
@@ -226,7 +225,6 @@ impl PoolInner {
                 .tls
                 .as_ref()
                 .map(|tls| new_originator(tls, &configured.address, self.plan.protocol)),
-            forces_http1: false,
             tls_plan: configured.tls.clone(),
             breaker: self.plan.breaker.filter(BreakerPlan::opens),
             request_cap: self.request_cap.clone(),
@@ -245,14 +243,6 @@ impl PoolInner {
         });
         let checks_disabled = self.plan.check.kind.is_none();
         let (previous_verdict, health) = match previous {
-            // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
-            Some(previous) if previous.verdict.key().rule != self.plan.rule => {
-                if previous.health.circuit_open {
-                    let open = previous.backend.counters.circuit().with(|circuit| circuit.clone());
-                    backend.counters.circuit().with(|circuit| *circuit = open);
-                }
-                (None, previous.health)
-            }
             Some(previous) => (Some(previous.verdict), previous.health),
             None => {
                 let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
@@ -273,18 +263,44 @@ impl PoolInner {
         if !checks_disabled {
             verdict.register();
         }
-        let has_result =
-            health.tracker.checked_once() && !health.has_new_check && verdict.report().is_some();
-        let subscriber = Subscriber {
-            pool: Arc::<PoolInner>::clone(self),
-            backend: Arc::clone(&backend),
-            demand: if has_result { Demand::Periodic } else { Demand::NextResult },
+        let check_now = Arc::new(Notify::new());
+        let transport = self.check_transport(&backend);
+        let has_connect_check = self.plan.check.kind == Some(CheckKind::Tcp)
+            && transport.tls.is_none()
+            && transport
+                .port
+                .is_none_or(|port| address.tcp().is_some_and(|address| address.port() == port));
+        let checker = self.plan.check.kind.is_some().then(|| {
+            let task = checker::run(
+                Arc::clone(self),
+                Arc::clone(&backend),
+                transport,
+                Arc::clone(&check_now),
+            );
+            AbortOnDropTask(spawn_supervised("backend checker", task))
+        });
+        let mut entry = BackendEntry {
+            backend,
+            verdict,
+            health,
+            has_connect_check,
+            check_now,
+            _checker: checker,
         };
-        let has_connect_check = subscriber.is_connect_check();
-        let check = (!checks_disabled).then(|| self.checker.subscribe(subscriber, self.seed));
-        let mut entry = BackendEntry { backend, verdict, health, has_connect_check, check };
         entry.inherit_circuit(self.plan.breaker.as_ref());
         entry
+    }
+
+    /// How the health checks connect to `backend`.
+    fn check_transport(&self, backend: &PoolBackend) -> checker::Transport {
+        let port = self.plan.check_port(&backend.name);
+        let protocol = if port.is_some() { BackendProtocol::Http1 } else { self.plan.protocol };
+        let tls = match &self.plan.check_tls {
+            CheckTls::Inherited => backend.tls.clone().filter(|_| port.is_none()),
+            CheckTls::Disabled => None,
+            CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),
+        };
+        checker::Transport { port, tls, protocol }
     }
 
     /// Returns the counters for `address`. With `is_shared`, the cluster shares their load and, if
@@ -323,7 +339,7 @@ impl PoolInner {
 }
 
 /// Creates the TLS client for `backend`, and logs any setup error.
-pub(super) fn new_originator(
+fn new_originator(
     plan: &OriginatePlan,
     backend: &Endpoint,
     protocol: BackendProtocol,

@@ -31,7 +31,6 @@ mod dns;
 mod draining;
 mod ejection;
 mod grpc;
-mod identical_checks;
 mod idle;
 mod last_resort;
 mod protocol_checks;

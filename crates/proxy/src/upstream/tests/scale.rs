@@ -9,8 +9,7 @@ use futures_util::FutureExt as _;
 use super::*;
 use crate::health::BreakerPlan;
 use crate::upstream::check::CheckOutcome;
-use crate::upstream::check_slots::{CheckSlots, SLOTS};
-use crate::upstream::checker::CheckedPool as _;
+use crate::upstream::check_slots::SLOTS;
 
 const COUNT: usize = 200;
 
@@ -100,12 +99,11 @@ async fn maintenance_task_publishes_the_batch() {
 #[tokio::test]
 async fn checks_wait_for_a_slot_that_hanging_checks_release() {
     let (slots, started) = (CheckSlots::default(), Cell::new(0));
-    let hang = || async {
-        let slot = slots.acquire().await;
+    let hang = || {
         started.set(started.get() + 1);
-        slot.run(pending::<()>()).await;
+        pending::<()>()
     };
-    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(hang())).collect();
+    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(slots.run(hang))).collect();
     let mut poll_all = || {
         checks.iter_mut().for_each(|check| _ = tokio::task::unconstrained(check).now_or_never());
         started.get()

@@ -435,12 +435,6 @@ impl AgentLink {
 }
 
 impl SharedCap {
-    /// Acquires a permit for a connection that is already open, even if that exceeds the limit.
-    #[doc(hidden)]
-    pub fn force_acquire(&self) {
-        self.change(|count| count.acquire_unconfirmed(u32::MAX));
-    }
-
     /// Acquires a held permit. Returns `false` if one must be requested.
     pub fn acquire(&self) -> bool {
         self.change(PermitCount::acquire).is_some()

@@ -90,8 +90,8 @@ fn start(
     if let (Some(coding), Body::Complete(content)) = (coding, &body) {
         if let Some(encoder) = compressor.take() {
             let request = &*cx.request;
-            let query = cache.settings.keyed_query(request.head.query());
-            let url = resource_url(request.public_host(), request.head.path(), query.as_deref());
+            let url =
+                resource_url(request.public_host(), request.head.path(), request.head.query());
             compressor = Some(RecordingCompressor::wrap(
                 encoder,
                 content.record_encoding(coding, now),

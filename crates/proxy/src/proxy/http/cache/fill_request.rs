@@ -1,6 +1,5 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
-use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -39,8 +38,6 @@ pub(super) struct FillRequest {
     pub(super) profile: OnceLock<RequestProfile>,
     pub(super) started_at: Instant,
     pub(super) client: ClientAddr,
-    /// The result of `hash_by`, which replaces the client in consistent hashing.
-    pub(super) hash_key: Option<NonZeroU64>,
     pub(super) client_key: ClientKey,
     /// `None` if another node sent the request.
     pub(super) connection: Option<ClientConnection>,
@@ -93,12 +90,10 @@ impl FillRequest {
 
     /// Decides whether the response `head` for this request may be stored.
     pub(super) fn evaluate(&self, head: &StoredHead) -> Result<Freshness, Uncacheable> {
-        let status_ttls = self.settings.status_ttls.as_ref();
         let exchange = Exchange {
             requester: self.requester,
             request_fields: self.fields(),
             unix_now: time::unix_ms() / 1000,
-            status_ttl: status_ttls.and_then(|ttls| ttls.get(&head.status).copied()),
         };
         evaluate(head, &exchange, &self.settings.defaults)
     }

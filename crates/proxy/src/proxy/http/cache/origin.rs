@@ -28,11 +28,22 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
+use super::expected_prefix::ExpectedPrefix;
 use super::fill_request::FillRequest;
 use super::sink::FillSink;
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
+    fetch_into(sink, None).await;
+}
+
+/// Like [`fetch_from_backend`], but leaves `sink` unpublished unless the backend returns 200 with a
+/// body that starts with `prefix`.
+pub(super) async fn try_fetch_from_backend(sink: &mut FillSink, prefix: &[u8]) {
+    fetch_into(sink, Some(prefix)).await;
+}
+
+async fn fetch_into(sink: &mut FillSink, fallback: Option<&[u8]>) {
     let request = Arc::clone(&sink.request);
     let Action::Forward(groups) = &request.route.action else { return };
     let retries = request.route.options.retries.as_deref();
@@ -46,6 +57,8 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
         private_connections: PrivateConnections::default(),
         timeouts: request.timeouts(now),
         sent_at: now,
+        fallback,
+        expected: ExpectedPrefix::new(&[]),
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -53,6 +66,9 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
             Some(pool) => fetch(pool, &mut caller, policy).await.map(drop),
             None => Err(ProxyError::upstream(503, Reason::NoBackend)),
         };
+        if fallback.is_some() && !caller.sink.is_published() {
+            return;
+        }
         if let Err(error) = result {
             caller.sink.fail(error);
         }
@@ -73,6 +89,10 @@ struct FillCaller<'a> {
     timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
+    /// The start of the owner's response, if that response is still available.
+    fallback: Option<&'a [u8]>,
+    /// Compares the current response with `fallback`.
+    expected: ExpectedPrefix<'a>,
 }
 
 impl<'a> FillCaller<'a> {
@@ -97,7 +117,20 @@ impl<'a> FillCaller<'a> {
         self.sink.plan.stale.iter().flat_map(|stale| stale.entry.head.validators())
     }
 
+    /// Publishes the response, unless it has yet to repeat the start of the owner's response.
+    fn publish(&mut self) {
+        if self.expected.is_confirmed() {
+            self.sink.publish();
+        }
+    }
+
     fn consume(&mut self, frame: Frame<'_>) {
+        match self.expected.advance(frame.data) {
+            Some([]) => {}
+            Some(held) => self.sink.append(held),
+            None if self.expected.differs() => return self.sink.discard_response(),
+            None => return,
+        }
         self.sink.append(frame.data);
         if frame.end {
             self.sink.finish(frame.trailers.cloned());
@@ -143,8 +176,7 @@ impl Caller for FillCaller<'_> {
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let mut choice = pool.selection_params(self.request.client);
-        choice.hash_key = self.request.hash_key.map_or(choice.hash_key, u64::from);
+        let choice = pool.selection_params(self.request.client);
         match self.binding() {
             Some(binding) => binding.apply(choice),
             None => choice,
@@ -167,13 +199,20 @@ impl Caller for FillCaller<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
+        self.expected = ExpectedPrefix::new(self.fallback.unwrap_or_default());
         if head.status == 304 && self.validators().next().is_some() {
             if self.sink.confirm_stale(head, self.sent_at) {
-                self.sink.publish();
+                self.publish();
             }
             return Ok(None);
         }
-        self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
+        let is_wanted = head.status == 200 || self.fallback.is_none();
+        if is_wanted {
+            self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
+        } else {
+            // The sink then ignores the body, and reports no demand for the rest.
+            self.sink.discard_response();
+        }
         let rules =
             BodyRules { max_header: self.request().response_limits.head, ..BodyRules::default() };
         let mut reader = BodyReader::new(head.body, &start, rules);
@@ -185,8 +224,8 @@ impl Caller for FillCaller<'_> {
                 read.map_err(|_| RequestReason::BadResponseChunk)?;
             }
         }
-        if !self.sink.should_hold_head() {
-            self.sink.publish();
+        if is_wanted && !self.sink.should_hold_head() {
+            self.publish();
         }
         Ok(reader.filter(|reader| !reader.has_ended()))
     }
@@ -226,7 +265,7 @@ impl Caller for FillCaller<'_> {
                         self.consume(frame)
                     });
                 match reader.poll_frame(cx, &mut transfer, attempt.backend, max, consume) {
-                    Poll::Ready(Ok(())) => self.sink.publish(),
+                    Poll::Ready(Ok(())) => self.publish(),
                     Poll::Ready(Err(_)) => {
                         return Poll::Ready(Err(ProxyError::upstream(
                             502,

@@ -137,7 +137,7 @@ async fn obtain(
 ) -> Result<Option<CachedResponse>, ProxyError> {
     let mut leader = match wait(cx, resolve(request, lookup)).await? {
         Resolution::Found(response) => return Ok(Some(*response)),
-        Resolution::Leading(fill, plan) => fill::start(request, fill, plan),
+        Resolution::Leading(leader) => leader,
         Resolution::Forward => return Ok(None),
         Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
     };

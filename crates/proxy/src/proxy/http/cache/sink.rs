@@ -1,4 +1,4 @@
-//! Receives the response of a fill, from a backend or from another node. It decides whether the response
+//! Receives the response of a fill, from a backend or from the owner. It decides whether the response
 //! is stored, and passes it to the leader and the waiters.
 
 mod body;
@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::base::time;
 use crate::cache::peer::CacheNode;
 use crate::cache::{
-    Entry, FetchTimes, FetchedHead, Fill, FillOutcome, FillWaiter, SharedBody, Stored,
-    UncacheableResponse,
+    Entry, FetchTimes, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
 };
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Freshness, Usability, is_error_status};
@@ -85,8 +84,6 @@ pub(super) struct FillSink {
     /// The leader's result and the waiters' outcome, until [`FillSink::publish`] sends them.
     pending: Option<(Box<FillResult>, FillOutcome)>,
     body: Option<IncomingBody>,
-    /// See [`FillSink::subscribe_on_publish`].
-    subscriber: Option<oneshot::Sender<FillWaiter>>,
 }
 
 impl FillSink {
@@ -105,7 +102,6 @@ impl FillSink {
             leader,
             pending: Some((result, FillOutcome::NotShared)),
             body: None,
-            subscriber: None,
         }
     }
 
@@ -171,7 +167,7 @@ impl FillSink {
     }
 
     /// Decides whether a response may be stored, regardless of its size.
-    fn evaluate(
+    pub(super) fn evaluate(
         &self,
         head: &ResponseHead<'_>,
         stored_head: &StoredHead,
@@ -187,11 +183,18 @@ impl FillSink {
         }
     }
 
-    /// Returns a waiter once the outcome is published. Until then, the fill can still be abandoned.
-    pub(super) fn subscribe_on_publish(&mut self) -> oneshot::Receiver<FillWaiter> {
-        let (sender, receiver) = oneshot::channel();
-        self.subscriber = Some(sender);
-        receiver
+    /// Forgets an unpublished response, and the backend that sent it.
+    pub(super) fn discard_response(&mut self) {
+        if let Some((result, outcome)) = &mut self.pending {
+            **result = FillResult::new(&self.request, Err(ProxyError::CLIENT_GONE));
+            *outcome = FillOutcome::NotShared;
+            self.body = None;
+        }
+    }
+
+    /// Whether the request that started the fill is still waiting for the response head.
+    pub(super) fn is_leader_waiting(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| !leader.is_closed())
     }
 
     /// Applies a 304 to the stale response. Returns `false` if the 304 is about another response, in
@@ -230,9 +233,6 @@ impl FillSink {
     pub(super) fn publish(&mut self) {
         let Some((result, outcome)) = self.pending.take() else { return };
         self.fill.publish(outcome);
-        if let Some(subscriber) = self.subscriber.take() {
-            let _ = subscriber.send(self.fill.subscribe());
-        }
         if let Some(leader) = self.leader.take() {
             // This fails if the leader's client has disconnected.
             let _ = leader.try_send(LeaderEvent::Done(result));
@@ -256,11 +256,6 @@ impl FillSink {
     /// Ready with `true` when more of the body is needed, or with `false` when none is.
     pub(super) fn poll_demand(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         self.body.as_mut().map_or(Poll::Ready(false), |body| body.poll_demand(cx, &self.request))
-    }
-
-    /// Whether a body is arriving that is still going to be stored.
-    pub(super) fn is_storing(&self) -> bool {
-        self.body.as_ref().is_some_and(|body| body.stored_status().is_some())
     }
 
     /// Whether as many bytes have arrived as the head declared.
@@ -294,7 +289,7 @@ impl FillSink {
         }
     }
 
-    /// Ends a published response whose sender has gone. Its clients get the rest from a backend.
+    /// Ends a published response whose owner has gone. Its clients get the rest from a backend.
     pub(super) fn interrupt(&mut self) {
         self.body.take().into_iter().for_each(IncomingBody::interrupt);
     }

@@ -100,15 +100,7 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(scope) = connections.private_scope {
             scope.put(lease, stream, idle, reuse.is_challenge);
         } else if !reuse.has_connection_auth {
-            // A PROXY header names one client, and other rules share the upstream's idle connections.
-            if self.pool.plan().send_proxy.is_none() {
-                request.worker.http.lock().connections.idle.put(
-                    lease,
-                    stream,
-                    now,
-                    reuse.idle_seconds,
-                );
-            }
+            request.worker.http.lock().connections.idle.put(lease, stream, now, reuse.idle_seconds);
         } else if connections.keeps_alive {
             let scope = connections.private_connections.scope(connections.owner);
             scope.put(lease, stream, idle, reuse.is_challenge);

@@ -101,7 +101,7 @@ impl RateLimitFilter {
             Err(None) => Err(ProxyError::CLIENT_GONE.into()),
             Err(Some(exceeded)) => {
                 self.record_rejection(cx, exceeded.limit);
-                Err(self.reject(cx, exceeded))
+                Err(self.reject(exceeded))
             }
         }
     }
@@ -140,7 +140,7 @@ impl RateLimitFilter {
             Err(Some(exceeded)) => {
                 cx.request.limit_keys = Some(keys);
                 self.record_rejection(cx, exceeded.limit);
-                Err(self.reject(cx, exceeded))
+                Err(self.reject(exceeded))
             }
         }
     }
@@ -188,9 +188,8 @@ impl RateLimitFilter {
         }
     }
 
-    /// The reply to a request that exceeded a limit. The access log names that limit.
-    pub(super) fn reject(&self, cx: &mut RequestContext<'_>, exceeded: LimitExceeded) -> Reply {
-        cx.record.set_rejected_by(self.limits.get(exceeded.limit).name());
+    /// The reply to a request that exceeded a limit.
+    pub(super) fn reject(&self, exceeded: LimitExceeded) -> Reply {
         let plan = self.limits.get(exceeded.limit).plan();
         if plan.limit.action == Action::Drop {
             return ProxyError::DROPPED.into();

@@ -11,7 +11,6 @@ use crate::http::sink::HeadSink;
 use crate::http::template::Values;
 use crate::proxy::auth_plan::ForwardPlan;
 use crate::proxy::http::route::Route;
-use crate::proxy::http_plan::CacheSettings;
 
 use super::Request;
 
@@ -25,50 +24,7 @@ impl Request {
         cert_identity: Option<&str>,
         keep_alive: bool,
     ) {
-        self.write_head(out, route, cert_identity, keep_alive, None);
-    }
-
-    /// Writes the head for a request that fills the cache. It lacks the parameters and cookies that
-    /// the cache ignores, even in templates, because other clients receive the response.
-    pub(in crate::proxy::http) fn write_fill_head(
-        &self,
-        out: &mut impl HeadSink,
-        route: &Route,
-        cert_identity: Option<&str>,
-    ) {
-        let cache = route.cache().map(|cache| &cache.settings);
-        self.write_head(out, route, cert_identity, route.keeps_connections, cache);
-    }
-
-    fn write_head(
-        &self,
-        out: &mut impl HeadSink,
-        route: &Route,
-        cert_identity: Option<&str>,
-        keep_alive: bool,
-        cache: Option<&CacheSettings>,
-    ) {
-        let ignored_cookies = cache.and_then(|cache| cache.ignored_cookies.as_deref());
-        let is_hidden_cookie = |name: &[u8]| {
-            self.hides_cookie(route, name)
-                || ignored_cookies.is_some_and(|names| names.contains(name))
-        };
-        let keyed_query = cache
-            .filter(|cache| cache.ignored_query.is_some())
-            .map(|cache| cache.keyed_query(self.head.query()));
-        let query = keyed_query.as_ref().map_or(self.head.query(), Option::as_deref);
-        // The rewrite is repeated instead of filtered, so that it keeps the parameters that it adds.
-        let rewritten = route.rewrite.as_ref().filter(|_| keyed_query.is_some()).map(|rewrite| {
-            let path = path::normalize(self.head.path()).ok()?;
-            rewrite.apply(&path, query, self.captures.as_deref())
-        });
-        let edited_path = self.edits.path.as_deref().unwrap_or(self.head.path());
-        let (backend_path, backend_query) = match &rewritten {
-            None => (edited_path, self.edits.query.as_ref().map_or(query, Option::as_deref)),
-            Some(Some(target)) => (target.path.as_str(), target.query.as_deref()),
-            // The earlier result may contain ignored parameters.
-            Some(None) => (edited_path, None),
-        };
+        let is_hidden_cookie = |name: &[u8]| self.hides_cookie(route, name);
         self.head.with_head(|head| {
             let (origin, disclosure) = (self.origin(), route.options.disclosure);
             let routed_host =
@@ -82,13 +38,15 @@ impl Request {
             };
             let hop = RequestHop {
                 origin,
-                path: backend_path,
-                query: backend_query,
+                path: self.edits.path.as_deref().unwrap_or(head.path),
+                query: self.edits.query.as_ref().map_or(head.query, Option::as_deref),
                 default_host: self.default_host.as_deref().unwrap_or_default(),
                 request_id: self.head.request_id(),
                 keep_alive,
                 forwarded_headers: disclosure,
-                hidden_cookies: (self.binding.is_some() || ignored_cookies.is_some())
+                hidden_cookies: self
+                    .binding
+                    .is_some()
                     .then_some(&is_hidden_cookie as CookieFilter<'_>),
                 edits: if origin.trusted {
                     &route.trusted_edits
@@ -96,13 +54,12 @@ impl Request {
                     &route.request_edits.edits
                 },
                 values: &|out, index| {
-                    let values =
-                        Values { host: head.host, query, ..self.template_values(cert_identity) };
+                    let values = Values { host: head.host, ..self.template_values(cert_identity) };
                     route.request_edits.write(out, index, &values);
                 },
                 added_fields: &self.edits.added_headers,
             };
-            write_request(out, &RequestHead { fields, query, ..*head }, &hop);
+            write_request(out, &RequestHead { fields, ..*head }, &hop);
         });
     }
 

@@ -97,16 +97,7 @@ impl RequestReader<'_> {
         head: &RequestHead<'_>,
         body: BodyStart<'_>,
     ) -> Box<Request> {
-        let mut origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
-        let (verified_fields, verified_head);
-        let head = match &self.http.options.client_ip_header {
-            None => head,
-            Some(header) => {
-                verified_fields = header.apply(&mut origin, head.fields);
-                verified_head = RequestHead { fields: &verified_fields, ..*head };
-                &verified_head
-            }
-        };
+        let origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
         let generated_id;
         let id =
             match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::from_header) {
@@ -120,8 +111,7 @@ impl RequestReader<'_> {
             true => self.client,
             false => ClientAddr((origin.client, 0).into()),
         };
-        let is_logged =
-            self.snapshot.access_log.as_ref().is_some_and(|log| !log.options().skips(head));
+        let is_logged = self.snapshot.access_log.is_some();
         let mut request = Request::new(head, &origin, id, client, is_logged);
         request.rejection = self.route(head, &origin, &mut request).err();
         self.start_body(cx, &mut request, body);
@@ -161,23 +151,13 @@ impl RequestReader<'_> {
             request.acme_response = Some(response);
             return Ok(());
         }
-        // A CA cannot send these headers, so its challenges are served first. CORS preflights are
-        // not exempt, because a CDN adds its header to them too.
-        let required = self.http.options.required_headers.iter();
-        if !required.fold(true, |is_valid, header| is_valid & header.is_satisfied_by(head.fields)) {
-            return Err(ProxyError::client(403, Reason::AccessDenied));
-        }
         let normal_path = path::normalize(head.path)
             .map_err(|_| ProxyError::client(400, RequestReason::BadPath))?;
         let (trusted_fields, mut routed_head);
         routed_head = *head;
         if !origin.trusted && self.http.matches_trusted_header {
-            // Unverified copies of this header have been removed already.
-            let verified = self.http.options.client_ip_header.as_ref();
-            let requires_trusted_proxy = |field: &&Field<'_>| {
-                self.http.identity_headers.requires_trusted_proxy(field.name)
-                    && verified.is_none_or(|header| !header.name.eq_ignore_ascii_case(field.name))
-            };
+            let requires_trusted_proxy =
+                |field: &&Field<'_>| self.http.identity_headers.requires_trusted_proxy(field.name);
             trusted_fields =
                 Vec::from_iter(head.fields.iter().filter(|f| !requires_trusted_proxy(f)).copied());
             routed_head.fields = &trusted_fields;

@@ -100,7 +100,7 @@ fn parse_value(name: &str, value: &str) -> Result<Template, TemplateError> {
     match template.max_group() {
         1.. if names_equal(name, "host") => Ok(template.for_host()),
         1.. if names_equal(name, "location") => Template::parse_redirect(value),
-        _ => Ok(template.for_header(name)),
+        _ => Ok(template),
     }
 }
 

@@ -68,7 +68,7 @@ fn check_login_limits(
     cx.request.limit_keys = Some(keys);
     filter.record_rejection(cx, exceeded.limit);
     discard_auth_response(cx);
-    Err(filter.reject(cx, exceeded))
+    Err(filter.reject(exceeded))
 }
 
 /// Charges the request to all limits under `keys`, or rejects it if one is exceeded.
@@ -99,7 +99,7 @@ async fn charge_limits(
             if user.is_none() {
                 discard_auth_response(cx);
             }
-            Err(filter.reject(cx, exceeded))
+            Err(filter.reject(exceeded))
         }
         Err(None) => Err(ProxyError::CLIENT_GONE.into()),
     }
