@@ -5,7 +5,6 @@
 #   curl http://127.0.0.1:8081/                                  node1; 8082 and 8083 are node2 and node3
 #   curl http://127.0.0.1:8091/apiA/users                        HTTP routing by path: /apiA and /apiB; 8092 and 8093 are node2 and node3
 #   http://127.0.0.1:9901/                                       the dashboard of node1; 9902 and 9903 are node2 and node3. The token is `try-it`.
-#   curl http://172.30.77.100:8080/                              the floating IP, which one node holds; reachable from a Linux host
 #   docker-compose exec node1 /tidegate members
 #   deploy/kill-a-node                                           kill a node under load and report the effect on clients
 #
@@ -13,6 +12,12 @@
 # and are reloaded when they change. The dashboard is read-only unless you set `admin.tls` there, because published
 # ports do not reach the container over loopback. If a port is in use, set NODE1_PORT, NODE1_HTTP_PORT, NODE1_ADMIN_PORT
 # and so on.
+#
+# The nodes run as the unprivileged user 65532. To make a key file private, give it to that user on the host:
+#
+#   sudo chown 65532 cluster-configs/sample.keys && sudo chmod 600 cluster-configs/sample.keys
+#
+# deploy/docker-compose.floating-ip.yml adds a floating IP.
 
 version: "3.8"
 
@@ -29,10 +34,7 @@ x-node: &node
   # For `exec node1 /tidegate …`.
   environment: { TIDEGATE_TOKEN_FILE: /etc/tidegate/admin.token }
   networks: [private]
-  # The floating IP needs these capabilities, which Docker grants only to root.
-  user: "0:0"
   cap_drop: [ALL]
-  cap_add: [NET_ADMIN, NET_RAW]
   # Must exceed drain_delay plus shutdown_timeout, or the graceful shutdown is cut short.
   stop_grace_period: 40s
   ulimits:
@@ -51,6 +53,8 @@ services:
     build:
       context: .
       dockerfile: deploy/Dockerfile
+      # The default profile, dist, compiles everything twice.
+      args: { BUILD_PROFILE: release }
     command: ["run", "--config", "/etc/tidegate/node1.yaml"]
     ports: ["127.0.0.1:${NODE1_PORT:-8081}:8080", "127.0.0.1:${NODE1_HTTP_PORT:-8091}:8088", "127.0.0.1:${NODE1_ADMIN_PORT:-9901}:9900"]
   node2:
@@ -74,6 +78,6 @@ services:
 
 networks:
   private:
-    # Must contain the floating IP in cluster-configs/node*.yaml.
+    # Must contain the floating IP in deploy/docker-compose.floating-ip.yml.
     ipam:
       config: [{ subnet: 172.30.77.0/24 }]

@@ -5,24 +5,18 @@ docs/internals/benchmarks.md describes the method. The script needs Linux and Py
 """
 
 import argparse
-import contextlib
-import http.client
 import json
-import resource
-import secrets
+import signal
 import socket
-import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.node import IDLE_SECONDS, free_port, run_command, run_node, write_config
+
 SHAPES = ("hosts", "paths", "backends")
-IDLE_SECONDS = 6
-TIMEOUT_SECONDS = 300
-TOKEN = secrets.token_hex()
 
 Results = dict[str, float]
 
@@ -55,53 +49,6 @@ class Case:
         return "\n".join(lines) + "\n"
 
 
-@dataclass(frozen=True)
-class Node:
-    process: subprocess.Popen[bytes]
-    admin_port: int
-
-    def get(self, path: str) -> bytes:
-        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, TIMEOUT_SECONDS)
-        with contextlib.closing(connection):
-            connection.request("GET", path, headers={"Authorization": f"Bearer {TOKEN}"})
-            response = connection.getresponse()
-            if response.status != 200:
-                raise ConnectionError(f"{path} returned {response.status}")
-            return response.read()
-
-    def is_ready(self) -> bool:
-        try:
-            self.get("/readyz")
-        except ConnectionError:
-            return False
-        return True
-
-    def wait_until(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not condition():
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError("the node has exited or timed out")
-            time.sleep(0.05)
-
-    def cpu_seconds(self) -> float:
-        # This is the clock ID that clock_getcpuclockid(3) returns.
-        return time.clock_gettime(~self.process.pid << 3 | 2)
-
-    def cpu_during(self, operation: Callable[[], object]) -> float:
-        start = self.cpu_seconds()
-        operation()
-        return self.cpu_seconds() - start
-
-    def megabytes(self, field: str) -> float:
-        words = Path(f"/proc/{self.process.pid}/status").read_text().split()
-        return int(words[words.index(f"{field}:") + 1]) * 1024 / 1e6
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
-
-
 def start_backends() -> int:
     """Accepts and closes connections on every loopback address, and returns the port."""
     listener = socket.socket()
@@ -117,43 +64,6 @@ def start_backends() -> int:
     return int(listener.getsockname()[1])
 
 
-def run_command(*command: str | Path) -> float:
-    """Runs a command to completion, and returns its CPU time."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-
-
-def write_config(file: Path, admin_port: int, sections: str) -> None:
-    token_file = file.with_name("token")
-    if not token_file.exists():
-        token_file.write_text(TOKEN)
-    draft = file.with_suffix(".new")
-    draft.write_text(
-        f'workers: 1\nadmin: {{ listen: "127.0.0.1:{admin_port}", token_file: token }}\n'
-        f'log: {{ level: "error,tidegate::node::reload=info" }}\n{sections}'
-    )
-    draft.replace(file)
-
-
-@contextlib.contextmanager
-def run_node(binary: Path, file: Path, admin_port: int) -> Iterator[Node]:
-    log_file = file.with_suffix(".log")
-    with (
-        log_file.open("wb") as log,
-        subprocess.Popen([binary, "run", file], stdout=log, stderr=log) as process,
-    ):
-        try:
-            node = Node(process, admin_port)
-            node.wait_until(node.is_ready)
-            yield node
-        except RuntimeError as error:
-            raise SystemExit(f"{error}:\n{log_file.read_text()}") from error
-        finally:
-            process.kill()
-
-
 def measure_standalone(binary: Path, case: Case, directory: Path) -> Results:
     file, admin_port = directory / "lb.yaml", free_port()
     write_config(file, admin_port, case.rules(0))
@@ -161,17 +71,21 @@ def measure_standalone(binary: Path, case: Case, directory: Path) -> Results:
     with run_node(binary, file, admin_port) as node:
 
         def reload() -> None:
-            write_config(file, admin_port, case.rules(1))
+            # The file watcher would add up to 1 s of waiting to the measurement.
+            node.process.send_signal(signal.SIGHUP)
             # Polling the status instead of the log would add to the node's CPU time.
             node.wait_until(lambda: "reloaded" in file.with_suffix(".log").read_text())
 
         results["Startup, s"] = node.cpu_seconds()
-        idle = node.cpu_during(lambda: time.sleep(IDLE_SECONDS))
-        results["Idle, % of a core"] = 100 * idle / IDLE_SECONDS
+        idle = node.idle_load()
+        results["Idle, % of a core"] = 100 * idle
         results["Memory after startup, MB"] = node.megabytes("VmRSS")
-        results["Reload, s"] = node.cpu_during(reload)
-        results["Scrape, s"] = node.cpu_during(lambda: node.get("/metrics"))
-        results["Dashboard, s"] = node.cpu_during(lambda: node.get("/api/v1/overview"))
+        write_config(file, admin_port, case.rules(1))
+        usage = node.measure(reload)
+        results["Reload, s"] = usage.above(idle)
+        results["Reload with idle load, s"] = usage.cpu
+        results["Scrape, s"] = node.measure(lambda: node.get("/metrics")).cpu
+        results["Dashboard, s"] = node.measure(lambda: node.get("/api/v1/overview")).cpu
         time.sleep(IDLE_SECONDS)
         results["Memory at the end, MB"] = node.megabytes("VmRSS")
         results["Peak memory, MB"] = node.megabytes("VmHWM")
@@ -190,10 +104,14 @@ def measure_cluster(binary: Path, case: Case, directory: Path) -> Results:
     write_config(file, admin_port, cluster + case.rules(0))
     rules.write_text(case.rules(1))
     with run_node(binary, file, admin_port) as node:
-        idle = node.cpu_during(lambda: time.sleep(IDLE_SECONDS))
+        idle = node.idle_load()
         admin = (f"--admin=127.0.0.1:{admin_port}", f"--token-file={directory}/token")
-        apply = node.cpu_during(lambda: run_command(binary, "apply", rules, *admin))
-    return {"Idle in a cluster, % of a core": 100 * idle / IDLE_SECONDS, "`apply`, s": apply}
+        usage = node.measure(lambda: run_command(binary, "apply", rules, *admin))
+    return {
+        "Idle in a cluster, % of a core": 100 * idle,
+        "`apply`, s": usage.above(idle),
+        "`apply` with idle load, s": usage.cpu,
+    }
 
 
 def print_table(columns: dict[str, Results]) -> None:

@@ -37,5 +37,5 @@ cluster:
   keys_file: sample.keys
 
 # One node holds this address, and another takes it over if that node fails.
-floating_ips:
-  - address: 172.30.77.100
+# deploy/docker-compose.floating-ip.yml sets the variable.
+floating_ips: ${FLOATING_IP:-}

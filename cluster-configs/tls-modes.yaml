@@ -14,17 +14,21 @@
 admin: { listen: "127.0.0.1:9900" }
 trusted_proxies: ["127.0.0.0/8"]                  # peers that may send PROXY headers
 
+upstreams:
+  - name: app
+    backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
+
 rules:
   # TLS termination.
   - name: terminate
     listen: "127.0.0.1:8443"
-    backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
+    upstream: app
     tls: { cert: ../certs/server.crt, key: ../certs/server.key }
 
   # Several certificates, selected by server name (SNI).
   - name: by-name
     listen: "127.0.0.1:8444"
-    backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
+    upstream: app
     tls:
       cert: ../certs/server.crt
       key: ../certs/server.key
@@ -64,7 +68,7 @@ rules:
   # Optional client certificates, with a rate limit per identity.
   - name: optional
     listen: "127.0.0.1:8447"
-    backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
+    upstream: app
     tls:
       cert: ../certs/server.crt
       key: ../certs/server.key

@@ -2,12 +2,15 @@
 #
 #   docker build -f deploy/Dockerfile -t tidegate:local .
 #
-# `--build-arg BUILD_PROFILE=release` builds faster, without LTO and profile-guided optimization.
+# Profile-guided optimization compiles everything twice. `--build-arg BUILD_PROFILE=release` skips it and fat LTO.
 # The file works with both the classic builder and BuildKit, so it uses no cache mounts and no syntax line.
 
 FROM rust:1.95-slim-bookworm AS builder
 ARG BUILD_PROFILE=dist
 WORKDIR /build
+
+# Provides llvm-profdata. A base image without rustup must already contain that program.
+RUN if [ "$BUILD_PROFILE" = dist ] && command -v rustup; then rustup component add llvm-tools; fi
 
 # Build the dependencies with an empty program, so that this layer stays cached when only the sources change.
 COPY Cargo.toml Cargo.lock ./
@@ -17,21 +20,22 @@ COPY crates/core/Cargo.toml crates/core/
 COPY crates/proxy/Cargo.toml crates/proxy/
 COPY tests/support/Cargo.toml tests/support/
 COPY deploy/build-static deploy/
-COPY deploy/profile deploy/profile
 RUN for crate in . crates/* tests/support; do mkdir $crate/src && touch $crate/src/lib.rs; done \
     && echo 'fn main() {}' > src/main.rs \
-    && deploy/build-static
+    && deploy/build-static --first-pass
 
 # The binary is static because the final stage has no loader and no libc.
 # The sources may be older than the placeholders above, so touch them to force a rebuild.
 COPY crates crates
 COPY src src
+COPY deploy/train-pgo deploy/
 # The built-in manual.
 COPY docs docs
 # The commit in `tidegate --version`. The build context has no repository.
 ARG TIDEGATE_COMMIT
 RUN touch crates/*/src/lib.rs src/lib.rs src/main.rs \
-    && cp "$(deploy/build-static)" /tidegate \
+    && binary=$(deploy/build-static) \
+    && cp "$binary" /tidegate \
     && mkdir /state
 
 FROM scratch
@@ -52,8 +56,8 @@ COPY --from=builder --chown=65532:65532 /state /var/lib/tidegate
 # An unprivileged numeric user, because the image has no /etc/passwd.
 USER 65532:65532
 
-# Traffic and gossip. The admin listener binds to loopback by default and is not exposed.
-EXPOSE 8080/tcp 9090/udp 9090/tcp
+# HTTP, HTTPS with HTTP/3, and gossip. The admin listener binds to loopback by default and is not exposed.
+EXPOSE 8080/tcp 8443/tcp 8443/udp 9090/udp 9090/tcp
 
 # Queries the admin listener inside the container.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["/tidegate", "health"]

@@ -23,6 +23,8 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
+      # The default profile, dist, compiles everything twice.
+      args: { BUILD_PROFILE: release }
     command: ["run", "--config", "/etc/tidegate/single.yaml"]
     # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
     volumes: ["../cluster-configs:/etc/tidegate:ro"]

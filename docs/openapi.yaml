@@ -843,6 +843,51 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/splits:
+    get:
+      operationId: getSplits
+      tags: [State]
+      summary: List the group weights of routes
+      parameters:
+        - name: route
+          in: query
+          description: A rule, or `RULE/ROUTE`.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Splits'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+    post:
+      operationId: setSplit
+      tags: [Overrides]
+      summary: Change the group weights of a route on all nodes
+      description: The result has a warning for each node that did not apply the split.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SplitRequest'}
+            example: {route: site/shop, weights: {app: 80, app-next: 20}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/ips/move:
     post:
       operationId: moveFloatingIp
@@ -1195,6 +1240,8 @@ components:
         rate_text: {type: string, description: 'The rate of the key as configured, such as `10 per day`.'}
         overridden: {type: boolean, description: Whether that rate comes from an override.}
         exempt: {type: boolean, description: Whether the key is neither limited nor counted.}
+        plan: {type: [string, 'null'], description: The plan that has this rate. A key has one entry for each plan.}
+        metered: {type: boolean, description: 'Whether responses determine the cost, so that `used` can exceed `quota`.'}
         quota: {type: integer, description: Tokens in a full bucket or window.}
         used: {type: integer, description: Tokens used.}
         remaining: {type: integer, description: Tokens left.}
@@ -1232,6 +1279,8 @@ components:
         unserved: {type: array, items: {$ref: '#/components/schemas/Unserved'}}
         full_limit_tables: {type: string, description: Names the rate limits that exceed `max_keys`. Omitted if none does.}
         floating_ip_problems: {type: array, items: {type: string}, description: Omitted if empty.}
+        udp_ports: {type: array, items: {type: integer}, description: Ports of the running UDP rules. Omitted if empty.}
+        http3_ports: {type: array, items: {type: integer}, description: UDP ports that serve HTTP/3. Omitted if empty.}
         old_processes: {type: array, items: {$ref: '#/components/schemas/DrainingProcess'}, description: 'Processes that an upgrade has replaced, oldest first.'}
         problems: {type: array, items: {$ref: '#/components/schemas/StatusProblem'}, description: Omitted if empty.}
 
@@ -1261,6 +1310,7 @@ components:
         unchanged: {type: boolean, description: 'The last reload found no changes, so the two lists describe the previous one.'}
         noticed: {type: boolean, description: 'The node detected the change automatically, and no reload has been requested since.'}
         results: {type: array, items: {$ref: '#/components/schemas/ReloadResult'}, description: 'The last eight reloads, oldest first.'}
+        warnings: {type: array, items: {type: string}, description: Side effects of the last reload that changed anything. Omitted if there are none.}
         waits_for_restart: {type: array, items: {type: string}, description: Changed keys that take effect only after a restart.}
         differs_from: {type: array, items: {type: string}, description: Active peers that run a different configuration.}
 
@@ -1316,7 +1366,8 @@ components:
       properties:
         rule: {type: string}
         backend: {type: string}
-        act: {type: string, enum: [drain, add, remove, weight]}
+        label: {type: string, description: The backend's configured `name`.}
+        act: {type: string, enum: [drain, add, remove, weight, split]}
         weight: {type: [integer, 'null']}
         by: {type: string, description: Node that issued the override.}
         since: {type: string, format: date-time}
@@ -1468,15 +1519,18 @@ components:
       properties:
         name: {type: string}
         listen: {type: array, items: {type: string}}
+        udp: {type: boolean, description: Present and true for a UDP rule. Its connections are flows.}
         balance: {type: string, description: Load balancing algorithm.}
         active: {type: integer, description: Live connections.}
         connections: {type: integer, description: Connections accepted since startup.}
         http2: {type: integer, description: Live HTTP/2 connections.}
+        http3: {type: integer, description: Live HTTP/3 connections. Omitted if the rule does not serve HTTP/3.}
         outcomes: {type: object, additionalProperties: {type: integer}, description: Ended sessions by `reason`.}
         bytes_up: {type: integer, description: Bytes from clients.}
         bytes_down: {type: integer, description: Bytes to clients.}
         backends_up: {type: integer, description: Usable backends.}
         backends_total: {type: integer}
+        upstreams: {type: array, items: {type: string}, description: Upstreams that the rule and its routes use.}
         panic: {type: boolean, description: Whether unhealthy backends are in use because of `panic_threshold`.}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
@@ -1503,6 +1557,7 @@ components:
       required: [name, requests, errors, statuses, latency_ms]
       properties:
         name: {type: string, description: 'Empty for the rule''s own backends, and `#none` for requests that took no route.'}
+        upstreams: {type: array, items: {type: [string, 'null']}, description: 'The upstream of each group, or null for inline backends. Omitted if the route uses none.'}
         requests: {type: integer, description: Completed HTTP requests since startup.}
         errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
         statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
@@ -1523,17 +1578,33 @@ components:
       required: [backends]
       properties:
         backends: {type: array, items: {$ref: '#/components/schemas/Backend'}}
+        services:
+          type: array
+          description: The Kubernetes and Consul services that the node watches.
+          items:
+            type: object
+            required: [name, ok, instances, ignored]
+            properties:
+              name: {type: string, description: The `name` of its backends.}
+              ok: {type: boolean, description: False while an error prevents updates.}
+              instances: {type: integer}
+              ignored: {type: integer}
+              age_s: {type: number, description: Seconds since the API confirmed the instances.}
+              problem: {type: string}
 
     Backend:
       type: object
       description: Only backends of HTTP rules have the request fields.
       required: [rule, address, name, state, weight, backup, active, cluster_active, connections, connect_failures, last_check, votes, opinions, checked_here]
       properties:
-        rule: {type: string, description: '`rule` or `rule/route`.'}
+        rule: {type: string, description: '`rule`, `rule/route` or `upstream:NAME`.'}
+        upstream: {type: string, description: The upstream that contains the backend.}
+        label: {type: string, description: The backend's configured `name`.}
         address: {type: string, description: Resolved address.}
         name: {type: string, description: Address as configured.}
         state: {type: string, enum: [up, down, drain, ejected]}
         weight: {type: integer}
+        zone: {type: string, description: Configured or discovered zone.}
         backup: {type: boolean}
         active: {type: integer, description: Live connections of this node.}
         cluster_active: {type: integer, description: 'Live connections of all nodes, as last reported.'}
@@ -1589,6 +1660,7 @@ components:
         rate_text: {type: string, description: 'The rate as configured, such as "10 per day".'}
         burst: {type: number}
         admitted: {type: integer}
+        charged: {type: integer, description: Charged tokens. Present only for a limit with `charge`.}
         refused: {type: integer}
         keys: {type: integer, description: Tracked keys.}
         max_keys: {type: integer}
@@ -1673,6 +1745,35 @@ components:
               node: {type: string}
               answer: {$ref: '#/components/schemas/FloatingIps'}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    SplitRequest:
+      type: object
+      additionalProperties: false
+      required: [route]
+      properties:
+        route: {type: string, description: '`RULE/ROUTE`, or a rule that has only one route with groups.'}
+        weights:
+          type: object
+          description: The weight of every group, by upstream name or one-based position.
+          additionalProperties: {type: integer, minimum: 0, maximum: 65535}
+        reset: {type: boolean, description: Restore the configured weights instead.}
+        force: {type: boolean, description: Proceed even if this leaves no available backend.}
+
+    Splits:
+      type: object
+      required: [groups]
+      properties:
+        groups:
+          type: array
+          items:
+            type: object
+            required: [route, group, weight, configured_weight, share]
+            properties:
+              route: {type: string}
+              group: {type: string, description: Upstream name or one-based position.}
+              weight: {type: integer}
+              configured_weight: {type: integer}
+              share: {type: number, description: Fraction of the route's total weight.}
 
     MoveIpRequest:
       type: object
@@ -1822,6 +1923,10 @@ components:
         more: {type: boolean, description: Whether the list is truncated.}
         unasked: {type: integer, description: Connections that could not be inspected in time.}
         connections: {type: array, items: {$ref: '#/components/schemas/Connection'}}
+        backend_names:
+          type: object
+          description: Configured names of the listed backends, by rule and then by address.
+          additionalProperties: {type: object, additionalProperties: {type: string}}
 
     Connection:
       type: object
@@ -1832,7 +1937,7 @@ components:
         listener: {type: string}
         rule: {type: string}
         backends: {type: array, items: {type: string}}
-        protocol: {type: string, description: '`tcp`, `http/1.1` or `http/2`.'}
+        protocol: {type: string, description: '`tcp`, `udp`, `http/1.1`, `http/2` or `http/3`.'}
         state: {type: string, description: '`handshake`, `waiting`, `relaying`, `idle`, `reading`, `answering` or `closing`.'}
         since: {type: string, format: date-time}
         age_s: {type: number}
@@ -1917,8 +2022,9 @@ components:
         rule: {type: string}
         route: {type: [string, 'null'], description: 'Null for the whole rule, and empty for its own backends.'}
         listen: {type: string}
-        rate: {type: number, description: 'Requests per second, or connections per second for a TCP rule.'}
+        rate: {type: number, description: 'HTTP requests, TCP connections or UDP flows per second.'}
         errors: {type: number, description: Failures per second.}
+        dropped: {type: number, description: Dropped UDP datagrams per second. Omitted if zero.}
         failing_since: {type: [number, 'null'], description: Since when the error rate has been a problem.}
         p50: {type: [number, 'null'], description: Latency in milliseconds.}
         p99: {type: [number, 'null'], description: Latency in milliseconds.}
@@ -1930,7 +2036,8 @@ components:
         down: {type: number, description: Bytes per second to clients.}
         backends_up: {type: integer}
         backends_total: {type: integer}
-        protocol: {type: [string, 'null'], enum: [http, tcp, null], description: Protocol of the rule.}
+        upstreams: {type: array, items: {type: string}, description: 'Upstreams that the route uses, or that the rule and its routes use.'}
+        protocol: {type: [string, 'null'], enum: [http, tcp, udp, null], description: Protocol of the rule.}
         statuses: {$ref: '#/components/schemas/StatusRates'}
         cache:
           type: [object, 'null']
@@ -1958,6 +2065,8 @@ components:
       required: [rule, address, name, state, since, since_s, why, check, latency_ms, votes, active, limit, weight, backup]
       properties:
         rule: {type: string}
+        upstream: {type: [string, 'null'], description: 'The upstream that contains the backend. If both TCP and HTTP rules use it, `rate` counts requests and new connections.'}
+        label: {type: [string, 'null'], description: The backend's configured `name`.}
         address: {type: string}
         name: {type: string}
         state: {type: string, enum: [up, down, drain, ejected]}
@@ -1989,6 +2098,7 @@ components:
         burst: {type: number}
         per_node: {type: boolean, description: Whether each node counts separately.}
         admitted: {type: number}
+        charged: {type: number, description: Charged tokens per second. Present only for a limit with `charge`.}
         refused: {type: number}
 
     SharedConfigStatus:
@@ -2099,7 +2209,7 @@ components:
         shared_config: {anyOf: [{$ref: '#/components/schemas/SharedConfigStatus'}, {type: 'null'}]}
         version: {type: string}
         request_rate: {type: [number, 'null'], description: 'HTTP requests per second. Like the fields below, null if the node did not respond.'}
-        connection_rate: {type: [number, 'null'], description: New connections per second to TCP rules.}
+        connection_rate: {type: [number, 'null'], description: New TCP connections and UDP flows per second.}
         errors: {type: [number, 'null'], description: Failed requests and connections per second.}
         metrics: {type: [string, 'null'], enum: [full, truncated, basic, null], description: '`truncated` means too many active backends to report. `basic` means an older version without backend traffic and status classes.'}
 
@@ -2189,9 +2299,10 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         cut: {type: boolean, description: Also close the live connections.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
@@ -2200,18 +2311,20 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
 
     AddRequest:
       type: object
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port` or `srv:NAME`. `unix:PATH` only restores a configured backend.'}
+        backend: {type: string, description: '`host:port` or `srv:NAME`. A name or `unix:PATH` only restores a configured backend.'}
         rule: {type: string, description: Required unless there is only one rule.}
         route: {type: string, description: Defaults to the rule's own backends.}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
 
     RemoveRequest:
@@ -2219,9 +2332,10 @@ components:
       additionalProperties: false
       required: [backend]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
     WeightRequest:
@@ -2229,9 +2343,10 @@ components:
       additionalProperties: false
       required: [backend, weight]
       properties:
-        backend: {type: string, description: '`host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
+        backend: {type: string, description: 'The backend''s name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address that it resolves to.'}
         rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
         route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        upstream: {type: string, description: A named upstream. It excludes `rule` and `route`.}
         weight: {type: integer, minimum: 0, maximum: 65535}
         keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
 
@@ -2248,7 +2363,7 @@ components:
 
     PurgeRequest:
       type: object
-      description: Set exactly one field.
+      description: Set exactly one field other than `soft`.
       additionalProperties: false
       minProperties: 1
       properties:
@@ -2256,6 +2371,7 @@ components:
         prefix: {type: string, description: The start of a URL or path.}
         tags: {type: array, maxItems: 10000, items: {type: string, maxLength: 800}, description: Values of `Cache-Tag` or `Surrogate-Key`.}
         all: {type: boolean, description: Purge everything.}
+        soft: {type: boolean, description: Mark the responses as stale instead of removing them.}
 
     PurgedByNode:
       type: object
@@ -2272,7 +2388,7 @@ components:
                 type: object
                 required: [removed, has_cache]
                 properties:
-                  removed: {type: integer, description: Stored responses that the node removed.}
+                  removed: {type: integer, description: Stored responses that the node removed or marked as stale.}
                   has_cache: {type: boolean, description: Whether any rule of the node has a cache.}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 

@@ -23,6 +23,7 @@ mod examples;
 mod forget;
 mod help;
 mod hints;
+mod ignored_options;
 pub mod init;
 mod ip_problems;
 mod ips;
@@ -33,6 +34,7 @@ mod overrides;
 mod packaging;
 mod purge;
 mod show_config;
+mod split;
 mod test_tools;
 mod top;
 mod upgrade;
@@ -146,6 +148,8 @@ enum Command {
     /// that backend's configuration
     #[command(subcommand)]
     Backend(BackendCommand),
+    /// Show or change a route's group weights on every node
+    Split(split::SplitArgs),
     /// Remove responses from the HTTP cache on every node. Waits for the nodes to confirm, and exits
     /// 1 if any node does not
     Purge(purge::PurgeArgs),
@@ -191,6 +195,10 @@ impl Cli {
     fn parse_args(argv: &[OsString]) -> Result<Cli, clap::Error> {
         let mut command = help::with_grouped_help(examples::with_examples(Cli::command()));
         let matches = command.try_get_matches_from_mut(argv)?;
+        let admin_url = std::env::var("TIDEGATE_ADMIN").ok();
+        for message in ignored_options::find(&matches, admin_url.as_deref()) {
+            console::print_note(format_args!("warning: {message}"));
+        }
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
 
@@ -249,6 +257,7 @@ pub fn main() -> ExitCode {
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),
+        Command::Split(args) => split::run(args),
         Command::Purge(args) => purge::run(args),
         Command::Health(args) => admin_api::health(&args),
         Command::Reload(args) => admin_api::reload(&args),
@@ -321,6 +330,35 @@ mod tests {
     }
 
     #[test]
+    fn commands_accept_a_file_in_the_same_ways() {
+        for command in ["run", "check", "init", "doctor", "apply", "config show"] {
+            for option in ["", "-c", "-f", "--config", "--file"] {
+                parse(&format!("tidegate {command} {option} a.yaml")).unwrap();
+            }
+            assert!(parse(&format!("tidegate {command} -c a.yaml b.yaml")).is_err(), "{command}");
+        }
+    }
+
+    #[test]
+    fn ignored_options_are_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("ca.crt"), "").unwrap();
+        let certs = format!("certs --dir {} --client a", dir.path().display());
+        for (line, count) in [
+            ("status --admin-ca ca.crt", 1),
+            ("status --admin-ca ca.crt --admin https://127.0.0.1:1", 0),
+            ("config show a.yaml --admin-ca ca.crt", 1),
+            ("-t --last-good a", 1),
+            ("client --connect 127.0.0.1:1 --plain --certs a", 1),
+            (&format!("{certs} --clients 2 --server-name b"), 2),
+            (&certs, 0),
+        ] {
+            let matches = Cli::command().try_get_matches_from(argv(&format!("tidegate {line}")));
+            assert_eq!(ignored_options::find(&matches.unwrap(), None).len(), count, "{line}");
+        }
+    }
+
+    #[test]
     fn nginx_and_haproxy_flags_select_check_or_run() {
         for (line, command, file) in [
             ("tidegate -t", "check", "lb.yaml"),
@@ -359,7 +397,7 @@ mod tests {
             ("tidegate -f a.yaml -sf 12", "`tidegate reload`"),
             ("tidegate site.yaml", "`tidegate run site.yaml`"),
             ("tidegate backends web", "use `--rule web`"),
-            ("tidegate config show web", "use `--rule web`"),
+            ("tidegate status -c a.yaml", "`--admin URL`"),
             ("tidegate ban 203.0.113.7 10m", "use `--for 10m`"),
             ("tidegate ban 10.0.0.1 10.0.0.2", "run it again for `10.0.0.2`"),
             ("tidegate drain a:1 b:2", "run it again for `b:2`"),

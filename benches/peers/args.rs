@@ -99,7 +99,7 @@ impl Args {
 
     /// The length of a round of cache hits. It is short, because four proxies take turns.
     pub(crate) fn cache_hit_seconds(&self) -> u64 {
-        self.seconds.unwrap_or(if self.quick { 1 } else { 2 })
+        self.seconds.unwrap_or(if self.quick || self.summary { 1 } else { 2 })
     }
 
     /// The size of the cache, in MiB.

@@ -111,9 +111,11 @@ pub(crate) fn measure_coalescing(
     Ok(values.map(Some).into())
 }
 
-/// Requests a new URL from `node`, and returns whether it was fetched through another node.
-pub(crate) fn fetches_through_peer(node: &Proxy) -> io::Result<bool> {
-    Ok(fetch(node.address, &format!("/bytes/1/{}", unique_id()))?.contains("detail=peer"))
+/// Requests a new URL from `node`, and returns whether the node has reached the owner of any URL.
+pub(crate) fn fetches_through_peer(node: &Proxy) -> Result<bool, BoxError> {
+    fetch(node.address, &format!("/bytes/1/{}", unique_id()))?;
+    let admin = node.admin.ok_or("the case needs tidegate")?;
+    Ok(read_metric(admin, "tidegate_cache_peer_fetches_total{result=\"ok\"}")? > 0)
 }
 
 impl BodySizes {

@@ -6,7 +6,7 @@ use crate::peers::Peer;
 use crate::report::{CaseResult, Column, Report};
 
 /// The cases of the summary.
-pub(crate) const CASES: [&str; 20] = [
+pub(crate) const CASES: [&str; 22] = [
     "request",
     "connect",
     "bulk",
@@ -18,6 +18,8 @@ pub(crate) const CASES: [&str; 20] = [
     "http-tls",
     "http-16k",
     "http-1m",
+    "http-tls-1m",
+    "cache-hit-16k",
     "http2",
     "grpc-unary",
     "http-gzip",
@@ -33,7 +35,7 @@ pub(crate) const CASES: [&str; 20] = [
 /// setting for bulk transfers, so it replaces the default where it is the `baseline`.
 pub(crate) fn select_peers(peers: &mut Vec<Peer>, baseline: Peer) {
     peers.retain(|peer| match peer {
-        Peer::Direct | Peer::HaproxyPlain | Peer::NginxNoForwardingHeaders => false,
+        Peer::Direct | Peer::HaproxyPlain | Peer::NginxNoForwardingHeaders | Peer::Varnish => false,
         Peer::Haproxy => baseline != Peer::HaproxySplice,
         _ => true,
     });
@@ -47,9 +49,9 @@ pub(crate) fn to_markdown(report: &Report) -> String {
             .to_owned();
     for name in CASES {
         let Some(case) = report.cases.iter().find(|case| case.name == name) else { continue };
-        let Some(tidegate) = column(case, Peer::Tidegate) else { continue };
-        let nginx = column(case, Peer::Nginx);
-        let haproxy = column(case, Peer::HaproxySplice).or(column(case, Peer::Haproxy));
+        let Some(tidegate) = best_column(case, &[Peer::Tidegate]) else { continue };
+        let nginx = best_column(case, &[Peer::Nginx, Peer::NginxSendfile]);
+        let haproxy = best_column(case, &[Peer::Haproxy, Peer::HaproxySplice]);
         if nginx.is_none() && haproxy.is_none() {
             continue;
         }
@@ -69,8 +71,13 @@ pub(crate) fn to_markdown(report: &Report) -> String {
     text
 }
 
-fn column(case: &CaseResult, peer: Peer) -> Option<&Column> {
-    case.columns.iter().find(|column| column.peer == peer.name())
+/// The results of the variant with the lowest cost.
+fn best_column<'a>(case: &'a CaseResult, variants: &[Peer]) -> Option<&'a Column> {
+    let cost = |column: &Column| column.median(0).unwrap_or(f64::INFINITY);
+    case.columns
+        .iter()
+        .filter(|column| variants.iter().any(|peer| column.peer == peer.name()))
+        .min_by(|a, b| cost(a).total_cmp(&cost(b)))
 }
 
 fn format_value(value: Option<f64>, digits: usize) -> String {

@@ -4,6 +4,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - config.yaml
+  - rbac.yaml
   - services.yaml
   - statefulset.yaml
   - disruption-budget.yaml

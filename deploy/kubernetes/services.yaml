@@ -11,6 +11,9 @@ spec:
   selector: { app.kubernetes.io/name: tidegate }
   ports:
     - { name: http, port: 80, targetPort: http }
+    # For a TLS rule with HTTP/3 (see README.md):
+    # - { name: https, port: 443, targetPort: 8443, protocol: TCP }
+    # - { name: http3, port: 443, targetPort: 8443, protocol: UDP }
 ---
 # Peer discovery: this name resolves to all pods.
 apiVersion: v1

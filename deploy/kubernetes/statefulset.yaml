@@ -20,7 +20,7 @@ spec:
     spec:
       # Must exceed drain_delay plus shutdown_timeout. SIGTERM starts a graceful shutdown, so no preStop hook is needed.
       terminationGracePeriodSeconds: 60
-      automountServiceAccountToken: false
+      serviceAccountName: tidegate
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true

@@ -31,6 +31,10 @@ tests:
       - { series: 'tidegate_gossip_duplicates{job="lb",instance="a"}', values: "1x180" }
       - { series: 'tidegate_gossip_clones{job="lb",instance="a"}', values: "1x180" }
       - { series: 'tidegate_gossip_dropped_total{job="lb",instance="a",reason="unknown_key"}', values: "0+60x180" }
+      - { series: 'tidegate_jwks_fetches_total{job="lb",instance="a",source="down",result="failed"}', values: "0+6x180" }
+      - { series: 'tidegate_jwks_fetches_total{job="lb",instance="a",source="down",result="ok"}', values: "1x180" }
+      - { series: 'tidegate_jwks_fetches_total{job="lb",instance="a",source="flaky",result="failed"}', values: "0+1x180" }
+      - { series: 'tidegate_jwks_fetches_total{job="lb",instance="a",source="flaky",result="ok"}', values: "0+1x180" }
       - { series: 'tidegate_limit_untracked_total{job="lb",instance="a",rule="web"}', values: "0+9x180" }
       - { series: 'tidegate_access_log_dropped_total{job="lb",instance="a"}', values: "0+9x180" }
       - { series: 'tidegate_state_writes_total{job="lb",instance="a",result="failed"}', values: "0+1x180" }
@@ -52,6 +56,7 @@ tests:
           - { labels: '{alertname="TidegateConfigRefused"}', value: 1 }
           - { labels: '{alertname="TidegateDuplicateNode"}', value: 1 }
           - { labels: '{alertname="TidegateGossipDropped"}', value: 1 }
+          - { labels: '{alertname="TidegateJwksFetchFailed"}', value: 1 }
           - { labels: '{alertname="TidegateLimitTableFull"}', value: 1 }
           - { labels: '{alertname="TidegateMemoryPressure"}', value: 1 }
           - { labels: '{alertname="TidegateNoBackend"}', value: 1 }
@@ -75,6 +80,9 @@ tests:
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/canary#2",state="down"}', values: "1x60" }
       - { series: 'tidegate_group_weight{job="lb",instance="a",rule="web/canary"}', values: "90x60" }
       - { series: 'tidegate_group_weight{job="lb",instance="a",rule="web/canary#2"}', values: "10x60" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="upstream:next",state="up"}', values: "0x60" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="upstream:next",state="down"}', values: "1x60" }
+      - { series: 'tidegate_group_bypassed{job="lb",instance="a",rule="upstream:next"}', values: "1x60" }
       # The other group gets no requests.
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/blue",state="up"}', values: "0x60" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/blue",state="down"}', values: "2x60" }

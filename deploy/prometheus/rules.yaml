@@ -14,12 +14,13 @@ groups:
         expr: sum by (job, rule) (rate(tidegate_sessions_total{reason=~"no_backend|circuit_open|max_requests|backend_full|queue_full|queue_timeout|connect_failed|connect_timeout|no_local_port|backend_tls_failed|backend_http2_failed|upstream_reset|upstream_lost|upstream_tls_broken|answer_truncated|panic"}[5m]))
       - record: rule:tidegate_requests:rate5m
         expr: sum by (job, rule) (rate(tidegate_requests_total[5m]))
-      # The groups of a route (`web/api`, `web/api#2`) are added up. Groups with weight 0 receive no requests and are left out.
+      # The groups of a route (`web/api`, `web/api#2`) are added up. Groups that are bypassed or have weight 0 are left out.
       - record: rule:tidegate_backend_states:sum
         expr: |
           sum by (job, rule, state) (label_replace(
             sum by (job, served, state) (label_replace(
-              tidegate_backend_states unless on (job, instance, rule) tidegate_group_weight == 0,
+              tidegate_backend_states unless on (job, instance, rule) tidegate_group_weight == 0
+                unless on (job, instance, rule) tidegate_group_bypassed == 1,
               "served", "$1", "rule", "(.+/.+?|[^/]+)(#[0-9]{1,7})?")),
             "rule", "$1", "served", "(.+)"))
       - record: rule:tidegate_requests_5xx:rate5m
@@ -141,6 +142,14 @@ groups:
           summary: "{{ $labels.backend }} ({{ $labels.rule }}) is flapping"
           description: "The backend changed between up and down {{ $value }} times in the last hour."
           runbook_url: docs/runbook.md#tidegatebackendflaps
+      - alert: TidegateDiscoveryFails
+        expr: tidegate_discovery_ok == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot watch {{ $labels.source }}"
+          description: "The node keeps its last list of backends. `tidegate backends` shows the cause."
+          runbook_url: docs/runbook.md#tidegatediscoveryfails
       - alert: TidegateCircuitOpen
         expr: max by (job, rule, backend) (tidegate_breaker_open) == 1
         for: 5m
@@ -215,6 +224,14 @@ groups:
           summary: "{{ $value }} name(s) are served with a self-signed certificate"
           description: "The CA has not issued their first certificate, so clients reject the connection."
           runbook_url: docs/runbook.md#tidegateacmeplaceholder
+      - alert: TidegateJwksFetchFailed
+        expr: count by (job, source) (increase(tidegate_jwks_fetches_total{result="failed"}[5m]) > 0 unless ignoring (result) increase(tidegate_jwks_fetches_total{result="ok"}[5m]) > 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} node(s) cannot fetch JWT keys from {{ $labels.source }}"
+          description: "Tokens signed with new keys are rejected, and requests get 503 after `jwks_max_stale`. `tidegate status` shows the cause."
+          runbook_url: docs/runbook.md#tidegatejwksfetchfailed
       - alert: TidegateRevocationsOverdue
         expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"revocation_list|ocsp_response"}) - time() < 0
         for: 1h

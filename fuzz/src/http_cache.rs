@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidegate::cache::UrlPattern;
 use tidegate::cache::peer::message::Message;
+use tidegate::http::cache::ignored::IgnoredNames;
 use tidegate::http::cache::range::{self, Selected};
 use tidegate::http::cache::request::{Audience, RequestHeaders, Requester};
 use tidegate::http::cache::storable::{Defaults, Exchange, evaluate};
@@ -48,7 +49,12 @@ fn check_storability(request: &HeaderList, head: &StoredHead) {
     let audience =
         if headers.has_authorization { Audience::Credentials } else { Audience::Anonymous };
     let requester = Requester { audience, no_store: headers.directives.no_store };
-    let exchange = Exchange { requester, request_fields: request.iter(), unix_now: 946_684_800 };
+    let exchange = Exchange {
+        requester,
+        request_fields: request.iter(),
+        unix_now: 946_684_800,
+        status_ttl: None,
+    };
     let defaults = Defaults { ttl: Duration::from_secs(60), ..Defaults::default() };
     let Ok(freshness) = evaluate(head, &exchange, &defaults) else { return };
 
@@ -72,6 +78,12 @@ fn check_storability(request: &HeaderList, head: &StoredHead) {
 }
 
 fn check_values(bytes: &[u8]) {
+    let ignored = IgnoredNames::new(["a*", "bc"].map(String::from)).unwrap();
+    let query = String::from_utf8_lossy(bytes);
+    for kept in [ignored.filter_query(&query), ignored.filter_query_prefix(&query)].iter().flatten()
+    {
+        assert_eq!(ignored.filter_query(kept).as_ref(), Some(kept));
+    }
     if let Some(seconds) = date::parse(bytes) {
         assert!(seconds <= 253_402_300_800, "{seconds}");
     }

@@ -2,9 +2,12 @@
 //! exactly one encoding.
 
 use tidegate::http::cookie::{cookies, set_cookies, write_filtered};
+use tidegate::http::header_rewrites::HeaderRewrites;
 use tidegate::http::key_values::{KeyValues, cookie_values};
+use tidegate::http::log_options::FieldTemplate;
 use tidegate::http::message::Field;
 use tidegate::http::sticky_cookie::CookieKeys;
+use tidegate::http::template::Values;
 
 /// Treats `bytes` as a `Cookie` header value. Removing one cookie must preserve the others, and a
 /// valid sticky session cookie must re-encode to the same bytes.
@@ -12,6 +15,8 @@ pub fn fuzz(bytes: &[u8]) {
     let original = [Field { name: "Cookie", value: bytes.trim_ascii() }];
     let keys = CookieKeys::default();
     assert_limit_sees_every_value(&original);
+    assert_flag_is_added_once(bytes);
+    let _ = FieldTemplate::parse(&String::from_utf8_lossy(bytes));
     let response = [Field { name: "Set-Cookie", value: bytes.trim_ascii() }];
     if set_cookies(&response, "a").next().is_some() {
         assert!(cookies(&original).next().is_some_and(|(name, _)| name == b"a"));
@@ -43,4 +48,24 @@ fn assert_limit_sees_every_value(fields: &[Field<'_>]) {
         KeyValues::Ambiguous => return,
     };
     assert!(cookies(fields).all(|(name, value)| name != b"a" || counted.contains(&value)));
+}
+
+fn assert_flag_is_added_once(cookie: &[u8]) {
+    let rewrites = HeaderRewrites { cookie_flags: vec!["Secure".to_owned()], ..Default::default() };
+    let values = Values {
+        scheme: "",
+        host: "",
+        path: "",
+        query: None,
+        client: [0_u8; 4].into(),
+        identity: "",
+        request_id: "",
+        captures: None,
+    };
+    let mut once = cookie.to_vec();
+    rewrites.apply("Set-Cookie", &mut once, 0, &values);
+    assert!(cookie.is_empty() || once.ends_with(b"; Secure"));
+    let mut twice = once.clone();
+    rewrites.apply("Set-Cookie", &mut twice, 0, &values);
+    assert_eq!(once, twice);
 }

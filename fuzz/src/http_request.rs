@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use tidegate::http::client::{Connection, Origin, Scheme};
+use tidegate::http::client_ip_header::ClientIpHeader;
 use tidegate::http::connection_auth::{has_connection_bound_scheme, is_login};
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
@@ -71,7 +72,9 @@ pub fn fuzz(bytes: &[u8]) {
 fn check_forwarded(head: &RequestHead<'_>, trusted: bool, forwarded_headers: ForwardedHeaders) {
     let peer = IpAddr::from([10, 0, 0, if trusted { 1 } else { 2 }]);
     let connection = Connection { peer, scheme: Scheme::Http, port: 80 };
-    let origin = Origin::new(connection, head, &["10.0.0.1/32".parse().unwrap()]);
+    let mut origin = Origin::new(connection, head, &["10.0.0.1/32".parse().unwrap()]);
+    let cdn = ClientIpHeader { name: "X-Real-IP".to_owned(), from: vec![peer.into()] };
+    cdn.apply(&mut origin, head.fields);
     let hop = RequestHop {
         origin: &origin,
         path: head.path,

@@ -12,17 +12,23 @@ pub mod codec;
 pub mod config;
 pub mod credentials;
 pub mod datagram;
+pub mod discovery;
+pub mod dns_check;
 pub mod grpc;
 pub mod hello;
 pub mod http2;
+pub mod http3;
 pub mod http_cache;
 pub mod http_chunked;
 pub mod http_coding;
 pub mod http_cookie;
+pub mod http_cost;
 pub mod http_path;
 pub mod http_request;
 pub mod http_response;
 pub mod hyper_peer;
+pub mod jwks;
+pub mod jwt;
 pub mod neighbor;
 pub mod netlink;
 pub mod overrides;
@@ -38,23 +44,29 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 26] = [
+pub const ALL: [Target; 32] = [
     ("acme", acme::fuzz),
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
     ("config", config::fuzz),
     ("credentials", credentials::fuzz),
     ("datagram", datagram::fuzz),
+    ("discovery", discovery::fuzz),
+    ("dns_check", dns_check::fuzz),
     ("grpc", grpc::fuzz),
     ("hello", hello::fuzz),
     ("http2", http2::fuzz),
+    ("http3", http3::fuzz),
     ("http_cache", http_cache::fuzz),
     ("http_chunked", http_chunked::fuzz),
     ("http_coding", http_coding::fuzz),
     ("http_cookie", http_cookie::fuzz),
+    ("http_cost", http_cost::fuzz),
     ("http_path", http_path::fuzz),
     ("http_request", http_request::fuzz),
     ("http_response", http_response::fuzz),
+    ("jwks", jwks::fuzz),
+    ("jwt", jwt::fuzz),
     ("neighbor", neighbor::fuzz),
     ("netlink", netlink::fuzz),
     ("overrides", overrides::fuzz),

@@ -4,7 +4,6 @@
 
 mod ca;
 mod certificates;
-mod connect;
 mod dns;
 mod entry;
 pub mod message;

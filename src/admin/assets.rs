@@ -1,11 +1,16 @@
 //! The static files of the dashboard and the manual, compiled into the binary.
 
 /// The dashboard page.
-pub(super) const INDEX: &str = include_str!("dashboard/index.html");
+pub(super) const INDEX: &str =
+    concat!(include_str!("dashboard/head.html"), include_str!("dashboard/index.html"));
 /// Served instead of the dashboard to a browser without a session.
-pub(super) const SIGN_IN: &str = include_str!("dashboard/sign-in.html");
+pub(super) const SIGN_IN: &str =
+    concat!(include_str!("dashboard/head.html"), include_str!("dashboard/sign-in.html"));
 /// The Content Security Policy: a page can only load files from its own node and connect to it.
-pub(super) const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+/// The hash allows the inline script in `head.html`.
+pub(super) const CSP: &str = "default-src 'none'; \
+     script-src 'self' 'sha256-/jQiGHGrjdsZR+S4Zo7nKfNnTZHmiK0Z2B2WaS3QhG0='; \
+     style-src 'self'; connect-src 'self'; \
      img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 const CSS_TYPE: &str = "text/css; charset=utf-8";
@@ -43,8 +48,21 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::digest::{SHA256, digest};
+    use base64ct::{Base64, Encoding as _};
+
     use super::*;
     use crate::base::text::steers;
+
+    #[test]
+    fn policy_allows_the_inline_script() {
+        for page in [INDEX, SIGN_IN] {
+            let (_, rest) = page.split_once("<script>").unwrap();
+            let (script, _) = rest.split_once("</script>").unwrap();
+            let hash = Base64::encode_string(digest(&SHA256, script.as_bytes()).as_ref());
+            assert!(CSP.contains(&format!("'sha256-{hash}'")), "set the hash to {hash}");
+        }
+    }
 
     /// Compares the `INVISIBLE` character class in `dom.js` with the set that the CLI masks.
     #[test]

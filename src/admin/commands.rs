@@ -1,7 +1,8 @@
 //! Cluster-wide operator commands and their request bodies.
 //!
 //! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
-//! group. Clients omit the field if it is unset, because older nodes reject it.
+//! group. Clients omit the field if it is unset, because older nodes reject it. The same applies
+//! to `"upstream": "app"`, which selects a named upstream instead of a rule.
 //!
 //! With `"keep_last": true`, `drain`, `remove` and `weight` are rejected if they would leave a rule
 //! or route without a usable backend. The default is false, for older clients.
@@ -46,32 +47,32 @@ pub enum Command {
     /// Stop sending new connections to a backend.
     Drain {
         /// The backend.
-        selector: BackendSelector,
+        selector: BackendSelector<BackendId>,
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
         /// Whether to also close open connections.
         close_connections: bool,
     },
     /// Use a drained backend again.
-    Undrain(BackendSelector),
+    Undrain(BackendSelector<BackendId>),
     /// Add a backend.
     Add {
         /// The backend.
-        selector: BackendSelector,
+        selector: BackendSelector<BackendId>,
         /// The weight; `None` for the default.
         weight: Option<u32>,
     },
     /// Remove a backend.
     Remove {
         /// The backend.
-        selector: BackendSelector,
+        selector: BackendSelector<BackendId>,
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
     /// Change a backend's weight.
     SetWeight {
         /// The backend.
-        selector: BackendSelector,
+        selector: BackendSelector<BackendId>,
         /// The new weight.
         weight: u32,
         /// Whether to reject the command if this is the last usable backend.
@@ -89,16 +90,41 @@ pub enum Command {
     },
 }
 
-/// Selects a backend, optionally within one rule or route.
+/// Selects a backend, optionally within one rule, route or upstream. Requests have a [`BackendId`],
+/// which the node resolves to an [`Endpoint`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackendSelector {
+pub struct BackendSelector<B = Endpoint> {
     /// `None` selects the only rule, or every rule that has the backend.
     pub rule: Option<String>,
     /// `None` selects the rule and all its routes, or only the rule when adding a backend. An empty
     /// name selects the rule's own backends, and `api#2` the second group of `api`.
     pub route: Option<String>,
-    /// The configured name, or one of its resolved addresses.
-    pub backend: Endpoint,
+    /// A named upstream. If it is set, `rule` and `route` are not.
+    pub upstream: Option<String>,
+    /// The backend.
+    pub backend: B,
+}
+
+/// A backend as an operator refers to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackendId {
+    /// The configured address or hostname, or one of the hostname's addresses.
+    Address(Endpoint),
+    /// The backend's `name` in the configuration.
+    Name(String),
+}
+
+impl BackendId {
+    /// Parses a name or an address. A name starts with a letter, and every address has a colon.
+    ///
+    /// # Errors
+    /// The text is neither.
+    pub fn parse(text: &str) -> Result<BackendId, CommandError> {
+        if text.starts_with(|c: char| c.is_ascii_alphabetic()) && !text.contains(':') {
+            return Ok(BackendId::Name(text.to_owned()));
+        }
+        Endpoint::parse_backend(text).map(BackendId::Address).map_err(CommandError::Invalid)
+    }
 }
 
 /// The kind of command that a path accepts.
@@ -179,6 +205,7 @@ struct BackendBody {
     backend: String,
     rule: Option<String>,
     route: Option<String>,
+    upstream: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -187,6 +214,7 @@ struct DrainBody {
     backend: String,
     rule: Option<String>,
     route: Option<String>,
+    upstream: Option<String>,
     #[serde(default)]
     keep_last: bool,
     #[serde(default)]
@@ -199,6 +227,7 @@ struct RemoveBody {
     backend: String,
     rule: Option<String>,
     route: Option<String>,
+    upstream: Option<String>,
     #[serde(default)]
     keep_last: bool,
 }
@@ -209,6 +238,7 @@ struct AddBody {
     backend: String,
     rule: Option<String>,
     route: Option<String>,
+    upstream: Option<String>,
     weight: Option<u32>,
 }
 
@@ -218,6 +248,7 @@ struct WeightBody {
     backend: String,
     rule: Option<String>,
     route: Option<String>,
+    upstream: Option<String>,
     weight: Option<u32>,
     #[serde(default)]
     keep_last: bool,
@@ -259,8 +290,9 @@ impl CommandKind {
                 Ok(Command::Unban { client: parse_client(&body.client)? })
             }
             CommandKind::Drain => {
-                let DrainBody { backend, rule, route, keep_last, cut } = parse_body(body)?;
-                let selector = parse_selector(BackendBody { backend, rule, route })?;
+                let DrainBody { backend, rule, route, upstream, keep_last, cut } =
+                    parse_body(body)?;
+                let selector = parse_selector(BackendBody { backend, rule, route, upstream })?;
                 Ok(Command::Drain { selector, keep_last, close_connections: cut })
             }
             CommandKind::Renew => {
@@ -274,21 +306,22 @@ impl CommandKind {
             }
             CommandKind::Undrain => Ok(Command::Undrain(parse_selector(parse_body(body)?)?)),
             CommandKind::Remove => {
-                let RemoveBody { backend, rule, route, keep_last } = parse_body(body)?;
-                let selector = parse_selector(BackendBody { backend, rule, route })?;
+                let RemoveBody { backend, rule, route, upstream, keep_last } = parse_body(body)?;
+                let selector = parse_selector(BackendBody { backend, rule, route, upstream })?;
                 Ok(Command::Remove { selector, keep_last })
             }
             CommandKind::Add => {
-                let AddBody { backend, rule, route, weight } = parse_body(body)?;
+                let AddBody { backend, rule, route, upstream, weight } = parse_body(body)?;
                 let weight = weight.map(parse_weight).transpose()?;
-                let selector = parse_selector(BackendBody { backend, rule, route })?;
+                let selector = parse_selector(BackendBody { backend, rule, route, upstream })?;
                 Ok(Command::Add { selector, weight })
             }
             CommandKind::SetWeight => {
-                let WeightBody { backend, rule, route, weight, keep_last } = parse_body(body)?;
+                let WeightBody { backend, rule, route, upstream, weight, keep_last } =
+                    parse_body(body)?;
                 let missing = || CommandError::Invalid("`weight` is missing".to_owned());
                 let weight = parse_weight(weight.ok_or_else(missing)?)?;
-                let selector = parse_selector(BackendBody { backend, rule, route })?;
+                let selector = parse_selector(BackendBody { backend, rule, route, upstream })?;
                 Ok(Command::SetWeight { selector, weight, keep_last })
             }
         }
@@ -355,14 +388,22 @@ fn parse_ban_duration(text: &str) -> Result<Duration, CommandError> {
     Ok(duration)
 }
 
-fn parse_selector(body: BackendBody) -> Result<BackendSelector, CommandError> {
-    let backend = Endpoint::parse_backend(&body.backend).map_err(CommandError::Invalid)?;
-    if backend.port == 0 && backend.unix_path().or(backend.srv_name()).is_none() {
+fn parse_selector(body: BackendBody) -> Result<BackendSelector<BackendId>, CommandError> {
+    if body.upstream.is_some() && (body.rule.is_some() || body.route.is_some()) {
+        let problem =
+            "`upstream` applies to every rule and route that uses it; omit `rule` and `route`";
+        return Err(CommandError::Invalid(problem.to_owned()));
+    }
+    let backend = BackendId::parse(&body.backend)?;
+    if let BackendId::Address(backend) = &backend
+        && backend.port == 0
+        && backend.has_port()
+    {
         return Err(CommandError::Invalid(format!(
             "`{backend}` has port 0; specify the backend's port"
         )));
     }
-    Ok(BackendSelector { rule: body.rule, route: body.route, backend })
+    Ok(BackendSelector { rule: body.rule, route: body.route, upstream: body.upstream, backend })
 }
 
 fn parse_weight(weight: u32) -> Result<u32, CommandError> {
@@ -371,7 +412,7 @@ fn parse_weight(weight: u32) -> Result<u32, CommandError> {
 }
 
 /// Truncates untrusted text and removes control characters, for use in a message.
-pub(super) fn sanitize(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     text.chars().filter(|c| !steers(*c)).take(64).collect()
 }
 
@@ -451,7 +492,9 @@ mod tests {
             |body: &str| CommandKind::SetWeight.parse_command(body.as_bytes()).unwrap_err();
         assert!(weight_error(r#"{"backend": "a:1"}"#).message().contains("`weight` is missing"));
         assert!(weight_error(r#"{"backend": "a:1", "weight": 70000}"#).message().contains("65535"));
-        assert!(weight_error(r#"{"backend": "a", "weight": 1}"#).message().contains("no port"));
+        assert!(
+            weight_error(r#"{"backend": "10.0.0.1", "weight": 1}"#).message().contains("no port")
+        );
         assert!(weight_error(r#"{"backend": "a:0", "weight": 1}"#).message().contains("port 0"));
     }
 

@@ -7,12 +7,14 @@
 //!
 //! Both apply to the queried node, or with `?nodes=all` to every node.
 
+use std::collections::BTreeMap;
+
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::commands::{CommandError, parse_body, parse_client};
+use super::commands::{BackendId, CommandError, parse_body, parse_client};
 use super::query::Query;
-use crate::base::{Endpoint, RuleName};
+use crate::base::RuleName;
 pub use crate::internal::proxy::Connection;
 use crate::internal::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
 
@@ -46,7 +48,7 @@ pub struct ConnectionSelector {
     /// A client network.
     pub client: Option<IpNet>,
     /// A backend.
-    pub backend: Option<Endpoint>,
+    pub backend: Option<BackendId>,
     /// A rule name.
     pub rule: Option<RuleName>,
 }
@@ -86,6 +88,9 @@ pub struct Connections {
     pub unasked: u64,
     /// The first matches in sort order.
     pub connections: Vec<Connection>,
+    /// The configured names of the listed backends, by rule and then by address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backend_names: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// `POST /api/v1/connections/kill`.
@@ -105,11 +110,10 @@ impl ConnectionFilter {
     pub fn to_selector(&self) -> Result<ConnectionSelector, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| CommandError::Invalid(error.to_string());
         let id = self.id.as_deref().map(str::parse::<ConnectionId>).transpose();
-        let backend = self.backend.as_deref().map(Endpoint::parse_backend).transpose();
         Ok(ConnectionSelector {
             id: id.map_err(|error| invalid(&format_args!("`id`: {error}")))?,
             client: self.client.as_deref().map(parse_client).transpose()?,
-            backend: backend.map_err(|error| invalid(&error))?,
+            backend: self.backend.as_deref().map(BackendId::parse).transpose()?,
             rule: self.rule.as_deref().map(RuleName::from),
         })
     }

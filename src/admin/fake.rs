@@ -60,6 +60,8 @@ impl FakeNode {
                 not_ready: vec![],
                 shared_config: None,
                 old_processes: vec![],
+                udp_ports: vec![],
+                http3_ports: vec![],
                 config: ConfigStatus {
                     ok: true,
                     digest: "ab12cd34ef56ab12cd34ef56".into(),
@@ -82,6 +84,7 @@ impl FakeNode {
                 overlay: vec![BackendOverride {
                     rule: "web".into(),
                     backend: "10.0.0.8:8081".into(),
+                    label: None,
                     act: "drain".into(),
                     weight: None,
                     by: "n2".into(),
@@ -121,12 +124,15 @@ impl FakeNode {
                     balance: "weighted_round_robin".into(),
                     active: 7,
                     connections: 1_200,
+                    udp: false,
                     http2: Some(3),
+                    http3: None,
                     outcomes: BTreeMap::from([("done".into(), 1_180), ("limited".into(), 13)]),
                     bytes_up: 10 << 20,
                     bytes_down: 3 << 30,
                     backends_up: 1,
                     backends_total: 2,
+                    upstreams: Vec::new(),
                     panic: false,
                     requests: None,
                     routes: Vec::new(),
@@ -135,6 +141,7 @@ impl FakeNode {
             },
             backends: Backends {
                 backends: vec![backend("10.0.0.7", "up", 7, 0), backend("10.0.0.8", "down", 0, 4)],
+                services: Vec::new(),
             },
             limits: Limits {
                 node: "n1".into(),
@@ -147,6 +154,7 @@ impl FakeNode {
                     rate_text: "300 per second".into(),
                     burst: 600.0,
                     admitted: 1_100,
+                    charged: None,
                     refused: 100,
                     keys: 12,
                     max_keys: 131_072,
@@ -225,6 +233,8 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
         rule: "web".into(),
         address: format!("{ip}:8081"),
         name: format!("{ip}:8081"),
+        upstream: None,
+        label: None,
         state: state.into(),
         weight: 1,
         backup: false,
@@ -241,6 +251,7 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
             ("n2".into(), check_result("up", 61.0)),
         ]),
         checked_here: true,
+        zone: None,
         circuit: Some(Circuit { state: "closed".into(), ..Circuit::default() }),
     }
 }

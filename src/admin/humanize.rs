@@ -141,6 +141,14 @@ fn split_number(text: &str) -> (Option<&str>, &str) {
     }
 }
 
+/// Formats a backend as `app1 (10.0.0.7:80)`, or as its address if it has no name.
+pub fn backend(label: Option<&str>, address: impl std::fmt::Display) -> String {
+    match label {
+        Some(label) => format!("{label} ({address})"),
+        None => address.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,6 +59,12 @@ pub struct BucketUsage {
     pub overridden: bool,
     /// Whether the key is neither limited nor counted.
     pub exempt: bool,
+    /// The plan that has this rate. A key has one bucket for each plan.
+    #[serde(default)]
+    pub plan: Option<String>,
+    /// Whether responses determine the cost, so that `used` can exceed `quota`.
+    #[serde(default)]
+    pub metered: bool,
     /// The tokens in a full bucket or window.
     pub quota: u64,
     /// The tokens used.

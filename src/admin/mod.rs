@@ -4,6 +4,7 @@
 //! [`guard`], which authorizes it, and [`routes`], which responds using the node's [`NodeApi`]. The
 //! CLI calls a running node with [`client`] and formats the response with [`tables`].
 
+pub(crate) mod access_file;
 pub mod api_types;
 mod assets;
 pub mod certificates;
@@ -32,6 +33,7 @@ pub mod running_config;
 pub mod server;
 pub mod session;
 pub mod shared_config;
+pub mod splits;
 pub mod tables;
 pub mod upgrade;
 

@@ -29,6 +29,7 @@ use super::running_config::{ConfigQuery, RunningConfig};
 use super::shared_config::{
     self, ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange, ConfigHistory,
 };
+use super::splits::{SplitRequest, Splits};
 use super::upgrade;
 use crate::cache::Purge;
 
@@ -160,6 +161,15 @@ operations! {
     SetBackendWeight(Command) -> Done: Change "/api/v1/backends/weight"
         { body: Some("WeightRequest") }
         |input| CommandKind::SetWeight.parse_command(input.body);
+
+    /// List the group weights of routes
+    GetSplits(Option<String>) -> Splits: Read "/api/v1/splits" {}
+        |input| input.query.reject_unknown(&["route"])
+            .map(|()| input.query.get("route").map(str::to_owned));
+
+    /// Change the group weights of a route on all nodes
+    SetSplit(SplitRequest) -> Done: Change "/api/v1/splits" { body: Some("SplitRequest") }
+        |input| SplitRequest::from_body(input.body);
 
     /// Make the cluster stop expecting a node that is gone
     ForgetNode(Command) -> Done: Change "/api/v1/members/forget" { body: Some("ForgetRequest") }

@@ -72,6 +72,9 @@ pub struct RuleRow {
     pub rate: f64,
     /// Requests or connections per second that failed because of a backend or node.
     pub errors: f64,
+    /// Datagrams that a UDP rule drops per second; `None` if it drops none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<f64>,
     /// When the error rate crossed the threshold; `None` if it is below.
     pub failing_since: Option<f64>,
     /// Median latency of recent requests, in milliseconds.
@@ -97,7 +100,10 @@ pub struct RuleRow {
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
-    /// The protocol of the rule: `http` or `tcp`.
+    /// The upstreams that the route uses, or that the rule and all its routes use.
+    #[serde(default)]
+    pub upstreams: Vec<String>,
+    /// The protocol of the rule: `http`, `tcp` or `udp`.
     #[serde(default)]
     pub protocol: Option<String>,
     /// HTTP responses per second by status class (`2xx`). Classes without responses are omitted.
@@ -139,6 +145,12 @@ pub struct BackendRow {
     pub weight: u32,
     /// Whether it is used only when no primary backend is available.
     pub backup: bool,
+    /// The name of the upstream, if the pool is an upstream.
+    #[serde(default)]
+    pub upstream: Option<String>,
+    /// The backend's `name` in the configuration.
+    #[serde(default)]
+    pub label: Option<String>,
     /// HTTP requests or TCP connections per second, including failed connection attempts.
     #[serde(default)]
     pub rate: Option<f64>,
@@ -177,6 +189,9 @@ pub struct LimitRow {
     pub per_node: bool,
     /// Admissions per second over all keys.
     pub admitted: f64,
+    /// Tokens charged per second over all keys, if the limit has `charge`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charged: Option<f64>,
     /// Rejections per second over all keys.
     pub refused: f64,
 }
@@ -223,7 +238,7 @@ pub struct NodeRow {
     /// HTTP requests per second. Like the fields below, `None` if the node did not respond.
     #[serde(default)]
     pub request_rate: Option<f64>,
-    /// New connections per second to TCP rules.
+    /// New TCP connections and UDP flows per second.
     #[serde(default)]
     pub connection_rate: Option<f64>,
     /// Failed requests and connections per second.

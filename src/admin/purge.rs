@@ -15,7 +15,7 @@ const MAX_TOTAL_BYTES: usize = 1 << 20;
 /// Maximum number of characters of an invalid value that an error message repeats.
 const MAX_QUOTED_CHARS: usize = 100;
 
-/// The request body. Exactly one field must be set.
+/// The request body. Exactly one field other than `soft` must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PurgeRequest {
@@ -31,12 +31,15 @@ pub struct PurgeRequest {
     /// Purges everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
+    /// Marks the responses as stale instead of removing them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub soft: bool,
 }
 
 /// One node's confirmation of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeResult {
-    /// The number of stored responses that the node removed.
+    /// The number of stored responses that the node removed or marked as stale.
     pub removed: u64,
     /// Whether any rule of the node has a cache.
     pub has_cache: bool,
@@ -48,7 +51,7 @@ impl PurgeRequest {
     /// # Errors
     /// The request does not select exactly one kind of purge, or a value is invalid.
     pub fn to_purges(&self) -> Result<Vec<Purge>, CommandError> {
-        let PurgeRequest { urls, prefix, tags, all } = self;
+        let PurgeRequest { urls, prefix, tags, all, soft } = self;
         let selected = [!urls.is_empty(), prefix.is_some(), !tags.is_empty(), *all];
         if selected.into_iter().filter(|is_selected| *is_selected).count() != 1 {
             let message =
@@ -79,7 +82,7 @@ impl PurgeRequest {
                 "the URLs exceed 1 MiB when they are percent-encoded; send several requests";
             return Err(CommandError::Invalid(message.to_owned()));
         }
-        Ok(purges)
+        Ok(purges.into_iter().map(|purge| purge.soft_if(*soft)).collect())
     }
 }
 

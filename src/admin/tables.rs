@@ -21,6 +21,7 @@ mod reload;
 mod requests;
 mod rules;
 mod shared_config;
+mod splits;
 mod status;
 
 pub use backends::render_backends;
@@ -38,4 +39,5 @@ pub use purge::render_purge_result;
 pub use reload::render_reload_result;
 pub use rules::{render_rules, render_rules_all_nodes};
 pub use shared_config::{render_apply_report, render_config_history};
+pub use splits::render_splits;
 pub use status::render_status;

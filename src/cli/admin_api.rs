@@ -4,15 +4,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::admin::client::DEFAULT_URL;
+use crate::admin::operations::GetStatus;
 use crate::admin::tables::Width;
-use crate::admin::{Client, Target, TargetError, tables};
+use crate::admin::{Client, Target, TargetError, access_file, tables};
 use crate::base::file::{open_typed, read_text};
 use crate::base::parse_duration;
 use crate::net::tls::{Roots, Trust};
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
 
-use super::console::{CliError, block_on, failed, print, terminal_width};
+use super::console::{CliError, block_on, failed, print, print_note, terminal_width};
 
 /// Shorter than the timeout of a container health check, which is often 3 s.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,8 +116,17 @@ pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
 
 /// Runs `tidegate reload`: makes the node reload its configuration, and prints the result.
 pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
-    let config = block_on(admin_client(args)?.reload())?.map_err(failed)?;
+    let client = admin_client(args)?;
+    let config = block_on(client.reload())?.map_err(failed)?;
     if config.ok {
+        // The reload has succeeded, so a failed query only omits the note.
+        let status = block_on(client.call::<GetStatus>())?.ok();
+        if let Some(revision) = status.and_then(|status| status.shared_config?.revision) {
+            print_note(format_args!(
+                "note: this node runs shared revision {revision} and ignores any rules in its \
+                 file; change the rules with `tidegate apply`"
+            ));
+        }
         return print(&tables::render_reload_result(&config));
     }
     let errors = config.error.unwrap_or_default();
@@ -140,6 +150,15 @@ pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
         .token_file
         .clone()
         .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
+    let has_url = args.admin.admin.is_some() || non_empty_env_var("TIDEGATE_ADMIN").is_some();
+    // The file is missing if the node was started without the variable.
+    if !has_url
+        && file.is_none()
+        && let Some(path) = access_file::path().filter(|path| path.exists())
+    {
+        return access_file::read(&path)
+            .map_err(|error| CliError::Failed(format!("cannot read {}: {error}", path.display())));
+    }
     let token = match file {
         Some(file) => Some(read_token(&file)?),
         None => default_token(&target, Path::new(DEFAULT_TOKEN_FILE)),

@@ -13,10 +13,20 @@ use crate::config::display_name;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ApplyArgs {
-    /// Read `rules` and `trusted_proxies` from a file, a directory of `*.yaml` files, or standard
-    /// input (`-`)
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// Read `rules`, `upstreams` and `trusted_proxies` from a file, a directory of `*.yaml` files,
+    /// or standard input (`-`)
+    #[arg(value_name = "FILE", required_unless_present = "config")]
+    file: Option<PathBuf>,
+    /// Same as FILE
+    #[arg(
+        short,
+        long,
+        visible_short_alias = 'f',
+        alias = "file",
+        value_name = "FILE",
+        conflicts_with = "file"
+    )]
+    config: Option<PathBuf>,
     #[command(flatten)]
     options: ChangeArgs,
 }
@@ -51,13 +61,12 @@ struct ChangeArgs {
 
 /// Runs `tidegate apply`.
 pub(super) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
-    let (bundle, warnings) = Bundle::build(&args.file).map_err(failed)?;
+    let file = args.file.as_ref().or(args.config.as_ref());
+    let file = file.ok_or_else(|| CliError::Usage("specify the file to apply".to_owned()))?;
+    let (bundle, warnings) = Bundle::build(file).map_err(failed)?;
     // The nodes report all other warnings, but cannot see the permissions of the original files.
-    for warning in warnings.iter().filter(|warning| warning.hint.starts_with("chmod ")) {
-        print_note(format_args!(
-            "warning: {}",
-            warning.format_with_file(&display_name(&args.file))
-        ));
+    for warning in warnings.iter().filter(|warning| warning.hint.contains("chmod 600 ")) {
+        print_note(format_args!("warning: {}", warning.format_with_file(&display_name(file))));
     }
     let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;
     change(ApplyConfig::PATH, None, Some(&bundle), &args.options)

@@ -8,7 +8,14 @@ use clap::Args;
 pub(super) struct ConfigArgs {
     /// Read the configuration from a file, a directory of `*.yaml` files, or standard input (`-`).
     /// With standard input, relative paths are resolved against the working directory
-    #[arg(short, long, visible_short_alias = 'f', value_name = "FILE", default_value = "lb.yaml")]
+    #[arg(
+        short,
+        long,
+        visible_short_alias = 'f',
+        alias = "file",
+        value_name = "FILE",
+        default_value = "lb.yaml"
+    )]
     pub(super) config: PathBuf,
 }
 

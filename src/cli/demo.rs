@@ -193,8 +193,12 @@ fn node_config(
     let others = (0..NODE_COUNT).filter(|other| *other != index);
     let peers = quoted(&mut others.map(|other| (node_ip(other), ports.gossip).into()));
     let (first, rest) = backends.split_at(1);
-    let [first, rest, backends] =
-        [first, rest, backends].map(|addresses| quoted(&mut addresses.iter().copied()));
+    let named = backends
+        .iter()
+        .zip(1..)
+        .map(|(address, number)| format!("{{ name: backend{number}, address: \"{address}\" }}"));
+    let backends = named.collect::<Vec<_>>().join(", ");
+    let [first, rest] = [first, rest].map(|addresses| quoted(&mut addresses.iter().copied()));
     let (scope, cache_peers) = match key_file {
         Some(KeyFile(path)) => {
             // A JSON string is also a YAML string.
@@ -208,14 +212,17 @@ fn node_config(
         r#"workers: 1
 shutdown_timeout: 1s
 admin: {{ listen: "{host}:{admin}" }}
+upstreams:
+  - name: app
+    backends: [{backends}]
+    health_check: {{ type: http, path: /healthz, interval: 1s }}
 rules:
   - name: web
     listen: "{host}:{web}"
-    backends: [{backends}]
-    health_check: {{ type: http, path: /healthz, interval: 1s }}
+    upstream: app
   - name: limited
     listen: "{host}:{limited}"
-    backends: [{backends}]
+    upstream: app
     rate_limit: {{ connections_per_second: {CONNECTION_RATE_LIMIT}, burst: {CONNECTION_RATE_LIMIT} }}
   - name: routed
     listen: "{host}:{routed}"
@@ -235,7 +242,7 @@ rules:
     cache: {{ max_size: 16MiB, scope: {scope} }}
     routes:
       - name: pages
-        backends: [{backends}]
+        upstream: app
 cluster:
   enabled: true
   node_name: n{name}
@@ -319,6 +326,10 @@ Try these commands in another terminal:
     {program} backends --admin http://{second}:{admin}
     {program} limits --admin http://{first}:{admin}
     {program} status --admin http://{first}:{admin}
+
+  Take a backend out of service on all nodes, and put it back
+    {program} drain backend3 --admin http://{first}:{admin}
+    {program} undrain backend3 --admin http://{first}:{admin}
 
   Stop one node; the others notice within a second and keep serving
     {program} leave --admin http://{last}:{admin}

@@ -26,7 +26,10 @@ const GROUPS: &[(&str, &[&str])] = &[
             "config",
         ],
     ),
-    ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
+    (
+        "Runtime overrides (cluster-wide)",
+        &["ban", "unban", "bans", "drain", "undrain", "backend", "split"],
+    ),
     (
         "Setup and maintenance",
         &["init", "keys", "doctor", "health", "upgrade", "leave", "forget", "completions"],

@@ -198,10 +198,17 @@ fn unexpected_argument_hint(word: &str, args: &[OsString]) -> Option<String> {
         return Some(format!("`tidegate {path}` takes one key: quote a key that contains spaces"));
     }
     let is_positional = !word.starts_with('-') && is_quotable(word);
-    if path == "reload" && (is_positional || ["-c", "-f", "--config"].contains(&word)) {
+    let is_file_option = ["-c", "-f", "--config", "--file"].contains(&word);
+    if path == "reload" && (is_positional || is_file_option) {
         let advice =
             "takes no configuration file: it rereads the file that the node was started with";
         return Some(format!("`tidegate reload` {advice}"));
+    }
+    let has_option = |name| command.get_arguments().any(|option| option.get_long() == Some(name));
+    if is_file_option && word != "-f" && has_option("admin") {
+        return Some(format!(
+            "`tidegate {path}` takes no configuration file: select the node with `--admin URL`"
+        ));
     }
     let is_client = word.parse::<IpNet>().is_ok() || word.parse::<IpAddr>().is_ok();
     let option = match &*path {
@@ -216,8 +223,7 @@ fn unexpected_argument_hint(word: &str, args: &[OsString]) -> Option<String> {
         _ if word.contains(':') => "backend",
         _ => "rule",
     };
-    let has_option = command.get_arguments().any(|argument| argument.get_long() == Some(option));
-    has_option.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
+    has_option(option).then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
 }
 
 /// Whether `word` is safe to quote in a message.

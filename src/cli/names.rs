@@ -70,7 +70,9 @@ impl NameValidator<'_> {
     pub(super) async fn warn_unknown_backend(&self, backend: &str) -> Result<(), CliError> {
         let (nodes, _) = self.fetch_all::<Backends>(GetBackends::PATH).await?;
         let backends = nodes.into_iter().flat_map(|item| item.backends);
-        let names: BTreeSet<String> = backends.flat_map(|item| [item.name, item.address]).collect();
+        let names: BTreeSet<String> = backends
+            .flat_map(|item| [item.name, item.address].into_iter().chain(item.label))
+            .collect();
         if !names.contains(backend) && !names.is_empty() {
             print_note(format_args!(
                 "no node currently has a backend `{backend}`{}",
@@ -82,7 +84,7 @@ impl NameValidator<'_> {
 }
 
 /// The suffix of an unknown-name error: the most similar known name, or else a list of them.
-fn hint(name: &str, known: &BTreeSet<String>) -> String {
+pub(super) fn hint(name: &str, known: &BTreeSet<String>) -> String {
     if let Some(suggestion) = nearest(name, known.iter().map(String::as_str)) {
         return format!("; did you mean `{suggestion}`?");
     }

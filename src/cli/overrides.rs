@@ -56,7 +56,7 @@ struct DrainArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendSelectorArgs {
-    /// Select the backend by its configured name or a resolved address, for example 10.0.0.7:8081
+    /// Select the backend by its name or address, for example app1 or 10.0.0.7:8081
     backend: String,
     /// Apply only to this rule [default: every rule that has the backend]
     #[arg(long)]
@@ -65,6 +65,9 @@ pub(super) struct BackendSelectorArgs {
     /// backends [default: the rule and all its routes]
     #[arg(long, value_name = "NAME")]
     route: Option<String>,
+    /// Apply to this upstream
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["rule", "route"])]
+    upstream: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -85,12 +88,15 @@ pub(super) enum BackendCommand {
         /// rule's own backends]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
+        /// Apply to this upstream
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["rule", "route"])]
+        upstream: Option<String>,
         #[command(flatten)]
         node: NodeArgs,
     },
     /// Remove a backend without closing its open connections
     Remove {
-        /// Select the backend by the address it was configured or added with
+        /// Select the backend by its name or configured address
         backend: String,
         /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
@@ -99,15 +105,18 @@ pub(super) enum BackendCommand {
         /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
+        /// Apply to this upstream
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["rule", "route"])]
+        upstream: Option<String>,
         /// Proceed even if this is the last available backend, so that clients will be rejected
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Change a backend's weight
+    /// Change a backend's weight within its group
     Weight {
-        /// Select the backend by the address it was configured or added with
+        /// Select the backend by its name or configured address
         backend: String,
         /// Set this relative share of traffic; 0 sends the backend no new traffic
         #[arg(value_parser = parse_weight)]
@@ -119,6 +128,9 @@ pub(super) enum BackendCommand {
         /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
+        /// Apply to this upstream
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["rule", "route"])]
+        upstream: Option<String>,
         /// Allow weight 0 even if this is the last available backend, so that clients will be
         /// rejected
         #[arg(long)]
@@ -147,8 +159,8 @@ pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
 /// Runs `tidegate drain`. With `cut`, the backend's open connections are closed as well.
 pub(super) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
     let DrainCommandArgs { cut, drain: DrainArgs { selector, force } } = args;
-    let BackendSelectorArgs { backend, rule, route, node } = selector;
-    let mut body = selector_body(backend, rule, route);
+    let BackendSelectorArgs { backend, rule, route, upstream, node } = selector;
+    let mut body = selector_body(backend, rule, route, upstream);
     // Nodes of version 0.1.0 reject this field.
     if *cut {
         body["cut"] = json!(true);
@@ -157,8 +169,8 @@ pub(super) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
 }
 
 pub(super) fn undrain(args: &BackendSelectorArgs) -> Result<(), CliError> {
-    let BackendSelectorArgs { backend, rule, route, node } = args;
-    run_command(node, CommandKind::Undrain, &selector_body(backend, rule, route))
+    let BackendSelectorArgs { backend, rule, route, upstream, node } = args;
+    run_command(node, CommandKind::Undrain, &selector_body(backend, rule, route, upstream))
 }
 
 /// Takes a backend out of service. If it is the last available one, prompts for confirmation, or
@@ -196,19 +208,21 @@ fn remove_from_service(
 /// setting its weight to 0, requires confirmation.
 pub(super) fn change_backend(command: &BackendCommand) -> Result<(), CliError> {
     match command {
-        BackendCommand::Add { backend, weight, rule, route, node } => {
-            let mut body = selector_body(backend, rule, route);
+        BackendCommand::Add { backend, weight, rule, route, upstream, node } => {
+            let mut body = selector_body(backend, rule, route, upstream);
             body["weight"] = json!(weight);
             run_command(node, CommandKind::Add, &body)
         }
-        BackendCommand::Remove { backend, rule, route, force, node } => remove_from_service(
-            node,
-            CommandKind::Remove,
-            selector_body(backend, rule, route),
-            *force,
-        ),
-        BackendCommand::Weight { backend, weight, rule, route, force, node } => {
-            let mut body = selector_body(backend, rule, route);
+        BackendCommand::Remove { backend, rule, route, upstream, force, node } => {
+            remove_from_service(
+                node,
+                CommandKind::Remove,
+                selector_body(backend, rule, route, upstream),
+                *force,
+            )
+        }
+        BackendCommand::Weight { backend, weight, rule, route, upstream, force, node } => {
+            let mut body = selector_body(backend, rule, route, upstream);
             body["weight"] = json!(weight);
             remove_from_service(node, CommandKind::SetWeight, body, *force || *weight > 0)
         }
@@ -220,11 +234,14 @@ fn selector_body(
     backend: &str,
     rule: &Option<String>,
     route: &Option<String>,
+    upstream: &Option<String>,
 ) -> serde_json::Value {
     let mut body = json!({ "backend": backend, "rule": rule });
-    // Nodes without route support reject this field.
-    if let Some(route) = route {
-        body["route"] = json!(route);
+    // Older nodes reject these fields, even if they are null.
+    for (field, value) in [("route", route), ("upstream", upstream)] {
+        if let Some(value) = value {
+            body[field] = json!(value);
+        }
     }
     body
 }

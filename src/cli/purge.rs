@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 
 use super::admin_api::{Format, ViewArgs, admin_client};
-use super::console::{CliError, block_on, failed, print, terminal_width};
+use super::console::{CliError, block_on, failed, print, print_note, terminal_width};
 use crate::admin::purge::PurgeRequest;
 use crate::admin::tables;
 
@@ -27,21 +27,29 @@ pub(super) struct PurgeArgs {
     /// Purge everything
     #[arg(long, group = "selector")]
     all: bool,
+    /// Mark the responses as stale instead of removing them
+    #[arg(long)]
+    soft: bool,
     #[command(flatten)]
     view: ViewArgs,
 }
 
 /// Issues the purge and prints each node's result. Fails if any node did not confirm it.
 pub(super) fn run(args: PurgeArgs) -> Result<(), CliError> {
-    let PurgeArgs { urls, prefix, tags, all, view } = args;
-    let request = PurgeRequest { urls, prefix, tags, all };
+    let PurgeArgs { urls, prefix, tags, all, soft, view } = args;
+    let request = PurgeRequest { urls, prefix, tags, all, soft };
     request.to_purges().map_err(|error| CliError::Usage(error.message().into_owned()))?;
     let client = admin_client(&view.node)?.with_timeout(TIMEOUT);
     let (json, result) = block_on(client.purge(&request))?.map_err(failed)?;
     print(&match view.format {
         Format::Json => json,
-        Format::Table => tables::render_purge_result(&result, terminal_width()),
+        Format::Table => tables::render_purge_result(&result, soft, terminal_width()),
     })?;
+    if request.urls.iter().chain(&request.prefix).any(|url| url.contains('*')) {
+        print_note(format_args!(
+            "`*` is not a wildcard; use `--prefix` with the part of the URL before it"
+        ));
+    }
     match result.missing.is_empty() {
         true => Ok(()),
         false => Err(CliError::Failed("some nodes did not confirm the purge".to_owned())),

@@ -31,7 +31,11 @@ pub(super) struct ShowArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// Read this file or directory instead of querying a node
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["admin", "token_file"])]
+    #[arg(short, long, visible_short_alias = 'f', visible_alias = "file", value_name = "FILE",
+        conflicts_with_all = ["admin", "token_file"])]
+    config: Option<PathBuf>,
+    /// Read the configuration from FILE, like `--config`
+    #[arg(value_name = "FILE", conflicts_with_all = ["config", "admin", "token_file"])]
     file: Option<PathBuf>,
     /// Show only settings that differ from the defaults
     #[arg(long)]
@@ -59,10 +63,19 @@ pub(super) fn run(command: &ConfigCommand) -> Result<(), CliError> {
         ConfigCommand::Rollback(args) => return apply::rollback(args),
         ConfigCommand::Schema => return print(&format!("{:#}\n", config::json_schema())),
     };
-    match &args.file {
+    if let Some(name) = args.file.as_deref().filter(|path| may_be_rule_name(path)) {
+        let name = name.display();
+        let message = format!("there is no file `{name}`; to show one rule, use `--rule {name}`");
+        return Err(CliError::Usage(message));
+    }
+    match args.file.as_ref().or(args.config.as_ref()) {
         Some(file) => show_file(file, args),
         None => show_running(args),
     }
+}
+
+fn may_be_rule_name(path: &Path) -> bool {
+    !path.to_string_lossy().contains(['.', '/']) && !config::is_pipe(path) && !path.exists()
 }
 
 fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {

@@ -1,10 +1,12 @@
 //! The digest that nodes compare to detect configuration drift.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::iter;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
+use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use serde_json::Value;
 
 use super::file::{File, Http, INHERITED, Route, Rule, to_json};
@@ -14,13 +16,22 @@ use crate::base::hex;
 use crate::internal::proxy::http_plan::{HttpOptions, HttpPlan};
 use crate::traffic::request_limits::OverridePlan;
 
+/// The cost of one guess at the `require` secrets. Unit tests load thousands of configurations.
+const PBKDF2_ITERATIONS: NonZeroU32 =
+    NonZeroU32::new(if cfg!(test) { 1 } else { 100_000 }).unwrap();
+
 /// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
 /// canonical form.
 ///
 /// Keys that are declared as node-specific are excluded. Listeners contribute their ports but not
 /// their addresses.
 pub(super) fn digest(file: File) -> String {
-    let canonical = canonical(file);
+    let secrets = required_secrets(&file);
+    let mut canonical = canonical(file);
+    if let Some(secrets) = secrets {
+        let checksum = secret_checksum(&secrets, &canonical);
+        canonical += &hex(&checksum);
+    }
     let hash = sha256(&SHA256, canonical.as_bytes());
     hex(hash.as_ref())
 }
@@ -37,6 +48,28 @@ pub(super) fn with_overrides_files(plan: &Plan) -> String {
     rules.sort();
     let canonical = serde_json::json!([plan.settings_digest, rules]).to_string();
     hex(sha256(&SHA256, canonical.as_bytes()).as_ref())
+}
+
+/// Encodes the `require` secrets of all rules, if any. The order of a header's secrets is ignored.
+fn required_secrets(file: &File) -> Option<String> {
+    let sections = file.rules.iter().flatten().filter_map(|rule| rule.require.as_ref());
+    let secrets: Vec<_> =
+        sections.flat_map(|require| require.headers.values()).map(BTreeSet::from_iter).collect();
+    (!secrets.is_empty()).then(|| serde_json::json!(secrets).to_string())
+}
+
+/// A checksum that is slow to compute and deliberately short. One in 65,536 wrong guesses matches
+/// it too, so a digest discloses at most 16 bits of the secrets. Drift is missed at the same rate.
+fn secret_checksum(secrets: &str, salt: &str) -> [u8; 2] {
+    let mut key = [0; 32];
+    pbkdf2::derive(
+        PBKDF2_HMAC_SHA256,
+        PBKDF2_ITERATIONS,
+        salt.as_bytes(),
+        secrets.as_bytes(),
+        &mut key,
+    );
+    [key[0], key[1]]
 }
 
 /// The key counts of each overrides file in `rule`.
@@ -101,6 +134,8 @@ fn canonical_rule(mut rule: Rule) -> String {
 /// with the `default` route.
 fn canonical_route(route: &Route, rule: &Value, options: &Value, default: &Value) -> String {
     let mut json = to_json(route);
+    // Most keys are null, and removing them first speeds up the lookups below.
+    remove_equal_keys(&mut json, &Value::Null);
     normalize_panic_threshold(&mut json);
     hide_keys(&mut json, Route::KEYS);
     remove_equal_keys(&mut json["http"], options);
@@ -146,6 +181,9 @@ fn fill_tls_defaults(rule: &mut Value) {
 /// Removes node-specific keys, and replaces each path and secret with whether it is set. Paths may
 /// differ between nodes, and anyone who sees the digest could use it to test guesses of a secret.
 fn hide_keys(section: &mut Value, keys: &[Key]) {
+    if !section.is_object() {
+        return;
+    }
     for key in keys {
         match (section.get_mut(key.name), key.kind()) {
             _ if key.node_specific => remove_keys(section, &[key.name]),
@@ -162,6 +200,7 @@ fn hide_nested_keys(value: &mut Value, kind: &Kind) {
         (Kind::List(kind) | Kind::NonEmptyList(kind) | Kind::OneOrMore(kind), item) => {
             hide_nested_keys(item, kind)
         }
+        (Kind::Secret(_), secret) => *secret = true.into(),
         (Kind::Map(_, kind), Value::Object(map)) => {
             map.values_mut().for_each(|item| hide_nested_keys(item, kind))
         }

@@ -113,8 +113,8 @@ struct Sections {
 }
 
 impl Sections {
-    /// Adds the sections of one file. Rules are appended; other sections must be unique across
-    /// files.
+    /// Adds the sections of one file. Rules and upstreams are appended; other sections must be
+    /// unique across files.
     fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), ConfigError> {
         let Value::Map(pairs) = tree.value else {
             return Err(yaml::error_at(
@@ -136,7 +136,7 @@ impl Sections {
                     self.by_name.entry(name).or_insert(self.pairs.len());
                     self.pairs.push((key, value));
                 }
-                Some((_, rules)) if name == "rules" => {
+                Some((_, rules)) if name == "rules" || name == "upstreams" => {
                     if !matches!(rules.value, Value::List(_)) {
                         rules.value = Value::List(items(rules.clone()));
                     }

@@ -14,16 +14,22 @@ mod auth;
 mod authorization;
 mod auto_ban;
 mod cache;
+mod charge;
 mod cluster;
 mod compression;
 mod cors;
+mod discovery;
 mod floating_ips;
+mod hash_by;
 mod headers;
 mod health_check;
 mod http;
+mod http3;
+mod jwt;
 mod limit_key;
 mod limits;
 mod logging;
+mod plans;
 mod pool;
 mod proxy_protocol;
 mod rate_limit;
@@ -33,6 +39,8 @@ mod rule;
 mod sticky;
 mod tcp;
 mod tls;
+mod udp;
+mod upstream;
 
 // The section files share these imports through `use super::*`.
 use std::net::SocketAddr;
@@ -57,13 +65,17 @@ pub(super) use auth::*;
 pub(super) use authorization::*;
 pub(super) use auto_ban::*;
 pub(super) use cache::*;
+pub(super) use charge::*;
 pub(super) use cluster::*;
 pub(super) use compression::*;
 pub(super) use cors::*;
+pub(super) use discovery::*;
 pub(super) use floating_ips::*;
 pub(super) use headers::*;
 pub(super) use health_check::*;
 pub(super) use http::*;
+pub(super) use http3::*;
+pub(super) use jwt::*;
 pub(super) use limit_key::*;
 pub(super) use limits::*;
 pub(super) use logging::*;
@@ -78,6 +90,8 @@ pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
 pub(super) use tcp::*;
 pub(super) use tls::*;
+pub(super) use udp::*;
+pub(super) use upstream::*;
 
 /// A value that is written as text.
 #[derive(Clone, Debug, PartialEq)]
@@ -159,9 +173,13 @@ section! {
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
+        upstreams: Items<Upstream>
+            => optional(List(&Section(Upstream::KEYS))), omit_if "Vec::is_empty";
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
-        floating_ips: Items<FloatingIp> => optional(List(&Section(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        discovery: Option<Discovery>
+            => optional(Section(Discovery::KEYS)).node_specific(), omit_if "Option::is_none";
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
         #[serde(skip)]
         _tracing as "tracing": Reserved => later();
@@ -172,7 +190,8 @@ impl File {
     /// Deserializes the output of the schema check. An error means that the schema and these types
     /// disagree.
     pub(super) fn from_checked(checked: &Yaml) -> Result<File, String> {
-        File::deserialize(checked).map(File::without_disabled).map_err(|error| error.to_string())
+        let file = File::deserialize(checked).map_err(|error| error.to_string())?;
+        Ok(file.without_disabled().with_udp_defaults(checked))
     }
 
     /// Round-trips `checked` through the file types to fill in defaults. The result omits the HTTP
@@ -196,6 +215,14 @@ impl File {
     /// Removes disabled sections, which are treated as absent.
     fn without_disabled(mut self) -> File {
         self.cluster = self.cluster.filter(|cluster| cluster.enabled);
+        for upstream in self.upstreams.iter_mut().flatten() {
+            upstream.bandwidth_limit.take_if(|limit| !limit.enabled);
+            upstream.backend_tls.take_if(|tls| !tls.enabled);
+            normalize_backends(
+                upstream.backends.iter_mut().flatten(),
+                upstream.backend_tls.is_some(),
+            );
+        }
         for rule in self.rules.iter_mut().flatten() {
             normalize_limits(&mut rule.rate_limit);
             normalize_limits(rule.shared_limits.values_mut());
@@ -206,6 +233,7 @@ impl File {
             normalize_backends(rule.backends.iter_mut().flatten(), rule_uses_tls);
             rule.auth = rule.auth.take().filter(|auth| auth.enabled);
             rule.compression = rule.compression.take().filter(|compression| compression.enabled);
+            rule.http3 = rule.http3.take().filter(|http3| http3.enabled);
             Cors::remove_disabled(rule);
             Cache::remove_disabled(rule);
             for route in rule.routes.iter_mut().flatten() {
@@ -249,6 +277,7 @@ fn normalize_backends<'a>(
     inherits_tls: bool,
 ) {
     for backend in backends.flatten() {
+        backend.normalize_service();
         // `address: srv:NAME` and `srv: NAME` have the same digest.
         if backend.srv.is_none() {
             let address =

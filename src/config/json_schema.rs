@@ -47,7 +47,8 @@ impl Builder {
             match key.presence {
                 Presence::Required(_) => required.push(key.name),
                 Presence::RequiredUnless(_, unless) => {
-                    object.insert("anyOf".to_owned(), requires_one_of(&[key.name, unless]).into());
+                    let names = [&[key.name], unless].concat();
+                    object.insert("anyOf".to_owned(), requires_one_of(&names).into());
                 }
                 _ => {}
             }
@@ -76,7 +77,9 @@ impl Builder {
         let mut forms = self.forms(kind, &self.reference.enter(scope, key.name));
         let needs_items = matches!(
             key.presence,
-            Presence::Required(_) | Presence::Guard(Kind::NonEmptyList(_) | Kind::OneOrMore(_), _)
+            Presence::Required(_)
+                | Presence::RequiredUnless(Kind::NonEmptyList(_), _)
+                | Presence::Guard(Kind::NonEmptyList(_) | Kind::OneOrMore(_), _)
         );
         for list in forms.iter_mut().filter(|form| needs_items && form["type"] == "array") {
             list["minItems"] = 1.into();
@@ -132,13 +135,18 @@ impl Builder {
                 forms
             }
             Kind::TextOr(_, keys) => {
-                vec![self.section(keys, &[], scope), json!({ "type": "string" })]
+                vec![self.section(keys, &[], scope), text()]
             }
             Kind::Pairs(..) => vec![map(text())],
             Kind::PairsOfMore(_, _, keys) => {
                 let mut forms = list_or_single(vec![text()]);
                 forms.push(self.section(keys, &[], scope));
                 vec![map(any_of(forms))]
+            }
+            Kind::OneOrMap(_, value) => {
+                let mut forms = self.forms(value, scope);
+                forms.push(map(any_of(forms.clone())));
+                forms
             }
             Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
         }

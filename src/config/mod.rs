@@ -12,6 +12,7 @@
 
 pub mod bundle;
 mod digest;
+pub(crate) mod discovery_token;
 mod documents;
 pub mod effective;
 mod error;
@@ -34,6 +35,7 @@ mod schema_check;
 mod shared_rules;
 mod source;
 mod summary;
+mod udp_keys;
 mod url;
 mod user_file;
 mod validate;
@@ -59,6 +61,7 @@ pub use source::{FileCopies, Source};
 pub use summary::summary;
 pub use url::Url;
 pub(crate) use validate::is_loop;
+pub(crate) use validate::secret_files::permissions_hint;
 pub use written::{ExportedSource, PlanSource};
 
 use scalars::ConfigScalar as _;

@@ -119,7 +119,10 @@ impl<'a> OverrideReader<'a> {
     }
 
     /// The quota that `settings` describe, or `None` for an exempt key.
-    fn quota(&mut self, settings: &LimitOverride) -> Result<Option<Arc<OverrideQuota>>, Problem> {
+    pub(super) fn quota(
+        &mut self,
+        settings: &LimitOverride,
+    ) -> Result<Option<Arc<OverrideQuota>>, Problem> {
         let LimitOverride { limit, window, requests_per_second: rate, burst, exempt, .. } =
             settings;
         let error = |message: &str, hint: &str| Err(Problem::new(message, hint));
@@ -161,6 +164,7 @@ impl<'a> OverrideReader<'a> {
                 (algorithm, format!("{limit} per {}", format_window(window)))
             }
         };
+        self.check_reserve(algorithm)?;
         let quota = OverrideQuota { algorithm, text };
         let name = quota.tier_name();
         if self.quotas.len() >= MAX_QUOTAS && !self.quotas.contains_key(&name) {
@@ -168,6 +172,22 @@ impl<'a> OverrideReader<'a> {
             return error(&message, "round the quotas, so that more keys have the same one");
         }
         Ok(Some(Arc::clone(self.quotas.entry(name).or_insert_with(|| Arc::new(quota)))))
+    }
+
+    /// Checks that the reservation of one request fits a quota with this `algorithm`.
+    fn check_reserve(&self, algorithm: Algorithm) -> Result<(), Problem> {
+        let size = match algorithm {
+            Algorithm::TokenBucket(quota) => quota.burst,
+            Algorithm::FixedWindow { limit, .. } => limit.get().into(),
+        };
+        let reserve = self.syntax.reserve;
+        if size >= f64::from(reserve) {
+            return Ok(());
+        }
+        let message = format!(
+            "the quota is smaller than the {reserve} tokens of `charge.reserve`, so it would reject every request"
+        );
+        Err(Problem::new(message, "raise the quota, or lower `reserve`"))
     }
 
     /// Parses the text of a file. Returns the overrides, or the first errors with their line numbers.
@@ -296,6 +316,7 @@ mod tests {
             window,
             is_address: vec![false],
             ipv6_prefix: 64,
+            reserve: 0,
         };
         let describe = |item: &KeyOverride| {
             format!("{} {}", item.key, item.quota.as_ref().map_or("exempt", |quota| &quota.text))

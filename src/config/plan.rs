@@ -2,16 +2,20 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::max_memory::MaxMemory;
 use super::rule_set::RuleSet;
+use super::url::Url;
 use super::written::PlanSource;
 use crate::acme::AcmePlan;
+use crate::base::Service;
 pub use crate::base::source_path::SourcePath;
 use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
+use crate::http::log_options::LogOptions;
 use crate::internal::proxy::AccessLogPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
@@ -67,6 +71,8 @@ pub struct NodeSettings {
     pub log: LogPlan,
     /// Access log settings; `None` if disabled.
     pub access_log: Option<AccessLogPlan>,
+    /// The access log's added fields, masked parameters and skipped requests.
+    pub access_log_options: LogOptions,
     /// The admin listener.
     pub admin: AdminPlan,
     /// Socket options.
@@ -77,6 +83,40 @@ pub struct NodeSettings {
     pub cluster: Option<ClusterPlan>,
     /// The floating IPs, in file order.
     pub floating_ips: Vec<FloatingIpPlan>,
+    /// The APIs from which backends are discovered.
+    pub discovery: DiscoveryPlan,
+}
+
+/// The `discovery:` settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiscoveryPlan {
+    /// The Kubernetes API server.
+    pub kubernetes: Option<DiscoveryApi>,
+    /// The Consul agent.
+    pub consul: Option<DiscoveryApi>,
+    /// How long a service must stay empty before its backends are removed.
+    pub empty_grace: Duration,
+}
+
+impl DiscoveryPlan {
+    /// The API that knows `service`, if it is configured.
+    pub fn api(&self, service: &Service) -> Option<&DiscoveryApi> {
+        match service {
+            Service::Kubernetes { .. } => self.kubernetes.as_ref(),
+            Service::Consul { .. } => self.consul.as_ref(),
+        }
+    }
+}
+
+/// The location and credentials of a discovery API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscoveryApi {
+    /// `None` for the Kubernetes API server in the pod's environment.
+    pub server: Option<Url>,
+    /// `None` for the system's CAs.
+    pub ca: Option<PathBuf>,
+    /// The file with the bearer token.
+    pub token_file: Option<PathBuf>,
 }
 
 /// The `log:` settings.

@@ -1,8 +1,9 @@
 //! The files that a configuration names. Each is read once per plan, and again when it changes.
 //!
 //! [`FileCache`] records the files that are read, for bundles. Watching, reloading and expiry checks
-//! all use the one traversal in [`material`].
+//! all use the visitors in [`material`].
 
+mod jwt_keys;
 mod material;
 mod page;
 
@@ -19,11 +20,12 @@ use super::{overrides, user_file};
 use crate::http::error_page::ErrorPage;
 use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::auth_plan::UserFile;
+use crate::internal::proxy::jwt_keys::{KeyFile, KeyFileFormat};
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
 };
 use crate::traffic::request_limits::OverridePlan;
-use material::{Material, for_each_material, for_each_rule_material};
+use material::{Material, read_material, read_rule_material, update_material};
 
 /// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
@@ -32,6 +34,7 @@ pub(super) struct FileCache {
     roots: HashMap<PathBuf, ReadResult<Roots>>,
     crls: HashMap<PathBuf, ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
+    jwt_keys: HashMap<(PathBuf, KeyFileFormat), Result<Arc<KeyFile>, Problem>>,
     pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
     /// Fingerprints of all referenced files, including unreadable and uncached ones.
     pub(super) fingerprints: FileFingerprints,
@@ -66,6 +69,16 @@ impl FileCache {
         self.pages.entry(file).or_insert_with_key(read).clone()
     }
 
+    pub(super) fn jwt_keys(
+        &mut self,
+        file: PathBuf,
+        format: KeyFileFormat,
+    ) -> Result<Arc<KeyFile>, Problem> {
+        self.fingerprints.record(&file);
+        let read = |(file, _): &(PathBuf, _)| jwt_keys::read(file, format).map(Arc::new);
+        self.jwt_keys.entry((file, format)).or_insert_with_key(read).clone()
+    }
+
     pub(super) fn users(&mut self, file: PathBuf) -> Result<Arc<UserFile>, Vec<Problem>> {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| user_file::read(file).map(Arc::new);
@@ -74,10 +87,10 @@ impl FileCache {
 }
 
 impl Plan {
-    /// The TLS files, user files, overrides files and error pages in use, without duplicates.
+    /// The TLS files, credential files, overrides files and error pages in use, without duplicates.
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
-        for_each_material(&mut self.clone(), |material| files.extend(material.files()));
+        read_material(self, |material| files.extend(material.files()));
         files.into_iter().collect()
     }
 
@@ -87,9 +100,7 @@ impl Plan {
         // Equal rules can still have different files, which must be watched.
         let files = |rule: &RuleSpec| {
             let mut files = Vec::new();
-            for_each_rule_material(&mut rule.clone(), &mut |material| {
-                files.extend(material.files())
-            });
+            read_rule_material(rule, &mut |material| files.extend(material.files()));
             files
         };
         let previous: HashMap<_, _> =
@@ -126,12 +137,13 @@ impl Plan {
                 }
             }
         };
-        for_each_material(&mut self.clone(), |material| match material {
+        read_material(self, |material| match material {
             Material::Certificate(current) => current.dated().for_each(&mut add),
             Material::Roots(current) => current.dated().for_each(&mut add),
             Material::Crl(current) => current.dated().for_each(&mut add),
             Material::Pinned(_)
             | Material::Users(_)
+            | Material::JwtKeys(_)
             | Material::Overrides(_)
             | Material::Page(_) => {}
         });
@@ -142,7 +154,7 @@ impl Plan {
     pub fn rules_by_certificate_file(&self) -> HashMap<PathBuf, BTreeSet<String>> {
         let mut rules: HashMap<PathBuf, BTreeSet<String>> = HashMap::new();
         for rule in &self.rules {
-            for_each_rule_material(&mut rule.clone(), &mut |material| {
+            read_rule_material(rule, &mut |material| {
                 let file = match material {
                     Material::Certificate(current) => current.files.cert.clone(),
                     Material::Roots(current) => current.file.clone(),
@@ -172,7 +184,7 @@ impl Plan {
     pub fn reload_overrides(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut errors: Vec<MaterialError> = Vec::new();
-        for_each_material(&mut plan, |material| {
+        update_material(&mut plan, |material| {
             if let Material::Overrides(current) = material {
                 let error = reload_overrides_file(current).err();
                 errors.extend(error.filter(|error| !errors.contains(error)));
@@ -182,14 +194,14 @@ impl Plan {
         (plan, errors)
     }
 
-    /// Reloads the TLS files, user files, error pages and admin token. Returns the updated plan and
+    /// Reloads the TLS files, credential files, error pages and admin token. Returns the updated plan and
     /// one error for each unusable file. Such a file keeps its previous content and does not hold back the
     /// others, which may contain revocations.
     pub fn reload_credentials(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
         let mut errors: Vec<MaterialError> = Vec::new();
-        for_each_material(&mut plan, |material| {
+        update_material(&mut plan, |material| {
             let result = match material {
                 Material::Certificate(current) => {
                     cache.certificate(current.files.clone()).map(|new| *current = new)
@@ -198,6 +210,10 @@ impl Plan {
                     cache.roots(current.file.clone()).map(|new| *current = new)
                 }
                 Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
+                Material::JwtKeys(current) => {
+                    let file = cache.jwt_keys(current.path.clone(), current.format);
+                    file.map(|new| *current = new).map_err(file_error)
+                }
                 Material::Overrides(_) => Ok(()),
                 Material::Page(current) => match current.file().map(Path::to_path_buf) {
                     Some(file) => cache.page(file).map(|new| *current = new).map_err(file_error),

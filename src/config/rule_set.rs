@@ -1,6 +1,6 @@
 //! The rules of a plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::{iter, slice};
@@ -9,6 +9,7 @@ use ipnet::IpNet;
 
 use crate::base::RuleName;
 use crate::internal::proxy::RuleSpec;
+use crate::internal::upstream::PoolPlan;
 
 /// The rules in file order. Copies of a plan and the running rules share each rule's specification,
 /// and mutable access copies it first.
@@ -16,13 +17,19 @@ use crate::internal::proxy::RuleSpec;
 pub struct RuleSet {
     /// The shared specifications.
     pub specs: Vec<Arc<RuleSpec>>,
+    /// The names of the upstreams in file order. Their plans are in the rules that use them.
+    pub upstreams: Vec<Arc<str>>,
     /// The proxies whose PROXY headers and forwarded headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
 }
 
 impl RuleSet {
     pub(super) fn new(specs: Vec<RuleSpec>, trusted_proxies: Vec<IpNet>) -> Self {
-        RuleSet { specs: specs.into_iter().map(Arc::new).collect(), trusted_proxies }
+        RuleSet {
+            specs: specs.into_iter().map(Arc::new).collect(),
+            upstreams: Vec::new(),
+            trusted_proxies,
+        }
     }
 
     /// The number of rules.
@@ -43,6 +50,12 @@ impl RuleSet {
     /// All rules.
     pub fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
         self.into_iter()
+    }
+
+    /// The distinct pools of all rules and routes.
+    pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
+        let mut seen = HashSet::new();
+        self.iter().flat_map(RuleSpec::pool_uses).filter(move |pool| seen.insert(pool.rule.clone()))
     }
 
     /// The ACME names of each rule that has any.

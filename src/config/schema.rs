@@ -60,8 +60,8 @@ pub(super) enum Presence {
     Guard(Kind, Guard),
     /// Required. A list must not be empty.
     Required(Kind),
-    /// Required unless the named key is set. A list may be empty.
-    RequiredUnless(Kind, &'static str),
+    /// Required unless one of the named keys is set. A list may be empty.
+    RequiredUnless(Kind, &'static [&'static str]),
     /// Reserved for a later release and rejected by name.
     Reserved,
 }
@@ -116,6 +116,8 @@ pub(super) enum Kind {
     PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>, &'static [Key]),
     /// A mapping from names that this function accepts to values of the given kind.
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
+    /// A single scalar, or a [`Kind::Map`] of such scalars.
+    OneOrMap(fn(&str) -> Result<(), Problem>, &'static Kind),
 }
 
 impl Kind {
@@ -164,8 +166,8 @@ pub(super) const fn required(kind: Kind) -> Key {
     Key::new(Presence::Required(kind))
 }
 
-pub(super) const fn required_unless(kind: Kind, sibling: &'static str) -> Key {
-    Key::new(Presence::RequiredUnless(kind, sibling))
+pub(super) const fn required_unless(kind: Kind, siblings: &'static [&'static str]) -> Key {
+    Key::new(Presence::RequiredUnless(kind, siblings))
 }
 
 /// Declares a key that is reserved for a later release, and is rejected if it is set.
@@ -182,6 +184,7 @@ pub(super) const DURATION: Kind = Kind::Text(any::<Duration>);
 pub(super) const TIMEOUT: Kind = Kind::Text(timeout);
 pub(super) const BYTES: Kind = Kind::Text(bytes);
 pub(super) const NAME: Kind = Kind::Text(name);
+pub(super) const IDENTIFIER: Kind = Kind::Text(parsers::identifier);
 pub(super) const PATH: Kind = Kind::Path;
 pub(super) const NON_EMPTY: Kind = Kind::Verbatim(non_empty);
 pub(super) const SOCKET_ADDRESS: Kind = Kind::Text(any::<SocketAddr>);

@@ -2,6 +2,7 @@
 //! removed, so that one pass finds all errors. The remainder deserializes into the types in
 //! `file.rs`.
 
+mod directives;
 mod keyed_list;
 mod rate;
 mod unknown;
@@ -24,7 +25,7 @@ use unknown::{
     has_overrides, hidden_key_error, key_list, may_be_override, may_be_secret, unknown_key_error,
 };
 pub(super) use values::check_scalar;
-use values::{type_mismatch, unsupported};
+use values::{list_mismatch, type_mismatch, unsupported};
 
 /// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
 const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
@@ -92,7 +93,7 @@ impl Checker {
                     Value::Map(pairs)
                         if !matches!(kind, Kind::OneOrMore(_)) && !has_section_key(item, pairs) =>
                     {
-                        self.reject(node, field, type_mismatch("a list `[…]`", node))
+                        self.reject(node, field, list_mismatch(item, node))
                     }
                     _ => {
                         let first_item_field = format!("{field}[0]");
@@ -129,7 +130,18 @@ impl Checker {
             Kind::PairsOfMore(check_name, check_value, keys) => {
                 self.pairs(*check_name, *check_value, Some(keys), node, field)
             }
+            Kind::OneOrMap(check_name, kind) => match &node.value {
+                Value::Map(_) => self.map(*check_name, kind, node, field),
+                _ => self.value(kind, node, field),
+            },
             Kind::Map(check_name, kind) => self.map(*check_name, kind, node, field),
+            _ if field.ends_with("].upstream")
+                && matches!(node.value, Value::List(_) | Value::Map(_)) =>
+            {
+                let expected =
+                    "one name from the top-level `upstreams:`, or list addresses under `backends:`";
+                self.reject(node, field, type_mismatch(expected, node))
+            }
             _ => match check_scalar(kind, node) {
                 Ok(checked) => Some(checked),
                 Err(problem) => self.reject(node, field, problem),
@@ -195,7 +207,11 @@ impl Checker {
                 (_, Err(problem)) => Err(problem),
                 (Value::Scalar { text: key, .. }, _) => {
                     let message = format!("{} has no string value", quote(key));
-                    Err(Problem::new(message, "add a value"))
+                    let hint = match value_node.value {
+                        Value::Map(_) => "write a value that starts with `{` in quotes",
+                        _ => "add a value",
+                    };
+                    Err(Problem::new(message, hint))
                 }
                 _ => Err(Problem::new("a name must be a string", "write `name: value`")),
             };
@@ -324,7 +340,10 @@ impl Checker {
                 if !hint.is_empty() {
                     let message = match known_key {
                         Some(_) => type_mismatch("", value).message,
-                        None => unknown_key_error(name, field, &self.enclosing_keys).message,
+                        None => {
+                            unknown_key_error(name, field, &self.enclosing_keys, &self.positions)
+                                .message
+                        }
                     };
                     for key in ["limit", "window"] {
                         self.positions.reject(&join(field, key));
@@ -334,7 +353,7 @@ impl Checker {
                 continue;
             }
             let Some(key) = known_key else {
-                let problem = unknown_key_error(name, field, &self.enclosing_keys);
+                let problem = unknown_key_error(name, field, &self.enclosing_keys, &self.positions);
                 self.positions.reject(field);
                 self.reject(key_node, &printable(&child_field), problem);
                 continue;
@@ -372,7 +391,7 @@ impl Checker {
                 {
                     checked.insert(key.name.into(), disabled_section(value));
                 }
-                Presence::Required(_)
+                Presence::Required(_) | Presence::RequiredUnless(Kind::NonEmptyList(_), _)
                     if !is_optional(key)
                         && matches!(&value.value, Value::List(items) if items.is_empty()) =>
                 {
@@ -395,7 +414,9 @@ impl Checker {
         for key in keys {
             let is_required = match &key.presence {
                 Presence::Required(_) => !is_optional(key),
-                Presence::RequiredUnless(_, unless) => !seen.contains_key(unless),
+                Presence::RequiredUnless(_, unless) => {
+                    !unless.iter().any(|key| seen.contains_key(key))
+                }
                 _ => false,
             };
             if is_required && !seen.contains_key(key.name) {

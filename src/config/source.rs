@@ -55,7 +55,7 @@ impl Source {
         (source, draft)
     }
 
-    /// This source with its `rules` and `trusted_proxies` replaced by `rules`.
+    /// This source with its `rules`, `upstreams` and `trusted_proxies` replaced by `rules`.
     pub(super) fn with_shared_rules(&self, rules: &Arc<SharedRules>) -> Source {
         Source { shared: Some(Arc::clone(rules)), ..self.clone() }
     }
@@ -130,6 +130,8 @@ fn shift_file_indexes(node: &mut SpannedNode, offset: usize) {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::super::load::parse_with_env;
     use super::*;
 
@@ -149,6 +151,11 @@ rules: [{ listen: \"127.0.0.1:${OTHER:-8001}\", backends: [\"127.0.0.1:1\"] }]";
         std::fs::rename(&token, &copy).unwrap();
         let errors = loaded.source.load("lb.yaml", dir.path(), &FileCopies::new()).unwrap_err();
         assert!(errors.to_string().contains("token cannot be read"), "{errors}");
+        let copies = FileCopies::from([(std::path::absolute("token").unwrap(), copy.clone())]);
+        assert_eq!(
+            loaded.source.load("lb.yaml", Path::new(""), &copies).unwrap().plan,
+            loaded.plan
+        );
         let copies = FileCopies::from([(token, copy)]);
         assert_eq!(loaded.source.load("lb.yaml", dir.path(), &copies).unwrap().plan, loaded.plan);
     }

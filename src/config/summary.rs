@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::Loaded;
 use crate::internal::proxy::RuleSpec;
-use crate::internal::proxy::http_plan::{HttpPlan, StickyPlan};
+use crate::internal::proxy::http_plan::StickyPlan;
 use crate::internal::proxy::plan::WrittenRates;
 use crate::internal::upstream::BackendPlan;
 use crate::net::HeaderVersion;
@@ -19,6 +19,11 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     let mut out = String::new();
     for warning in warnings {
         let _ = writeln!(out, "warning: {}", warning.format_with_file(file));
+    }
+    for pool in plan.rules.pools() {
+        if let Some(name) = &pool.upstream {
+            let _ = writeln!(out, "upstream {name}: {}", pluralize(pool.backends.len(), "backend"));
+        }
     }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
@@ -68,8 +73,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
 
 /// The rule's own backends and those of its routes.
 fn backends(rule: &RuleSpec) -> impl Iterator<Item = &BackendPlan> {
-    let pools = rule.http.iter().flat_map(HttpPlan::pools);
-    std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
+    rule.pools().flat_map(|pool| &pool.backends)
 }
 
 /// Counts distinct addresses, so that a backend that several routes share counts once.
@@ -80,6 +84,7 @@ fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize 
 /// Features of a rule beyond its listeners and backends.
 fn features(rule: &RuleSpec) -> Vec<String> {
     let mut features = Vec::new();
+    features.extend(rule.udp.as_ref().map(|_| "UDP".to_owned()));
     features.extend(rule.http.as_ref().map(|http| match http.routes.len() {
         0 => "HTTP".to_owned(),
         routes => format!("HTTP with {}", pluralize(routes, "route")),
@@ -96,6 +101,7 @@ fn features(rule: &RuleSpec) -> Vec<String> {
         features.push("accepts PROXY headers".to_owned());
     }
     features.extend(rule.tls.as_ref().map(|tls| client_tls_text(tls, rule.acme_names.len())));
+    features.extend(rule.has_http3().then(|| "HTTP/3".to_owned()));
     features.extend(rule.authorization.as_ref().map(authorization_text));
     features.extend(backend_tls_text(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
@@ -115,8 +121,9 @@ fn sticky_text(plan: &StickyPlan) -> String {
 
 /// Describes what each rate limit counts and the rate that it allows.
 fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
+    let unit = if rule.udp.is_some() { "flow" } else { "connection" };
     let connection_limits =
-        rule.rate_limit.iter().map(|limit| rate_limit_text(limit, rates, "connection", None));
+        rule.rate_limit.iter().map(|limit| rate_limit_text(limit, rates, unit, None));
     let mut texts: Vec<String> = connection_limits.collect();
     if let Some(http) = &rule.http {
         let rule_limits = http.rate_limits.iter().map(|limit| (limit, String::new()));
@@ -131,7 +138,7 @@ fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
     texts
 }
 
-/// Describes one rate limit for the summary. `unit` is "connection" or "request", and `header`
+/// Describes one rate limit for the summary. `unit` names what it counts, and `header`
 /// names the value by which requests are counted, if any.
 fn rate_limit_text(
     limit: &LimitPlan,

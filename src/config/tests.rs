@@ -4,10 +4,12 @@ mod acme;
 mod backends;
 mod breaker;
 mod certs;
+mod charge;
 mod checks;
 mod compatibility;
 mod diff;
 mod directory;
+mod discovery;
 mod errors;
 mod floating_ips;
 mod foreign_syntax;
@@ -15,11 +17,15 @@ mod golden;
 mod guards;
 mod hints;
 mod http;
+mod http3;
+mod likely_mistakes;
 mod quotas;
 mod referenced_files;
 mod robust;
 mod spelling;
 mod tls;
+mod udp;
+mod upstreams;
 
 use std::path::Path;
 use std::time::Duration;
@@ -253,7 +259,7 @@ fn reference_example_loads_and_covers_every_schema_key() {
     let dir = tempfile::tempdir().unwrap();
     write_referenced_files(&reference, dir.path());
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(loaded.plan.rules.len(), 11);
+    assert_eq!(loaded.plan.rules.len(), 13);
     for key in robust::schema_keys(File::KEYS, &mut Vec::new()) {
         // Unsupported keys must not appear in the reference.
         let is_documented =

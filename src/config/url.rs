@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use super::error::{Problem, quote};
 use super::scalars::ConfigScalar;
-use crate::base::Endpoint;
+use crate::base::{Endpoint, Host};
 
 /// A parsed URL, such as `http://auth.internal:9091/verify?a=b`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,14 @@ pub struct Url {
 }
 
 impl Url {
+    /// Whether the host is a loopback address or `localhost`.
+    pub(crate) fn is_loopback(&self) -> bool {
+        match &self.endpoint.host {
+            Host::Ip(ip) => ip.to_canonical().is_loopback(),
+            Host::Name(name) => name.eq_ignore_ascii_case("localhost"),
+        }
+    }
+
     /// The URL's origin, as browsers send it in the `Origin` header.
     pub fn origin(&self) -> String {
         let (scheme, port) = if self.tls { ("https", ":443") } else { ("http", ":80") };

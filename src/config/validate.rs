@@ -4,26 +4,36 @@
 mod acme;
 mod authorization;
 mod backends;
+mod charge;
 mod check;
 mod cluster;
 mod conditions;
 mod context;
+mod discovery;
 mod filters;
 mod floating_ips;
 mod foreign_syntax;
 mod http;
+mod likely_mistakes;
 mod limits;
 mod listeners;
+mod log_options;
 mod originate;
+mod plans;
 mod pool;
 mod pool_settings;
 mod protocol;
 mod quotas;
 mod rates;
 mod rule;
+pub(super) mod secret_files;
+mod secret_values;
 mod state_dir;
 mod tls;
 mod tls_files;
+mod udp;
+mod upstream_uses;
+mod upstreams;
 mod workers;
 
 use std::collections::HashSet;
@@ -50,7 +60,7 @@ use crate::internal::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, Ru
 use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
 
-/// Collects errors, warnings and referenced files while the plan is built.
+/// Collects errors, warnings, referenced files and upstreams while the plan is built.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<ConfigError>,
@@ -61,9 +71,14 @@ pub(super) struct Diagnostics<'a> {
     /// Set while shared rules are validated. Their paths resolve only inside the bundle.
     bundle: Option<&'a SharedRules>,
     cache: FileCache,
+    upstreams: upstreams::Upstreams,
     /// Files whose warnings have already been reported.
     warned_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
+    /// Whether the usage of rate limits persists across a restart.
+    saves_usage: bool,
+    /// The value of `cluster.zone`.
+    zone: Option<Arc<str>>,
 }
 
 impl Diagnostics<'_> {
@@ -77,7 +92,9 @@ impl Diagnostics<'_> {
             return bundle.resolve(path);
         }
         let path = resolve(self.dir, path);
-        self.copies.get(&path).cloned().unwrap_or(path)
+        // Saved copies are listed by absolute path, even if the configuration's path is relative.
+        let by_absolute_path = || self.copies.get(&std::path::absolute(&path).ok()?);
+        self.copies.get(&path).or_else(by_absolute_path).cloned().unwrap_or(path)
     }
 
     /// Reports an error unless one of `keys` is set. A rejected value already has its own error.
@@ -136,8 +153,11 @@ pub(super) fn plan(
         copies,
         bundle: None,
         cache: FileCache::default(),
+        upstreams: upstreams::Upstreams::default(),
         warned_files: HashSet::new(),
         system_roots: None,
+        saves_usage: false,
+        zone: file.cluster.as_ref().and_then(|cluster| cluster.zone.as_deref()).map(Arc::from),
     };
     foreign_syntax::check(written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
@@ -147,12 +167,15 @@ pub(super) fn plan(
         state_dir: state_dir.clone(),
         ..cluster::plan(cluster, has_state_dir, dir, &mut diagnostics)
     });
+    diagnostics.saves_usage = has_state_dir;
     let trusted = values(&file.trusted_proxies);
     diagnostics.bundle = shared;
+    let upstreams = upstreams::define(file, tcp, &mut diagnostics);
     let mut rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     filters::apply(file, &mut rules, &mut diagnostics);
     let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
     pool_settings::apply(file, &mut rules, &mut diagnostics);
+    upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
     if shared.is_some() {
@@ -172,7 +195,10 @@ pub(super) fn plan(
         .chain(sync)
         .chain(cache)
         .collect();
-    listeners::check(&rules, &internal_listeners, &mut diagnostics);
+    secret_values::check(written, &mut diagnostics);
+    likely_mistakes::check(written, &rules, &mut diagnostics);
+    let gossip = cluster.as_ref().map(|cluster| ("cluster.bind_addr", cluster.bind));
+    listeners::check(&rules, &internal_listeners, gossip.as_slice(), &mut diagnostics);
     let uses_trusted_proxies = |rule: &RuleSpec| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {
         let message = "has no effect, because no rule uses HTTP or accepts PROXY headers";
@@ -193,16 +219,20 @@ pub(super) fn plan(
             },
         },
         access_log: file.access_log.as_ref().and_then(|log| access_log(log, dir, &mut diagnostics)),
+        access_log_options: log_options::plan(file, &mut diagnostics),
         admin,
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
+        discovery: discovery::plan(file, &rules, &mut diagnostics),
     };
+    udp::loops::check(&rules, &node, &mut diagnostics);
+    udp::check(file, written, &rules, &mut diagnostics);
     let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
     let plan = Plan {
         node,
-        rules: RuleSet::new(rules, trusted),
+        rules: RuleSet { upstreams, ..RuleSet::new(rules, trusted) },
         acme,
         digest: String::new(),
         settings_digest: String::new(),

@@ -2,16 +2,15 @@
 //! the overrides, so it is the same after a reload or restart and on every node with the same file.
 //!
 //! A rule has one pool for its own backends and one for each group of its routes. Overrides
-//! identify a pool by name, which is `rule/route` for a route. Nodes without route support have no
-//! rule with that name and ignore the override.
+//! identify a pool by name, which is `rule/route` for a route and `upstream:NAME` for an upstream.
+//! Older nodes have no rule with that name and ignore the override.
 //!
 //! An override applies only while its backend is configured as it was when the override was issued.
 //! A reload that changes that backend ends the override on that node.
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::cell::{LazyCell, OnceCell};
 use std::collections::{HashMap, HashSet};
-use std::iter;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,7 +18,6 @@ use crate::base::{Endpoint, RuleName, stable_hash};
 use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
 use crate::internal::proxy::RuleSpec;
-use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::net::tls::OriginatePlan;
 
@@ -27,6 +25,8 @@ use crate::net::tls::OriginatePlan;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OverrideEntry {
     pub(super) target: BackendRef,
+    /// The backend's configured name.
+    pub(super) label: Option<Arc<str>>,
     pub(super) value: OverrideValue,
     pub(super) issued_by: String,
     /// Approximate issue time, in Unix milliseconds.
@@ -42,11 +42,6 @@ pub(super) fn fingerprint(configured: Option<&BackendPlan>) -> u64 {
         let text = format!("{address} {weight} {backup} {max_connections:?}");
         stable_hash(1, text.as_bytes()).max(1)
     })
-}
-
-/// Iterates over the pool of the rule's own backends, and then over the pools of its routes.
-pub(super) fn pools(rule: &RuleSpec) -> impl Iterator<Item = &PoolPlan> {
-    iter::once(&rule.pool).chain(rule.http.iter().flat_map(HttpPlan::pools))
 }
 
 /// A pool whose backends are indexed at the first lookup.
@@ -68,17 +63,17 @@ impl<'a> IndexedPool<'a> {
 
 /// All pools, by the names that overrides use.
 fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, IndexedPool<'_>> {
-    plan.rules.iter().flat_map(pools).map(|pool| (&pool.rule, IndexedPool::new(pool))).collect()
+    plan.rules.pools().map(|pool| (&pool.rule, IndexedPool::new(pool))).collect()
 }
 
 /// Finds a pool by the name that overrides use.
 pub(super) fn find_pool<'a>(plan: &'a Plan, name: &RuleName) -> Option<&'a PoolPlan> {
-    plan.rules.iter().flat_map(pools).find(|pool| pool.rule == *name)
+    plan.rules.pools().find(|pool| pool.rule == *name)
 }
 
 /// Whether both plans have the same backends, in the rule and in each route.
 pub(super) fn same_backends(left: &RuleSpec, right: &RuleSpec) -> bool {
-    pools(left).map(|pool| &pool.backends).eq(pools(right).map(|pool| &pool.backends))
+    left.pools().map(|pool| &pool.backends).eq(right.pools().map(|pool| &pool.backends))
 }
 
 /// The configuration of `backend` in `pool`.
@@ -87,15 +82,17 @@ pub(super) fn find_backend<'a>(pool: &'a PoolPlan, backend: &Endpoint) -> Option
 }
 
 /// Whether the backend is still configured as it was when the override was issued.
-fn override_applies(value: OverrideValue, configured: Option<&BackendPlan>) -> bool {
+pub(super) fn override_applies(value: OverrideValue, configured: Option<&BackendPlan>) -> bool {
+    applies_to(value, fingerprint(configured))
+}
+
+/// [`override_applies`] for a backend whose [`fingerprint`] is `configured`.
+pub(super) fn applies_to(value: OverrideValue, configured: u64) -> bool {
     match value {
-        OverrideValue::Drain { fingerprint: expected_fingerprint, .. } => {
-            fingerprint(configured) == expected_fingerprint
-        }
-        OverrideValue::Add { .. } => configured.is_none(),
-        OverrideValue::Remove { fingerprint: expected_fingerprint }
-        | OverrideValue::Weight { fingerprint: expected_fingerprint, .. } => {
-            configured.is_some() && fingerprint(configured) == expected_fingerprint
+        OverrideValue::Drain { fingerprint, .. } => fingerprint == configured,
+        OverrideValue::Add { .. } => configured == 0,
+        OverrideValue::Remove { fingerprint } | OverrideValue::Weight { fingerprint, .. } => {
+            configured != 0 && fingerprint == configured
         }
         OverrideValue::Lifted | OverrideValue::Ban { .. } => false,
     }
@@ -146,10 +143,12 @@ fn apply_with(plan: &Plan, store: &OverrideStore, now: Instant, add_to: AddTo) -
         }
     }
     let mut plan = plan.clone();
-    for pool in plan.rules.iter_mut().flat_map(RuleSpec::pools_mut) {
-        if let Some(changes) = changes.get(&pool.rule) {
-            apply_to_pool(pool, changes, add_to);
-        }
+    for rule in plan.rules.iter_mut() {
+        rule.update_pools(|pool| {
+            if let Some(changes) = changes.get(&pool.rule) {
+                apply_to_pool(pool, changes, add_to);
+            }
+        });
     }
     plan
 }
@@ -264,9 +263,18 @@ pub(super) fn list_overrides(
     now: Instant,
 ) -> Vec<OverrideEntry> {
     let pools = pools_by_name(plan);
+    let upstream_users = LazyCell::new(|| upstream_users(plan));
     let mut sorted: Vec<OverrideEntry> = active_overrides(store, now)
         .map(|(target, since_ms, entry, _)| {
+            let user = target.rule.0.rsplit_once('#').map_or(&*target.rule.0, |(route, _)| route);
             let inactive_reason = match pools.get(&target.rule) {
+                None if target.rule.0.starts_with("upstream:") => {
+                    Some("this node uses no upstream with this name")
+                }
+                None if upstream_users.contains(user) => Some(
+                    "the backend's configuration differs since the move to an upstream, or the \
+                     merged routes have different overrides",
+                ),
                 None if target.rule.0.contains('/') => {
                     Some("this node has no rule or route with this name")
                 }
@@ -276,8 +284,17 @@ pub(super) fn list_overrides(
                 }
                 Some(_) => None,
             };
+            let label =
+                pools.get(&target.rule).and_then(|pool| pool.find(&target.backend)?.name.clone());
             let (target, issued_by) = (target.clone(), entry.issued_by.to_string());
-            OverrideEntry { target, value: entry.value, issued_by, since_ms, inactive_reason }
+            OverrideEntry {
+                target,
+                label,
+                value: entry.value,
+                issued_by,
+                since_ms,
+                inactive_reason,
+            }
         })
         .collect();
     sorted.sort_by(|a, b| {
@@ -285,6 +302,20 @@ pub(super) fn list_overrides(
         key(a).cmp(&key(b)).then(a.since_ms.cmp(&b.since_ms))
     });
     sorted
+}
+
+/// The rules and routes that use an upstream, as `rule` or `rule/route`.
+fn upstream_users(plan: &Plan) -> HashSet<String> {
+    let mut users = HashSet::new();
+    for rule in plan.rules.iter() {
+        users.extend(rule.pool.upstream.as_ref().map(|_| rule.name.to_string()));
+        for route in rule.http.iter().flat_map(|http| &http.routes) {
+            if route.action.groups().iter().any(|group| group.pool.upstream.is_some()) {
+                users.insert(format!("{}/{}", rule.name, route.name));
+            }
+        }
+    }
+    users
 }
 
 #[cfg(test)]
@@ -443,7 +474,7 @@ rules:
             format!("{}:{}", pool.rule, backends.collect::<String>())
         };
         assert_eq!(
-            pools(&applied.rules[0]).map(describe).collect::<Vec<_>>(),
+            applied.rules[0].pools().map(describe).collect::<Vec<_>>(),
             [
                 "web: 10.0.0.1:80*1 10.0.0.2:80*1",
                 "web/a: 10.0.0.1:80*5 10.0.0.2:80*1",

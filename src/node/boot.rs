@@ -13,9 +13,12 @@ use super::expiry::watch_expiry;
 use super::instance::Node;
 use super::listeners::{Listeners, PendingListeners};
 use super::memory::{MemorySource, SystemMemory};
+use super::moved_pools::{follow_peers, save_layouts};
+use super::obsolete_splits::maintain_splits;
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
+use super::quic::maintain_quic;
 use super::services::{Prepare, Reload, Startup};
 use super::shared_config::{plan_without_revision, select_first_plan};
 use super::startup_wait::wait_for_peers;
@@ -23,10 +26,11 @@ use super::tickets::rotate_tickets;
 use super::upgrade::Takeover;
 use super::{build, state_owner};
 use crate::admin::{self, ServerPlan};
-use crate::base::{Draining, spawn_supervised};
+use crate::base::{Draining, spawn_supervised, time};
 use crate::config::{AdminPlan, Plan};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
+use crate::traffic::LevelSink as _;
 
 /// The state of `tidegate run`, whose loop performs reloads and upgrades.
 #[derive(Clone)]
@@ -120,8 +124,12 @@ impl Node {
         node.spawn("overrides", maintain_bans_and_drains(weak(), inputs.bans_changed));
         node.spawn("overlay", maintain_backends(weak(), inputs.backends_changed));
         services.start(&node, Startup::Complete).await;
+        node.spawn("splits", maintain_splits(weak()));
+        node.spawn("moves", follow_peers(weak()));
+        node.spawn("pool layout", save_layouts(weak()));
         node.spawn("expiry", watch_expiry(weak()));
         node.spawn("state owner", state_owner::maintain(weak()));
+        node.spawn("QUIC", maintain_quic(weak()));
         node.spawn("traffic", record_traffic(weak()));
         node.log_started();
         Ok(node)
@@ -166,6 +174,7 @@ impl Node {
         let mut listeners = self.listeners.lock().await;
         let _carryover = self.carry_over(earlier);
         let pending = self.publish_plan(plan, &mut listeners).await?;
+        self.update_reset_policy();
         listeners.open(pending, &self.workers);
         self.upgrade.old_processes.update_rules().await;
         Ok(())
@@ -177,15 +186,19 @@ impl Node {
     async fn start_serving(self: &Arc<Self>, plan: Plan) -> Result<(), BootError> {
         let mut listeners = self.listeners.lock().await;
         let mut pending = self.publish_plan(plan, &mut listeners).await?;
+        let flows = self.expect_flows();
         if self.is_successor {
-            Box::pin(self.take_over()).await.map_err(BootError::Takeover)?;
+            Box::pin(self.take_over(&mut pending)).await.map_err(BootError::Takeover)?;
             pending.reconfigure(self.boot_plan.workers, &self.boot_plan.tcp);
         } else if let Some(cluster) = &self.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.publish_bans();
             self.services.start(self, Startup::Joined).await;
+            Box::pin(self.inherit_overrides_at_startup()).await;
         }
-        listeners.open(pending, &self.workers);
+        self.update_reset_policy();
+        let held = listeners.open_except(pending, &flows.listeners, &self.workers);
+        flows.receive(held, &self.workers).await;
         self.services.start(self, Startup::Accepting).await;
         Ok(())
     }
@@ -198,26 +211,31 @@ impl Node {
     ) -> Result<PendingListeners, BootError> {
         self.services.prepare(self, &plan, Prepare::Validate)?;
         let previous = self.snapshot.current();
-        let pending = {
-            let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
-            listeners.bind(&self.sockets, addresses, self.boot_plan.workers, &plan.tcp)?
-        };
+        let mut pending =
+            listeners.bind(&self.sockets, &self.quic_router, &plan, self.boot_plan.workers)?;
         self.services.prepare(self, &plan, Prepare::Reserve)?;
         plan.share_unchanged_rules(&self.plan());
+        self.copy_overrides_of_moved_backends(&plan);
         let running_plan = self.plan_for_build(&plan);
-        let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
+        let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps);
+        // Later watches must not start with the settings of a rejected plan.
+        let next =
+            next.inspect_err(|_| self.services.discovery.configure(&self.plan().discovery))?;
         drop(running_plan);
         self.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
         self.services.reload(&plan, Reload::Load).await;
 
         // Connections in the accept queue of a closing listener are still served by its old rule.
-        listeners.close_removed(&pending, &self.workers).await;
+        listeners.close_removed(&mut pending, &self.workers).await;
         self.digest.publish(plan.digest.clone());
         self.memory.configure(plan.max_memory);
+        // A command may have arrived during the first health checks.
+        self.copy_overrides_of_moved_backends(&plan);
         self.plan.store(Arc::new(plan));
         self.services.reload(&self.plan(), Reload::Switch).await;
         self.publish_snapshot(next, &previous);
+        self.rule_deps.limiters.align_windows(time::now(), time::unix_ms());
         self.services.reload(&self.plan(), Reload::Release).await;
         Ok(pending)
     }
@@ -244,13 +262,15 @@ impl Node {
     fn log_started(&self) {
         let (plan, version) = (self.plan(), crate::base::version::version());
         for rule in &plan.rules {
-            tracing::info!(rule = %rule.name, listen = ?rule.listen, "listening");
+            let protocol = rule.udp.is_some().then_some("udp");
+            let http3 = rule.has_http3().then_some(true);
+            tracing::info!(rule = %rule.name, listen = ?rule.listen, protocol, http3, "listening");
         }
         tracing::info!(
             node = %self.name,
             version,
             workers = self.boot_plan.workers,
-            admin = %plan.admin.listen,
+            admin = %self.admin_address,
             "started"
         );
         if !self.is_successor {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
+use crate::auth::jwt::TokenCache;
 use crate::balance::LoadTable;
 use crate::base::{RuleName, time};
 use crate::cache::Caches;
@@ -14,10 +15,13 @@ use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
+use crate::internal::proxy::jwt_keys::KeyRegistry;
 use crate::internal::proxy::{
-    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
+    AccessLog, HttpPlanError, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
-use crate::internal::upstream::{CheckSlots, Pool, PoolDeps, PoolPlan, SharedCarryover};
+use crate::internal::upstream::{
+    Checker, Discovery, Pool, PoolDeps, PoolPlan, Predecessor, SharedCarryover,
+};
 use crate::net::tls::{ManagedCertificates, TicketKeys};
 use crate::net::tls::{SetupError, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
@@ -28,13 +32,16 @@ use crate::traffic::{
 
 mod auth;
 mod http;
+mod pools;
 mod tickets;
+
+use pools::Pools;
 
 /// Node-wide services that rules are built from. They persist across reloads.
 pub(super) struct RuleDeps {
     pub(super) resolver: Resolver,
     pub(super) carryover: SharedCarryover,
-    pub(super) check_slots: CheckSlots,
+    pub(super) checker: Checker,
     pub(super) verdicts: Arc<LocalVerdicts>,
     pub(super) votes: Arc<dyn VoteSource>,
     pub(super) loads: Arc<LoadTable>,
@@ -52,8 +59,14 @@ pub(super) struct RuleDeps {
     pub(super) cookie_keys: Arc<CookieKeys>,
     /// The HTTP caches.
     pub(super) caches: Arc<Caches>,
+    /// The watches of Kubernetes and Consul services.
+    pub(super) discovery: Option<Arc<dyn Discovery>>,
+    /// The keys of JWT issuers.
+    pub(super) jwt_keys: Arc<KeyRegistry>,
     /// The threads that verify password hashes.
     pub(super) passwords: Arc<PasswordThreads>,
+    /// The verified JWTs of all rules.
+    pub(super) tokens: Arc<TokenCache>,
     /// Equal on every node of the cluster, so that keys hash to the same values.
     pub(super) salt: u64,
     /// Private to this node, so that clients cannot force hash collisions.
@@ -79,16 +92,16 @@ pub(super) fn build_snapshot(
     // Do everything that can fail before any pool starts its health checks.
     let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, old(rule), deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
-    let access_log =
-        open_access_log(plan.access_log.as_ref(), previous).map_err(BuildError::AccessLog)?;
+    let access_log = open_access_log(plan, previous).map_err(BuildError::AccessLog)?;
     for rule in &plan.rules {
         rule.http
             .as_ref()
             .map_or(Ok(()), http::validate)
             .map_err(|error| http_error(rule, error))?;
     }
+    let pools = Pools::build(plan, previous, deps);
     let rules = plan.rules.specs.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), deps));
+    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
 }
@@ -168,32 +181,34 @@ pub(super) fn install_certificates(next: &Snapshot) {
     }
 }
 
-/// Builds a rule, reusing each component of its previous version (pool, limits, counters) whose
+/// Builds a rule, reusing each component of its previous version (limits, counters) whose
 /// settings are unchanged, so that its state persists across the reload.
 fn build_rule(
     plan: &Arc<RuleSpec>,
     tls: Option<Arc<RuleTls>>,
     old: Option<&Arc<Rule>>,
+    pools: &Pools<'_>,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
-    if let Some(old) = old.filter(|old| old.plan == *plan) {
+    if let Some(old) = old.filter(|old| old.plan == *plan && pools.keeps_pools_of(old)) {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
     let if_unchanged =
         |part: fn(&RuleSpec, &RuleSpec) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
-    let pool = match if_unchanged(|old, new| old.pool == new.pool && can_keep_queue(old, new)) {
-        Some(old) => Arc::clone(&old.pool),
-        None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
-    };
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, &pool, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, pools, old.map(|old| &**old), deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
     Ok(Arc::new(Rule {
-        pool,
+        pool: pools.get(&plan.pool),
+        tls_pools: plan
+            .tls_pools
+            .iter()
+            .map(|pool| pool.as_ref().map(|pool| pools.get(pool)))
+            .collect(),
         http: http.transpose()?,
         access: Access::new(&plan.access),
         caps: match if_unchanged(|old, new| old.caps == new.caps && same_client_grouping(old, new))
@@ -244,11 +259,16 @@ fn same_client_grouping(old: &RuleSpec, new: &RuleSpec) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
 }
 
-/// Starts a backend pool and its health checks. `previous` is the pool that it replaces. The seed
-/// has the round robin start index in its high 32 bits, and random low bits.
-fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
+/// Starts a backend pool and its health checks. The seed has the round robin start index in
+/// its high 32 bits, and random low bits.
+fn start_pool<'a>(
+    plan: &PoolPlan,
+    previous: impl Into<Predecessor<'a>>,
+    deps: &RuleDeps,
+) -> Arc<Pool> {
     let pool_deps = PoolDeps {
         resolver: deps.resolver.clone(),
+        discovery: deps.discovery.clone(),
         verdicts: Arc::clone(&deps.verdicts),
         peers: Arc::clone(&deps.votes),
         permits: Arc::clone(&deps.permits),
@@ -258,8 +278,8 @@ fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<
         events: deps.events.clone(),
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
-    let (carryover, slots) = (Arc::clone(&deps.carryover), deps.check_slots.clone());
-    let pool = Pool::start_in_node(plan.clone(), carryover, slots, pool_deps, previous, seed);
+    let (carryover, checker) = (Arc::clone(&deps.carryover), deps.checker.clone());
+    let pool = Pool::start_in_node(plan.clone(), carryover, checker, pool_deps, previous, seed);
     pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }
@@ -299,23 +319,21 @@ fn build_client_pacers(
     })
 }
 
-fn open_access_log(
-    plan: Option<&AccessLogPlan>,
-    previous: &Snapshot,
-) -> io::Result<Option<Arc<AccessLog>>> {
-    match (plan, &previous.access_log) {
-        (None, _) => Ok(None),
-        (Some(plan), Some(open)) if open.plan() == plan => Ok(Some(Arc::clone(open))),
-        (Some(plan), _) => AccessLog::open(plan).map(Some),
+fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<AccessLog>>> {
+    let Some(log) = &plan.access_log else { return Ok(None) };
+    let mut options = plan.access_log_options.clone();
+    // A CDN also sends its secret to the rules that do not require it.
+    let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+    let required = rules.flat_map(|http| http.options.required_headers.iter());
+    for name in required.map(|header| Box::<str>::from(header.name())) {
+        if options.uses_header(&name) && !options.secrets.headers.contains(&name) {
+            options.secrets.headers.push(name);
+        }
     }
-}
-
-/// Whether queued connections can stay queued across a reload. Their allowed backends are
-/// recomputed only when the pool is replaced, so a change to authorization or to TLS routes
-/// requires a new pool.
-fn can_keep_queue(old: &RuleSpec, new: &RuleSpec) -> bool {
-    let routes = |plan: &RuleSpec| plan.tls.as_ref().map(|tls| tls.routes.clone());
-    old.pool.queue.size == 0 || old.authorization == new.authorization && routes(old) == routes(new)
+    Ok(Some(match &previous.access_log {
+        Some(open) if open.plan() == log && **open.options() == options => Arc::clone(open),
+        _ => AccessLog::open_with(log, Arc::new(options))?,
+    }))
 }
 
 /// Waits for the first health check of every new backend in `next`, which takes at most one check
@@ -335,9 +353,8 @@ pub(super) fn close_replaced_pools(next: &Snapshot, previous: &Snapshot) {
 }
 
 fn pools_only_in<'a>(snapshot: &'a Snapshot, excluded: &'a Snapshot) -> Vec<&'a Arc<Pool>> {
-    let pools = |snapshot: &'a Snapshot| snapshot.rules.iter().flat_map(|rule| rule.pools());
-    let excluded: HashSet<_> = pools(excluded).map(Arc::as_ptr).collect();
-    pools(snapshot).filter(|pool| !excluded.contains(&Arc::as_ptr(pool))).collect()
+    let excluded: HashSet<_> = excluded.pools().map(Arc::as_ptr).collect();
+    snapshot.pools().filter(|pool| !excluded.contains(&Arc::as_ptr(pool))).collect()
 }
 
 /// All limiters of `snapshot`, for the registry that the cluster reads.
@@ -372,7 +389,7 @@ mod tests {
 
     fn rule_deps() -> RuleDeps {
         RuleDeps {
-            check_slots: CheckSlots::default(),
+            checker: Checker::default(),
             resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
             carryover: SharedCarryover::default(),
             verdicts: Arc::default(),
@@ -387,7 +404,10 @@ mod tests {
             managed: Arc::default(),
             cookie_keys: Arc::default(),
             caches: Arc::default(),
+            jwt_keys: Arc::default(),
+            discovery: None,
             passwords: Arc::default(),
+            tokens: Arc::default(),
             salt: 0,
             secret: 0,
             round_robin_start: 0,

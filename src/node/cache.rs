@@ -33,7 +33,7 @@ impl PeerListener {
             return Ok(None);
         };
         let bound = registry.bind_tcp_group(address, plan.workers, &plan.tcp);
-        let (sockets, registration) = bound.map_err(|error| ListenError { address, error })?;
+        let (sockets, registration) = bound.map_err(|error| ListenError::tcp(address, error))?;
         // The configured port may be 0.
         let address =
             sockets.first().and_then(|socket| socket.local_addr().ok()).unwrap_or(address);

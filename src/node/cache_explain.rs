@@ -18,6 +18,7 @@ use crate::admin::explain_query::{ExplainQuery, ExplainedRequest};
 use crate::admin::humanize;
 use crate::base::text::printable;
 use crate::base::time;
+use crate::cache::resource_url;
 use crate::internal::proxy::http::HttpRule;
 use crate::internal::proxy::{Rule, Snapshot};
 
@@ -70,9 +71,12 @@ impl Node {
         http: &HttpRule,
         request: &ExplainedRequest<'_>,
     ) -> RuleExplanation {
-        let (url, now) = (request.resource_url(), time::now());
         let route = http.route_for(&request.head);
         let cache = route.and_then(|route| route.cache());
+        let head = &request.head;
+        let query = cache
+            .map_or(head.query.map(Into::into), |cache| cache.settings.keyed_query(head.query));
+        let (url, now) = (resource_url(head.host, head.path, query.as_deref()), time::now());
         // Other routes of the rule may have stored the URL, even if this route has no cache.
         let resource = http.cache_store().and_then(|store| store.peek(&url));
         let variants = resource.iter().flat_map(|resource| resource.variants());

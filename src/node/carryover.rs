@@ -39,5 +39,5 @@ impl Drop for CarryoverGuard<'_> {
 
 /// The pools of all rules, routes and auth services.
 pub(super) fn all_pools(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Pool>> {
-    snapshot.rules.iter().flat_map(|rule| rule.pools().chain(rule.authorities()))
+    snapshot.pools().chain(snapshot.rules.iter().flat_map(|rule| rule.authorities()))
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use crate::admin::api_types::RuleChange;
 use crate::base::RuleName;
 use crate::cluster::ClusterPlan;
-use crate::config::effective::diff::{diff, first_key};
+use crate::config::effective::diff::{Diff, diff, first_key};
 use crate::config::{AdminPlan, LogPlan, Plan};
 use crate::net::TcpOptions;
 
@@ -19,12 +19,18 @@ pub(super) struct ConfigChanges {
     pub(super) rules: Vec<RuleChange>,
     /// Changed keys outside of the rules.
     pub(super) keys: Vec<String>,
+    /// Side effects of the change on overrides.
+    pub(super) warnings: Vec<String>,
 }
 
 impl ConfigChanges {
     /// Compares the plan `old` with `new`.
     pub(super) fn between(old: &Plan, new: &Plan) -> ConfigChanges {
-        let mut diff = diff(old, new);
+        ConfigChanges::from_diff(old, new, diff(old, new))
+    }
+
+    /// Summarizes the `diff` of the two plans.
+    pub(super) fn from_diff(old: &Plan, new: &Plan, mut diff: Diff) -> ConfigChanges {
         let old_names: HashSet<_> = rule_names(old).collect();
         let new_names: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
@@ -43,7 +49,7 @@ impl ConfigChanges {
         if rules.is_empty() && !rule_names(old).eq(rule_names(new)) {
             keys.push("rules (order)".to_owned());
         }
-        ConfigChanges { rules, keys }
+        ConfigChanges { rules, keys, warnings: Vec::new() }
     }
 
     /// The changes from `old` to `new` that take effect on a node that was started with `boot`.
@@ -104,10 +110,12 @@ fn rule_change(kind: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChang
 }
 
 /// The name under which a global setting is reported. Sections in which some keys need a restart
-/// are reported per key, as in [`keys_requiring_restart`].
+/// are reported per key, as in [`keys_requiring_restart`], and so are upstreams.
 fn global_key(path: &str) -> &str {
     match path.split_once('.') {
-        Some((section @ ("log" | "admin" | "cluster"), rest)) => {
+        Some((section, rest))
+            if matches!(first_key(section), "log" | "admin" | "cluster" | "upstreams") =>
+        {
             &path[..section.len() + 1 + first_key(rest).len()]
         }
         _ => first_key(path),
@@ -176,7 +184,7 @@ mod tests {
     }
 
     fn reported_changes(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
-        let ConfigChanges { rules, keys } = ConfigChanges::between(&plan(old), &plan(new));
+        let ConfigChanges { rules, keys, .. } = ConfigChanges::between(&plan(old), &plan(new));
         (rules.iter().map(ToString::to_string).collect(), keys)
     }
 

@@ -1,6 +1,7 @@
 //! Turns admin API commands into overrides: selects the affected backends, validates the command
 //! against the running configuration, and describes its effect.
 
+mod backend_names;
 mod consequences;
 mod forget;
 mod renew;
@@ -15,11 +16,14 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::time::timeout;
 
-use self::scope::{NamedPool, Scope, join_truncated};
+use self::backend_names::display_name;
+pub(super) use self::backend_names::resolve_name;
+use self::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
 use self::undrain::plan_undrain;
 use super::backend_overrides;
 use super::instance::Node;
-use crate::admin::commands::{BackendSelector, Command, CommandError};
+use super::split_overrides::backend_weight_note;
+use crate::admin::commands::{BackendId, BackendSelector, Command, CommandError};
 use crate::base::{Endpoint, RuleName, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{OverrideKey, OverrideValue, format_client};
@@ -37,19 +41,21 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 type PlannedCommand = (Vec<(OverrideKey, OverrideValue)>, Option<Duration>, String);
 
 /// The event kind and subject that a command produces.
-fn command_event(command: &Command) -> (EventKind, String) {
-    let backend = |selector: &BackendSelector| selector.backend.to_string();
-    match command {
+fn command_event(command: &Command, file_plan: &Plan) -> Result<(EventKind, String), CommandError> {
+    let backend = |selector: &BackendSelector<BackendId>| {
+        resolve_name(selector, file_plan).map(|selector| selector.backend.to_string())
+    };
+    Ok(match command {
         Command::Ban { client, .. } => (EventKind::ClientBanned, format_client(*client)),
         Command::Unban { client } => (EventKind::ClientUnbanned, format_client(*client)),
-        Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)),
+        Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)?),
         Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
         Command::Renew { name } => (EventKind::CertificatesRenewed, name.clone()),
-        Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)),
+        Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)?),
         Command::Add { selector, .. }
         | Command::Remove { selector, .. }
-        | Command::SetWeight { selector, .. } => (EventKind::BackendChanged, backend(selector)),
-    }
+        | Command::SetWeight { selector, .. } => (EventKind::BackendChanged, backend(selector)?),
+    })
 }
 
 impl Node {
@@ -58,11 +64,9 @@ impl Node {
     /// # Errors
     /// The command is invalid or conflicts with the running configuration.
     pub(super) async fn run_command(&self, command: Command) -> Result<String, CommandError> {
-        let (kind, subject) = command_event(&command);
-        let added_addresses = match &command {
-            Command::Add { selector, .. } => self.resolve_backend(&selector.backend).await,
-            _ => Vec::new(),
-        };
+        let file_plan = self.plan();
+        let (kind, subject) = command_event(&command, &file_plan)?;
+        let resolve = |selector: BackendSelector<BackendId>| resolve_name(&selector, &file_plan);
         let (overrides, duration, message) = match command {
             Command::Ban { client, duration, close_connections } => {
                 self.check_joined()?;
@@ -73,15 +77,19 @@ impl Node {
             Command::Renew { name } => return renew::renew_certificate(self, &name),
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
-                self.drain_backend(&selector, keep_last, close_connections)?
+                self.drain_backend(&resolve(selector)?, keep_last, close_connections)?
             }
-            Command::Undrain(selector) => self.undrain_backend(&selector)?,
+            Command::Undrain(selector) => self.undrain_backend(&resolve(selector)?)?,
             Command::Add { selector, weight } => {
-                self.add_backend(&selector, &added_addresses, weight)?
+                let selector = resolve(selector)?;
+                let addresses = self.resolve_backend(&selector.backend).await;
+                self.add_backend(&selector, &addresses, weight)?
             }
-            Command::Remove { selector, keep_last } => self.remove_backend(&selector, keep_last)?,
+            Command::Remove { selector, keep_last } => {
+                self.remove_backend(&resolve(selector)?, keep_last)?
+            }
             Command::SetWeight { selector, weight, keep_last } => {
-                self.set_backend_weight(&selector, weight, keep_last)?
+                self.set_backend_weight(&resolve(selector)?, weight, keep_last)?
             }
         };
         for (key, _) in &overrides {
@@ -98,6 +106,10 @@ impl Node {
         } else {
             "undrain or remove some backends, or move the changes into the configuration file"
         };
+        let overrides = match is_ban_command {
+            true => overrides,
+            false => super::moved_pools::with_originals(&overrides, &self.superseded_overrides()),
+        };
         self.overrides
             .issue(time::now(), time::unix_ms(), &overrides, duration)
             .map_err(|error| CommandError::Conflict(format!("{error}: {hint}")))?;
@@ -113,7 +125,11 @@ impl Node {
         self.upgrade.old_processes.update_overrides().await;
         let only_lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
         let loss_warning = if only_lifts { None } else { self.persistence_warning() };
-        Ok(message + &loss_warning.unwrap_or_default())
+        let mut message = message + &loss_warning.unwrap_or_default();
+        if !is_ban_command {
+            message += &Box::pin(self.sync_moves_after_command()).await;
+        }
+        Ok(message)
     }
 
     /// Fails on a node that is waiting for its cluster's rules. Such a node does not know the
@@ -191,6 +207,7 @@ impl Node {
         if pools.is_empty() {
             return Err(self.unknown_backend_error(backend, &scope));
         }
+        Scope::from_selector(selector, &file_plan).check_covers_upstreams(&pools)?;
         let drain_override = |pool: &NamedPool<'_>| {
             let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
             (
@@ -201,7 +218,8 @@ impl Node {
         let warning = self.check_last_backend(&pools, backend, keep_last)?;
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let pool_list = join_pool_names(&pools);
-        let message = format!("{backend} is drained in {pool_list}{closed_note}{warning}");
+        let name = display_name(backend, &pools);
+        let message = format!("{name} is drained in {pool_list}{closed_note}{warning}");
         Ok((pools.iter().map(drain_override).collect(), None, message))
     }
 
@@ -214,6 +232,10 @@ impl Node {
         let mut entries = self.backend_overrides();
         entries.retain(|entry| scope.includes(&entry.target.rule));
         let result = plan_undrain(backend, entries, &file_plan, &self.resolved_names());
+        let mut configured = scope.pools().unwrap_or_default();
+        let backend = display_name(backend, &configured);
+        configured.retain(|pool| result.pools.contains(&*pool.plan.rule.0));
+        scope.check_covers_upstreams(&configured)?;
         if result.overrides.is_empty() {
             let problem =
                 format!("{backend} is not drained; list drained backends with `tidegate status`");
@@ -230,7 +252,7 @@ impl Node {
 
     /// Resolves a new backend. Returns no addresses if the lookup fails or times out.
     async fn resolve_backend(&self, backend: &Endpoint) -> Vec<SocketAddr> {
-        if backend.unix_path().or(backend.srv_name()).is_some() {
+        if !backend.has_port() {
             return Vec::new();
         }
         let lookup = self.rule_deps.resolver.resolve(&backend.host);
@@ -277,10 +299,10 @@ impl Node {
             );
             return Err(CommandError::Conflict(problem));
         }
-        let is_listen_address =
-            |address: &SocketAddr| pool.rule.listen.iter().any(|listen| is_loop(*listen, *address));
-        let is_own_listener = addresses.iter().any(is_listen_address);
-        if is_own_listener {
+        let is_backend =
+            |listen: &SocketAddr| addresses.iter().any(|address| is_loop(*listen, *address));
+        let mut users = all_pools(&file_plan).filter(|user| user.plan.rule == *name);
+        if let Some(pool) = users.find(|user| user.rule.listen.iter().any(is_backend)) {
             return Err(CommandError::Invalid(format!(
                 "{backend} is the listener of {} itself, which would create a loop",
                 pool.rule.name
@@ -304,7 +326,7 @@ impl Node {
             }
             (Some(_), _) => OverrideValue::Lifted,
         };
-        let message = format!("{backend} was added to {name}");
+        let message = format!("{} was added to {name}", display_name(backend, &[pool]));
         Ok((vec![(OverrideKey::Backend(pool.backend_ref(backend)), value)], None, message))
     }
 
@@ -345,7 +367,8 @@ impl Node {
         };
         let warning = self.check_last_backend(&pools, backend, keep_last)?;
         let message = format!(
-            "{backend} was removed from {}; its open connections continue{warning}",
+            "{} was removed from {}; its open connections continue{warning}",
+            display_name(backend, &pools),
             join_pool_names(&pools)
         );
         Ok((pools.iter().map(remove_override).collect(), None, message))
@@ -378,9 +401,14 @@ impl Node {
             0 => self.check_last_backend(&pools, backend, keep_last)?,
             _ => String::new(),
         };
-        let message =
-            format!("{backend} has weight {weight} in {}{warning}", join_pool_names(&pools));
-        Ok((pools.iter().map(weight_override).collect(), None, message))
+        let message = format!(
+            "{} has weight {weight} in {}{warning}",
+            display_name(backend, &pools),
+            join_pool_names(&pools)
+        );
+        let changed: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+        let note = backend_weight_note(&file_plan, |pool| changed.contains(pool));
+        Ok((pools.iter().map(weight_override).collect(), None, message + &note))
     }
 
     /// The configured plan with the overrides applied.
@@ -409,7 +437,7 @@ impl Node {
         Ok(selector)
     }
 
-    /// The selected pools that contain the backend. They must all belong to one rule.
+    /// The selected pools that contain the backend. They must all belong to one rule or upstream.
     fn select_pools_in_one_rule<'a>(
         &self,
         selector: &'a BackendSelector,
@@ -418,6 +446,15 @@ impl Node {
     ) -> Result<Vec<NamedPool<'a>>, CommandError> {
         let scope = Scope::from_selector(selector, file_plan).pools()?;
         let pools = filter_by_name(&configured_pool_names(running, &selector.backend), &scope);
+        Scope::from_selector(selector, file_plan).check_covers_upstreams(&pools)?;
+        let hint = upstream_hint(pools.iter().copied());
+        if selector.rule.is_none() && pools.len() > 1 && !hint.is_empty() {
+            return Err(CommandError::Invalid(format!(
+                "{} is a backend of {}; select one with `--upstream` or `--rule`{hint}",
+                display_name(&selector.backend, &pools),
+                join_pool_names(&pools)
+            )));
+        }
         let mut rules: Vec<String> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
         rules.dedup();
         match &rules[..] {
@@ -451,7 +488,7 @@ impl Node {
             ));
         }
         let running = self.running_plan();
-        let pools = running.rules.iter().flat_map(backend_overrides::pools);
+        let pools = running.rules.pools();
         let available = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
             pool.backends.iter().map(|configured| format!("{} ({})", configured.address, pool.rule))
         });
@@ -468,11 +505,7 @@ fn has_backend(pool: &PoolPlan, backend: &Endpoint) -> bool {
 
 /// The names of the pools of `plan` that have the backend.
 fn configured_pool_names(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
-    let matching = plan
-        .rules
-        .iter()
-        .flat_map(backend_overrides::pools)
-        .filter(|pool| has_backend(pool, backend));
+    let matching = plan.rules.pools().filter(|pool| has_backend(pool, backend));
     matching.map(|pool| pool.rule.clone()).collect()
 }
 

@@ -1,8 +1,9 @@
 //! The state of a running node, shared by its tasks.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -30,9 +31,9 @@ use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
 use crate::config::{FileFingerprints, Plan};
 use crate::internal::events::EventKind;
-use crate::internal::proxy::{Snapshot, Workers};
+use crate::internal::proxy::{QuicRouter, Snapshot, Workers};
 use crate::net::socket_registry::SocketRegistry;
-use crate::net::tls::ManagedCertificates;
+use crate::net::tls::{ManagedCertificates, TicketSecret};
 use crate::traffic::Bans;
 
 /// How long readiness waits for a cluster peer to respond.
@@ -46,6 +47,8 @@ pub(super) type ClosingBans = HashMap<IpNet, u64>;
 pub struct Node {
     pub(super) name: NodeName,
     pub(super) started: Instant,
+    /// The address that the admin listener is bound to.
+    pub(super) admin_address: SocketAddr,
     /// Whether this process has replaced another in a binary upgrade.
     pub(super) is_successor: bool,
     /// The plan at startup, without its rules. Its `workers`, `admin` and `cluster` settings apply
@@ -62,6 +65,9 @@ pub struct Node {
     /// The rule listeners. This lock also serializes snapshot changes.
     pub(super) listeners: tokio::sync::Mutex<Listeners>,
     pub(super) workers: Workers,
+    pub(super) quic_router: Arc<QuicRouter>,
+    /// The stateless reset secret in `state_dir`. It is loaded when a rule first enables HTTP/3.
+    pub(super) quic_secret: OnceLock<Option<TicketSecret>>,
     pub(super) memory: MemoryMonitor,
     pub(super) cluster: Option<Cluster>,
     /// Set in a cluster.
@@ -201,6 +207,7 @@ impl Node {
             [build::limiters(&next), self.services.auto_bans.configure(self, &plan)].concat();
         self.rule_deps.limiters.replace(limiters);
         self.sync_pool_overrides(&plan, &next);
+        super::moved_pools::adopt_connections(previous, &next);
         build::install_certificates(&next);
         if !self.is_superseded() {
             super::cache::resize_stores(&next, self.memory.limit(plan.max_memory));

@@ -94,6 +94,10 @@ impl Node {
                 None => Vec::new(),
             };
             let now = time::now();
+            // Owners receive every metered cost immediately, and a local table has a rounded copy.
+            let current = current.filter(|limiter| {
+                !limiter.is_metered() || limiter.plan().scope == LimitScope::Node
+            });
             let local = current.map_or(0.0, |limiter| limiter.tokens_used(key, now));
             usage.push(owned.first().map_or(local, |owned| owned.max(local)));
             if reset {
@@ -101,6 +105,9 @@ impl Node {
                 // The registry also keeps usage from before a reload.
                 self.rule_deps.limiters.reset_key(now, limit, key);
             }
+        }
+        if reset {
+            self.services.usage.mark_unsaved().await;
         }
         if let Some((cluster, id)) = self.cluster.as_ref().zip(reset_id) {
             cluster
@@ -140,7 +147,14 @@ impl Node {
                 }
                 has_limit = true;
                 found.extend(buckets.into_iter().map(|bucket| NamedBucket {
-                    id: BucketId { limit: limiter.plan().id, key: bucket.key },
+                    id: BucketId {
+                        limit: if bucket.plan.is_some() {
+                            bucket.limiter.plan().id
+                        } else {
+                            limiter.plan().id
+                        },
+                        key: bucket.key,
+                    },
                     limit_name: name.to_owned(),
                     rate_text: rates.text(limiter.configured_id()).to_owned(),
                     bucket,
@@ -196,7 +210,8 @@ impl NamedBucket {
     /// Combines the tokens that each node reports as `used`: into one row for a cluster-wide limit,
     /// and into one row per node otherwise.
     fn rows<'a>(&self, used: impl Iterator<Item = (&'a str, f64)>) -> Vec<BucketUsage> {
-        let KeyBucket { by, name, limiter, override_text, is_exempt, .. } = &self.bucket;
+        let KeyBucket { by, name, limiter, override_text, is_exempt, plan, .. } = &self.bucket;
+        let (plan, plan_text) = plan.as_ref().map(|(name, text)| (name, text)).unzip();
         let row = |node: Option<&str>, used: f64| {
             let (quota, reset) = limiter.quota_and_reset(used, time::now());
             // The margin absorbs rounding, because usage travels as 32-bit floats.
@@ -206,11 +221,17 @@ impl NamedBucket {
                 by: by.clone(),
                 key: name.clone(),
                 node: node.map(str::to_owned),
-                rate_text: override_text.as_ref().unwrap_or(&self.rate_text).clone(),
+                rate_text: override_text.as_ref().or(plan_text).unwrap_or(&self.rate_text).clone(),
                 overridden: override_text.is_some(),
                 exempt: *is_exempt,
+                plan: plan.cloned(),
+                metered: limiter.is_metered(),
                 quota: quota as u64,
-                used: quota as u64 - remaining,
+                used: if limiter.is_metered() {
+                    (used - 1e-3).ceil() as u64
+                } else {
+                    quota as u64 - remaining
+                },
                 remaining,
                 reset_s: reset.as_secs_f64(),
             }

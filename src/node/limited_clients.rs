@@ -110,7 +110,14 @@ impl Collector<'_> {
         for limit in http.limits() {
             self.add_limiter(limit.name(), "requests", limit.limiter(), rate(limit.limiter()));
             for (limiter, quota) in limit.tiers() {
-                self.add_limiter(limit.name(), "requests", limiter, &quota.text);
+                let plans =
+                    limit.plan_tiers().filter(|(_, tier)| tier.plan().id == limiter.plan().id);
+                let rate = match plans.map(|(name, _)| name).collect::<Vec<_>>().join(", ").as_str()
+                {
+                    "" => quota.text.clone(),
+                    names => format!("{} (plan {names})", quota.text),
+                };
+                self.add_limiter(limit.name(), "requests", limiter, &rate);
             }
         }
         for route in http.routes().filter(|route| !route.name.is_empty()) {
@@ -137,7 +144,11 @@ impl Collector<'_> {
                     f64::from(limit.get()) / window.as_secs_f64()
                 }
             },
-            allowed_text: rate.to_owned(),
+            allowed_text: if limiter.is_metered() {
+                format!("{rate}, metered")
+            } else {
+                rate.to_owned()
+            },
             scope: scope_label(plan.scope == LimitScope::Cluster),
             shared: plan.key == LimitKey::Rule,
             shadow: plan.shadow,

@@ -1,21 +1,32 @@
-//! The node's TCP listeners. A rule's address is bound once and stays open across every reload that
+//! The node's listeners. A rule's address is bound once and stays open across every reload that
 //! still uses it.
+
+mod quic;
+mod udp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use socket2::{Domain, Socket, Type};
 
+pub(super) use self::quic::quic_addresses;
+use self::quic::{PendingQuic, QuicListeners};
+pub(super) use self::udp::HeldSockets;
+use self::udp::{PendingUdp, UdpListeners};
 use crate::base::{DrainWatch, Draining, ListenAddr};
-use crate::internal::proxy::Workers;
-use crate::net::socket_registry::{Registration, SocketRegistry};
+use crate::config::Plan;
+use crate::internal::proxy::{QuicRouter, Workers};
+use crate::net::socket_registry::{Registration, SocketRegistry, Transport};
 use crate::net::{TcpOptions, has_address, port_in_use_hint};
 
 /// The addresses on which the workers currently accept connections.
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
     open: BTreeMap<ListenAddr, Registration>,
+    pub(super) udp: UdpListeners,
+    pub(super) quic: QuicListeners,
     /// `cluster.cache_addr`, which no reload changes.
     pub(super) cache_peers: Option<Registration>,
 }
@@ -25,6 +36,8 @@ pub(super) struct Listeners {
 pub(super) struct PendingListeners {
     sockets: Vec<(ListenAddr, Vec<TcpListener>, Registration)>,
     addresses: BTreeSet<ListenAddr>,
+    udp: PendingUdp,
+    pub(super) quic: PendingQuic,
 }
 
 /// A listener that the control runtime serves: the admin API or the health endpoint.
@@ -36,58 +49,120 @@ pub(super) struct ControlListener {
 
 /// An address that could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {error}{}", bind_error_hint(.error, .address))]
+#[error(
+    "cannot listen on {address}{}: {error}{}",
+    if *.transport == Transport::Udp { "/udp" } else { "" },
+    bind_error_hint(.error, .address, *.transport)
+)]
 pub struct ListenError {
     pub(super) address: SocketAddr,
+    transport: Transport,
     pub(super) error: io::Error,
 }
 
+impl ListenError {
+    pub(super) fn tcp(address: SocketAddr, error: io::Error) -> Self {
+        ListenError { address, transport: Transport::Tcp, error }
+    }
+
+    fn udp(address: SocketAddr, error: io::Error) -> Self {
+        ListenError { address, transport: Transport::Udp, error }
+    }
+}
+
+/// The addresses on which the rules of `plan` listen with `transport`.
+pub(super) fn listen_addresses(
+    plan: &Plan,
+    transport: Transport,
+) -> impl Iterator<Item = SocketAddr> {
+    let rules =
+        plan.rules.iter().filter(move |rule| rule.udp.is_some() == (transport == Transport::Udp));
+    rules.flat_map(|rule| rule.listen.iter().copied())
+}
+
 impl Listeners {
-    /// Binds the `addresses` that are not open yet, with one socket per worker.
+    /// Binds the addresses of `plan` that are not open yet, with one socket per worker.
     pub(super) fn bind(
         &self,
         registry: &SocketRegistry,
-        addresses: impl IntoIterator<Item = SocketAddr>,
+        router: &Arc<QuicRouter>,
+        plan: &Plan,
         workers: usize,
-        tcp: &TcpOptions,
     ) -> Result<PendingListeners, ListenError> {
-        let addresses: BTreeSet<ListenAddr> = addresses.into_iter().map(ListenAddr).collect();
+        self.check_udp_protocols(plan)?;
+        let addresses: BTreeSet<ListenAddr> =
+            listen_addresses(plan, Transport::Tcp).map(ListenAddr).collect();
         let mut sockets = Vec::new();
         for &address in addresses.iter().filter(|address| !self.open.contains_key(address)) {
             // The address cannot be bound exclusively while a wider or narrower listener, which
             // this reload closes, is still open.
             let bound = if self.open.keys().any(|open| open.overlaps(address)) {
-                registry.bind_overlapping_tcp_group(address.0, workers, tcp)
+                registry.bind_overlapping_tcp_group(address.0, workers, &plan.tcp)
             } else {
-                registry.bind_tcp_group(address.0, workers, tcp)
+                registry.bind_tcp_group(address.0, workers, &plan.tcp)
             };
             let (group, registration) =
-                bound.map_err(|error| ListenError { address: address.0, error })?;
+                bound.map_err(|error| ListenError::tcp(address.0, error))?;
             warn_if_unassigned(address.0);
             sockets.push((address, group, registration));
         }
-        Ok(PendingListeners { sockets, addresses })
+        let udp = self.udp.bind(registry, plan, workers)?;
+        let quic = self.quic.bind(registry, router, plan, workers)?;
+        Ok(PendingListeners { sockets, addresses, udp, quic })
     }
 
     /// Checks that [`Listeners::bind`] would succeed, without affecting the open listeners.
     pub(super) fn check_bindable(
         &self,
         registry: &SocketRegistry,
-        addresses: impl Iterator<Item = SocketAddr>,
-        tcp: &TcpOptions,
+        plan: &Plan,
     ) -> Result<(), ListenError> {
-        let (overlapping, separate): (Vec<SocketAddr>, Vec<SocketAddr>) = addresses
-            .filter(|address| !self.open.contains_key(&ListenAddr(*address)))
-            .partition(|address| self.open.keys().any(|open| open.overlaps(ListenAddr(*address))));
+        self.check_udp_protocols(plan)?;
+        let (overlapping, separate): (Vec<SocketAddr>, Vec<SocketAddr>) =
+            listen_addresses(plan, Transport::Tcp)
+                .filter(|address| !self.open.contains_key(&ListenAddr(*address)))
+                .partition(|address| {
+                    self.open.keys().any(|open| open.overlaps(ListenAddr(*address)))
+                });
         for address in overlapping {
-            bind_without_listening(address).map_err(|error| ListenError { address, error })?;
+            bind_without_listening(address).map_err(|error| ListenError::tcp(address, error))?;
         }
-        self.bind(registry, separate, 1, tcp).map(drop)
+        for address in separate {
+            let bound = registry.bind_tcp_group(address, 1, &plan.tcp);
+            drop(bound.map_err(|error| ListenError::tcp(address, error))?);
+        }
+        listen_addresses(plan, Transport::Udp).chain(quic_addresses(plan)).try_for_each(|address| {
+            registry.check_udp_bindable(address).map_err(|error| ListenError::udp(address, error))
+        })
+    }
+
+    /// Rejects a plan that moves a bound address between HTTP/3 and a UDP rule.
+    fn check_udp_protocols(&self, plan: &Plan) -> Result<(), ListenError> {
+        let conflict = |address, text: &str| Err(ListenError::udp(address, io::Error::other(text)));
+        let quic: BTreeSet<_> = self.quic.bound_addresses().into_iter().collect();
+        if let Some(address) = listen_addresses(plan, Transport::Udp).find(|new| quic.contains(new))
+        {
+            return conflict(
+                address,
+                "HTTP/3 still uses this port; disable it first, and wait for its connections to end",
+            );
+        }
+        let udp: BTreeSet<_> = self.udp.socket_ids().map(|id| id.listener.0).collect();
+        match quic_addresses(plan).find(|new| udp.contains(new)) {
+            Some(address) => {
+                conflict(address, "a UDP rule still uses this port; remove it in a separate reload")
+            }
+            None => Ok(()),
+        }
     }
 
     /// Closes the listeners that `pending` no longer needs. Connections in their accept queues are
     /// accepted first, under the current snapshot.
-    pub(super) async fn close_removed(&mut self, pending: &PendingListeners, workers: &Workers) {
+    pub(super) async fn close_removed(
+        &mut self,
+        pending: &mut PendingListeners,
+        workers: &Workers,
+    ) {
         let removed = self.open.extract_if(.., |address, _| !pending.addresses.contains(address));
         for (address, registration) in removed {
             // The workers must hold the last descriptors, so that each socket closes as soon as its
@@ -95,21 +170,37 @@ impl Listeners {
             drop(registration);
             workers.unlisten(address);
         }
+        self.udp.close_removed(&mut pending.udp, workers);
         workers.settled().await;
     }
 
     /// Hands the new sockets to the workers. The snapshot with their rules must be published first.
     pub(super) fn open(&mut self, pending: PendingListeners, workers: &Workers) {
+        self.open_except(pending, &[], workers);
+    }
+
+    /// Like [`Listeners::open`], but returns the UDP sockets of the `inherited` addresses instead of
+    /// serving them.
+    pub(super) fn open_except(
+        &mut self,
+        pending: PendingListeners,
+        inherited: &[SocketAddr],
+        workers: &Workers,
+    ) -> HeldSockets {
         for (address, group, registration) in pending.sockets {
             workers.listen(address, group);
             self.open.insert(address, registration);
         }
+        self.quic.open(pending.quic, workers);
+        self.udp.open(pending.udp, inherited, workers)
     }
 
     /// Closes all listeners, after accepting the connections in their queues.
     pub(super) async fn close_all(&mut self, workers: &Workers) {
         self.open.clear();
         self.cache_peers = None;
+        self.udp = UdpListeners::default();
+        self.quic.close_except(&BTreeSet::new());
         workers.unlisten_all().await;
     }
 
@@ -121,6 +212,7 @@ impl Listeners {
             std::mem::take(&mut self.open).into_keys().filter(|open| !kept.contains(open));
         removed.for_each(|address| workers.unlisten(address));
         self.cache_peers = None;
+        self.udp = UdpListeners::default();
         workers.hand_over().await;
     }
 }
@@ -149,7 +241,12 @@ impl ControlListener {
     ) -> Result<Self, ListenError> {
         let bound = registry.bind_tcp_freebind(address).map(Self::new);
         warn_if_unassigned(address);
-        bound.map_err(|error| ListenError { address, error })
+        bound.map_err(|error| ListenError::tcp(address, error))
+    }
+
+    /// The bound address, with the actual port if port 0 was configured.
+    pub(super) fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
     }
 
     /// Runs `server` on the listener. The socket leaves the registry when the drain is over, although
@@ -190,7 +287,14 @@ fn bind_without_listening(address: SocketAddr) -> io::Result<()> {
     socket.bind(&address.into())
 }
 
-fn bind_error_hint(error: &io::Error, address: &SocketAddr) -> String {
+fn bind_error_hint(error: &io::Error, address: &SocketAddr, transport: Transport) -> String {
+    if transport == Transport::Udp && error.kind() == io::ErrorKind::AddrInUse {
+        return format!(
+            "; another process is using this port (see `ss -uanp 'sport = :{}'`): stop it, or \
+             choose another address",
+            address.port()
+        );
+    }
     if let Some(holder) = port_in_use_hint(error, address) {
         return format!("; {holder}");
     }

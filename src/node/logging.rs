@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use tracing_appender::non_blocking::WorkerGuard;
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -11,6 +11,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 use crate::base::text::escape_controls;
 use crate::config::{LogFormat, LogPlan};
 use crate::net::line_writer::LineWriter;
+
+/// The queue's slots are always resident, and take 1 MiB at this size.
+const MAX_QUEUED_LINES: usize = 32_768;
 
 /// A handle to the installed logger. Dropping it briefly waits for pending lines to be written.
 pub(crate) struct LogHandle {
@@ -22,7 +25,8 @@ pub(crate) struct LogHandle {
 pub(crate) fn init(plan: &LogPlan) -> LogHandle {
     let (filter, handle) = reload::Layer::new(build_filter(&plan.level));
     let output = EscapingWriter(LineWriter::new(io::stderr()));
-    let (stderr, writer) = tracing_appender::non_blocking(output);
+    let (stderr, writer) =
+        NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).finish(output);
     let lines = fmt::layer().with_writer(stderr);
     let layer = match plan.format {
         LogFormat::Text => lines.with_ansi(false).with_filter(filter).boxed(),

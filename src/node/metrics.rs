@@ -48,17 +48,24 @@ fn collect_config_metrics(node: &Node, out: &mut dyn Sink) {
     for (result, count) in [("taken", applied), ("refused", rejected)] {
         out.counter("tidegate_config_reloads_total", help, &[("result", result)], count);
     }
-    let help = "Writes of the state file and the last good configuration, by result: written or \
+    let help = "Writes of state files and the last good configuration, by result: written or \
                 failed.";
     let state = node.cluster.as_ref().map_or((0, 0), |cluster| cluster.metrics().state_writes);
-    let last_good = node.last_good_writes.counts();
-    for (result, count) in [("written", state.0 + last_good.0), ("failed", state.1 + last_good.1)] {
+    let usage = node.usage_writes().map_or((0, 0), |writes| (writes.written(), writes.errors()));
+    let others = [
+        usage,
+        node.last_good_writes.counts(),
+        node.services.jwt_keys.writes.counts(),
+        node.services.discovery.writes.counts(),
+    ];
+    let (written, failed) = others.iter().fold(state, |sum, file| (sum.0 + file.0, sum.1 + file.1));
+    for (result, count) in [("written", written), ("failed", failed)] {
         out.counter("tidegate_state_writes_total", help, &[("result", result)], count);
     }
 }
 
 fn collect_override_metrics(node: &Node, out: &mut dyn Sink) {
-    let help = "Active overrides by kind: ban, drain or backend.";
+    let help = "Active overrides by kind: ban, drain, backend or split.";
     for (kind, count) in node.override_counts() {
         out.gauge("tidegate_acts", help, &[("kind", kind)], count as f64);
     }

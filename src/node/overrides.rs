@@ -5,6 +5,7 @@
 //! connections are unaffected. It waits for any reload in progress.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use super::instance::{ClosingBans, Node};
+use super::split_overrides::{self, group_weights};
 use super::{backend_overrides, build};
 use crate::base::time;
 use crate::cluster::overrides::{
@@ -59,18 +61,43 @@ impl Node {
         })
     }
 
-    /// The overrides of backends.
+    /// The overrides of backends, without those that a move has superseded.
     pub(super) fn backend_overrides(&self) -> Vec<backend_overrides::OverrideEntry> {
         let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now))
+        let superseded = self.superseded_keys();
+        let mut entries =
+            self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now));
+        entries.retain(|entry| {
+            !superseded.contains(&match entry.value {
+                OverrideValue::Drain { .. } => OverrideKey::Drain(entry.target.clone()),
+                _ => OverrideKey::Backend(entry.target.clone()),
+            })
+        });
+        entries
+    }
+
+    /// The keys of the overrides that a move has superseded, each with the key of a copy.
+    pub(super) fn superseded_overrides(&self) -> Vec<(OverrideKey, OverrideKey)> {
+        let (plan, now) = (self.plan(), time::now());
+        self.overrides
+            .with_store(|store| super::moved_pools::superseded_overrides(&plan, store, now))
+    }
+
+    fn superseded_keys(&self) -> HashSet<OverrideKey> {
+        self.superseded_overrides().into_iter().map(|(original, _)| original).collect()
     }
 
     /// The number of active overrides, by kind.
     pub(super) fn override_counts(&self) -> Vec<(&'static str, u64)> {
         let now = time::now();
-        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0)];
+        let superseded = self.superseded_keys();
+        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0), ("split", 0)];
         self.overrides.with_store(|store| {
-            for (key, _) in store.iter().filter(|(_, register)| register.value.is_active(now)) {
+            counts[3].1 = store.splits().len() as u64;
+            let entries = store
+                .clients()
+                .chain(store.backends().filter(|(key, _)| !superseded.contains(*key)));
+            for (key, _) in entries.filter(|(_, register)| register.value.is_active(now)) {
                 let index = match key {
                     OverrideKey::Client(_) => 0,
                     OverrideKey::Drain(_) => 1,
@@ -118,17 +145,19 @@ impl Node {
         let added = self
             .overrides
             .with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
-        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
+        for pool in snapshot.pools() {
             let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
             pool.update(Source::Admin, backends);
         }
     }
 
     /// The plan from which pools are built: the configuration file with the operator's backend
-    /// removals and weight changes applied.
+    /// removals, weight changes and splits applied.
     pub(super) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        self.overrides
-            .with_store(|store| backend_overrides::plan_for_build(plan, store, time::now()))
+        self.overrides.with_store(|store| {
+            let plan = backend_overrides::plan_for_build(plan, store, time::now());
+            split_overrides::apply(plan, &store.splits())
+        })
     }
 
     /// Updates the added and drained backends of each pool in `snapshot`.
@@ -147,7 +176,7 @@ impl Node {
             |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
         let new_drains: Vec<&BackendRef> =
             closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
-        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
+        for pool in snapshot.pools() {
             let name = &pool.plan().rule;
             let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
             pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());
@@ -181,7 +210,7 @@ impl Node {
     }
 
     /// Rebuilds the pools whose backends an operator has changed, after any reload in progress.
-    async fn apply_overrides(&self) {
+    pub(super) async fn apply_overrides(&self) {
         if !self.backends_changed() {
             return;
         }
@@ -196,7 +225,10 @@ impl Node {
         let rules = build::rules_by_name(&snapshot);
         self.plan_for_build(&plan).rules.iter().any(|desired| {
             let current = rules.get(&desired.name);
-            current.is_some_and(|current| !backend_overrides::same_backends(&current.plan, desired))
+            current.is_some_and(|current| {
+                !backend_overrides::same_backends(&current.plan, desired)
+                    || group_weights(&current.plan).ne(group_weights(desired))
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 
 mod backends;
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,13 +12,16 @@ use tokio::time::{interval_at, sleep};
 
 use super::admin_view::{cache_stats, current_problems, limits_view, local_views, status_view};
 use super::instance::Node;
+use super::listed_pools::listed_pools;
 use super::peer_calls::PeerQuery;
 use crate::admin::api_types::{NodeResponses, ProblemKind};
 use crate::admin::overview::aggregate::{
     MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys, merge_time_series,
 };
 use crate::admin::overview::history::backends::BackendReport;
-use crate::admin::overview::history::{STEP_MS, SeriesKey, TrafficCounters, TrafficRates};
+use crate::admin::overview::history::{
+    MAX_SERIES, STEP_MS, SeriesKey, TrafficCounters, TrafficRates,
+};
 use crate::admin::overview::{
     DownBackend, NodeProblem, NodeReport, Occupancy, Overview, SeriesByName,
 };
@@ -25,7 +29,7 @@ use crate::base::time;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
 use crate::health::Verdict;
 use crate::internal::proxy::{Level, Reason, RequestCounts, Rule};
-use crate::internal::upstream::{BackendState, BackendStatus, Pool};
+use crate::internal::upstream::{BackendState, BackendStatus, Pool, PoolMemo, PoolStatus};
 use crate::traffic::ConnectionCaps;
 
 /// Interval between overviews, and between peer queries.
@@ -47,7 +51,7 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let totals = node.traffic_totals();
         node.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
         let snapshot = node.snapshot.current();
-        let pools = snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule));
+        let pools = listed_pools(&snapshot).into_iter().map(backends::pool_counters);
         node.traffic.lock().backends.record(pools);
         current_problems(&node);
         node.config_since();
@@ -56,7 +60,7 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
 
 impl Node {
     /// The cumulative counters of every rule, route and rate limit. For a rate limit, `count` is
-    /// the number of admissions and `errors` the number of rejections.
+    /// the number of admissions, `errors` the number of rejections, and `up` the charged tokens.
     fn traffic_totals(self: &Arc<Self>) -> Vec<(SeriesKey, TrafficCounters)> {
         let mut counters = Vec::new();
         let snapshot = self.snapshot.current();
@@ -67,6 +71,7 @@ impl Node {
         let totals = limits.iter().map(|limit| TrafficCounters {
             count: limit.admitted,
             errors: limit.refused,
+            up: limit.charged.unwrap_or(0),
             ..TrafficCounters::default()
         });
         counters.extend(limit_series_keys(&limits).into_iter().zip(totals));
@@ -107,7 +112,10 @@ impl Node {
         NodeReport {
             faults: problems.map(NodeProblem::from).collect(),
             config_since: Some(config_since),
-            down: snapshot.rules.iter().flat_map(|rule| down_backends(rule)).collect(),
+            down: listed_pools(&snapshot)
+                .iter()
+                .flat_map(|listed| down_backends(listed.pool))
+                .collect(),
             // An empty report still distinguishes this node from an older one.
             backends: Some(match with_backends {
                 true => history.backends.report(MAX_BACKEND_BYTES),
@@ -120,7 +128,7 @@ impl Node {
             caches,
             connections: status.connections,
             active: active.collect(),
-            fullness: snapshot.rules.iter().flat_map(|rule| rule_occupancy(rule)).collect(),
+            fullness: occupancies(&snapshot.rules).collect(),
             certificates: status.certificates,
             points: series.map(|(key, points)| (key.clone(), points.clone())).collect(),
             // Omit idle rules, routes and limits, which are usually the majority.
@@ -246,6 +254,7 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
         let totals = TrafficCounters {
             count: counts.connections,
             errors,
+            dropped: rule.dropped_datagrams(),
             up,
             down,
             ..TrafficCounters::default()
@@ -262,7 +271,9 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
     let (mut total, mut counters) = (RequestCounts::default(), Vec::new());
     for (route, counts) in http.counts() {
         total.add(&counts);
-        counters.push((key(Some(route)), totals(&counts)));
+        if counters.len() < MAX_SERIES {
+            counters.push((key(Some(route)), totals(&counts)));
+        }
     }
     let cache = cache_stats(rule).unwrap_or_default().into();
     // Put the rule first, because truncation drops entries from the end.
@@ -270,9 +281,21 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
     counters
 }
 
+fn occupancies(rules: &[Arc<Rule>]) -> impl Iterator<Item = (SeriesKey, Occupancy)> {
+    let mut pools = PoolMemo::default();
+    rules.iter().flat_map(move |rule| rule_occupancy(rule, &mut pools))
+}
+
 /// Concurrency and queue usage of the rule and its routes, where there is a limit or a queue.
-fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
+fn rule_occupancy(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> Vec<(SeriesKey, Occupancy)> {
     let now = time::now();
+    let queues: HashMap<_, _> = rule
+        .pools()
+        .map(|pool| {
+            let status = pools.totals(pool);
+            (&pool.plan().rule, (u64::from(status.queued), status.longest_wait.as_secs_f64()))
+        })
+        .collect();
     let measure = |caps: Option<&Arc<ConnectionCaps>>, pools: &[Arc<Pool>]| {
         let mut occupancy = Occupancy::default();
         if let Some(caps) = caps {
@@ -281,9 +304,8 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
             occupancy.shared = caps.plan().shared.is_some();
             occupancy.add_waiting(caps.waiting().into(), caps.longest_wait(now).as_secs_f64());
         }
-        for pool in pools {
-            let status = pool.snapshot();
-            occupancy.add_waiting(status.queued.into(), status.longest_wait.as_secs_f64());
+        for (waiting, wait_s) in pools.iter().filter_map(|pool| queues.get(&pool.plan().rule)) {
+            occupancy.add_waiting(*waiting, *wait_s);
         }
         occupancy
     };
@@ -292,24 +314,22 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
         route: route.map(str::to_owned),
         limit: None,
     };
-    let routes = rule.http.iter().flat_map(|http| http.routes());
-    let routes: Vec<_> = routes
-        .map(|route| {
-            (key(Some(&route.name)), measure(route.parts.caps.as_ref(), &route.parts.pools))
-        })
-        .collect();
-    // An HTTP rule's own pool is included in its routes.
-    let rule_pools = if rule.http.is_some() { &[][..] } else { std::slice::from_ref(&rule.pool) };
-    let mut total = measure(rule.caps.as_ref(), rule_pools);
-    routes
-        .iter()
-        .for_each(|(_, occupancy)| total.add_waiting(occupancy.waiting, occupancy.longest_wait_s));
+    // Routes can share an upstream, whose queue counts once in the rule's total.
+    let mut total = measure(rule.caps.as_ref(), &[]);
+    queues.values().for_each(|(waiting, wait_s)| total.add_waiting(*waiting, *wait_s));
+    let mut routes = Vec::new();
+    for route in rule.http.iter().flat_map(|http| http.routes()) {
+        let caps = route.parts.caps.as_ref();
+        let own_queue = measure(caps, &[]);
+        total.add_waiting(own_queue.waiting, own_queue.longest_wait_s);
+        routes.push((key(Some(&route.name)), measure(caps, &route.parts.pools)));
+    }
     let entries = std::iter::once((key(None), total)).chain(routes);
     entries.filter(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0).collect()
 }
 
 /// The backends that this node's own checks report as down, with the last check result.
-fn down_backends(rule: &Rule) -> Vec<DownBackend> {
+fn down_backends(pool: &Pool) -> Vec<DownBackend> {
     let down_reason = |backend: &BackendStatus| {
         let local_report =
             backend.own.filter(|local_report| local_report.verdict == Verdict::Down)?;
@@ -321,16 +341,12 @@ fn down_backends(rule: &Rule) -> Vec<DownBackend> {
             last_check.clone()
         })
     };
-    let down_in_pool = |pool: &Arc<Pool>| {
-        let name = pool.plan().rule.to_string();
-        let down = pool.snapshot().backends.into_iter();
-        let down =
-            down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
-        let row = move |backend: BackendStatus| {
-            let (rule, address) = (name.clone(), backend.address.as_ref()?.to_string());
-            Some(DownBackend { rule, address, why: down_reason(&backend)? })
-        };
-        down.filter_map(row).collect::<Vec<_>>()
+    let name = pool.plan().rule.to_string();
+    let down = pool.snapshot().backends.into_iter();
+    let down = down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
+    let row = move |backend: BackendStatus| {
+        let (rule, address) = (name.clone(), backend.address.as_ref()?.to_string());
+        Some(DownBackend { rule, address, why: down_reason(&backend)? })
     };
-    rule.pools().chain(rule.authorities()).flat_map(down_in_pool).collect()
+    down.filter_map(row).collect()
 }

@@ -63,6 +63,12 @@ pub(super) enum PeerQuery {
     Connections(ConnectionOperation),
     /// Confirmation that the node has applied these cache purges.
     Purged(PurgeRange),
+    /// Confirmation that the node has applied these group weights, which are empty for a reset.
+    Split { route: String, weights: Vec<u16> },
+    /// The IDs of the node's routes with several groups, or null while its rules are provisional.
+    SplitRoutes,
+    /// The pools of the node's rules and routes, or null if its configuration has this digest.
+    PoolLayout { unless_digest: String },
     /// A request that the holder of a floating IP hand it over to the node with this name.
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
@@ -130,6 +136,14 @@ impl Node {
                 to_json(&self.local_key_usage(&buckets, reset, reset_id).await?)
             }
             PeerQuery::Purged(range) => to_json(&confirm_purge(self, range).await?),
+            PeerQuery::Split { route, weights } => {
+                self.confirm_split(&route, &weights).await?;
+                to_json(&true)
+            }
+            PeerQuery::SplitRoutes => to_json(&self.split_route_ids()),
+            PeerQuery::PoolLayout { unless_digest } => {
+                to_json(&(self.plan().digest != unless_digest).then(|| self.pool_layout()))
+            }
             PeerQuery::MoveFloatingIp { address, node } => {
                 to_json(&self.services.floating_ips.hand_to(address, &node).await?)
             }

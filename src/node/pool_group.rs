@@ -1,17 +1,18 @@
 //! Groups the pools that serve the same clients, such as the backend groups of a route.
 
+use std::collections::HashSet;
 use std::iter::once;
 use std::sync::Arc;
 
 use crate::base::RuleName;
 use crate::http::groups::any_group_available;
-use crate::internal::proxy::Rule;
 use crate::internal::proxy::http_plan::RoutePlan;
-use crate::internal::upstream::{BackendState, BackendStatus, Pool};
+use crate::internal::proxy::{RouteParts, Rule};
+use crate::internal::upstream::{BackendState, BackendStatus, Pool, PoolMemo};
 
 /// The pools of one route, or a single pool.
 pub(super) struct PoolGroup<'a> {
-    /// `web`, or `web/api`.
+    /// `web`, `web/api` or `upstream:app`.
     pub(super) name: &'a RuleName,
     /// The pools with their weights.
     pub(super) pools: Vec<(u32, &'a Arc<Pool>)>,
@@ -23,16 +24,21 @@ impl<'a> PoolGroup<'a> {
         let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
         let routes = rule.http.iter().flat_map(|http| http.routes());
         let route_groups =
-            plans.zip(routes).filter_map(|(plan, route)| Self::for_route(plan, &route.parts.pools));
-        once(Self::single(&rule.pool))
+            plans.zip(routes).filter_map(|(plan, route)| Self::for_route(plan, &route.parts));
+        let mut seen = HashSet::from([&rule.pool.plan().rule]);
+        let tls_pools =
+            rule.tls_pools.iter().flatten().filter(move |&pool| seen.insert(&pool.plan().rule));
+        once(PoolGroup { name: &rule.plan.name, ..Self::single(&rule.pool) })
+            .chain(tls_pools.map(Self::single))
             .chain(route_groups)
             .chain(rule.authorities().map(Self::single))
     }
 
-    /// The group of a route's `pools`, or `None` if the route does not forward.
-    pub(super) fn for_route(plan: &RoutePlan, pools: &'a [Arc<Pool>]) -> Option<Self> {
+    /// The group of a route's pools, or `None` if the route does not forward.
+    pub(super) fn for_route(plan: &RoutePlan, parts: &'a RouteParts) -> Option<Self> {
         let weights = plan.action.groups().iter().map(|group| group.weight);
-        Some(PoolGroup { name: &pools.first()?.plan().rule, pools: weights.zip(pools).collect() })
+        let name = parts.full_name.as_ref().unwrap_or(&parts.pools.first()?.plan().rule);
+        Some(PoolGroup { name, pools: weights.zip(&parts.pools).collect() })
     }
 
     pub(super) fn single(pool: &'a Arc<Pool>) -> Self {
@@ -40,15 +46,17 @@ impl<'a> PoolGroup<'a> {
     }
 
     /// Whether clients can reach a backend that is up and has a positive weight. Only backends for
-    /// which `include` returns true count.
+    /// which `include` returns true count. `counts` holds earlier results for the same `include`.
     pub(super) fn has_usable_backend(
         &self,
+        counts: &mut PoolMemo<usize>,
         include: impl Fn(&Pool, &BackendStatus) -> bool,
     ) -> bool {
-        let usable_count = |pool: &Pool| {
-            let mut backends = pool.snapshot().backends;
-            backends.retain(is_usable);
-            backends.iter().filter(|backend| include(pool, backend)).count()
+        let mut usable_count = |pool: &Pool| {
+            counts.get(pool, |status| {
+                let usable = status.backends.iter().filter(|backend| is_usable(backend));
+                usable.filter(|backend| include(pool, backend)).count()
+            })
         };
         any_group_available(self.pools.iter().map(|(weight, pool)| (*weight, usable_count(pool))))
     }

@@ -125,17 +125,25 @@ impl Node {
             self.plan.store(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }
+        if let Err(error) = self.check_new_services(&plan).await {
+            return self.reject_reload(&error);
+        }
+        if let Err(error) = self.check_moves(&plan) {
+            return self.reject_reload(&error);
+        }
         log_warnings(warnings, path);
         let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
         if !restart_keys.is_empty() {
             tracing::warn!(keys = restart_keys.join(", "), "changed settings require a restart");
         }
         let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
-        let changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
+        let mut changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
+        changes.warnings = self.split_warnings(&plan);
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
                 log_changes(&changes);
+                Box::pin(self.end_obsolete_splits()).await;
                 let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
                     0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {
@@ -369,5 +377,8 @@ fn log_changes(changes: &ConfigChanges) {
     }
     if !changes.keys.is_empty() {
         tracing::info!("reload: {} changed", changes.keys.join(", "));
+    }
+    for warning in &changes.warnings {
+        tracing::warn!("reload: {warning}");
     }
 }

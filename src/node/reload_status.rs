@@ -78,6 +78,7 @@ impl ReloadStatus {
             Some(changes) => {
                 self.loaded_ms.store(now_ms, Relaxed);
                 (status.changed_rules, status.changed_keys) = (changes.rules, changes.keys);
+                status.warnings = changes.warnings;
                 status.noticed = !requested;
             }
             None => {
@@ -85,6 +86,7 @@ impl ReloadStatus {
                 status.loaded_at.clone_from(&previous.loaded_at);
                 status.changed_rules.clone_from(&previous.changed_rules);
                 status.changed_keys.clone_from(&previous.changed_keys);
+                status.warnings.clone_from(&previous.warnings);
                 status.unchanged = true;
                 // Report an automatically applied change once, to the next `tidegate reload`.
                 status.noticed = self.unreported.load(Relaxed);
@@ -172,7 +174,7 @@ mod tests {
         let status = reload_status.status();
         assert_eq!((status.ok, status.digest.as_str()), (false, "a"));
         assert_eq!(status.error.as_deref(), Some("lb.yaml:3: no"));
-        let changes = ConfigChanges { rules: Vec::new(), keys: vec!["drain_delay".into()] };
+        let changes = ConfigChanges { keys: vec!["drain_delay".into()], ..Default::default() };
         reload_status.record_applied("b", Some(changes));
         let status = reload_status.status();
         assert!(status.ok && status.error.is_none() && status.digest == "b");
@@ -199,8 +201,7 @@ mod tests {
         );
         let loaded = reload_status.loaded_at();
         wait_for_clock_tick();
-        reload_status
-            .record_applied("b", Some(ConfigChanges { rules: Vec::new(), keys: Vec::new() }));
+        reload_status.record_applied("b", Some(ConfigChanges::default()));
         let changed = reload_status.status();
         assert!(changed.loaded_at > reread.read_at && changed.loaded_at == changed.read_at);
         assert!(reload_status.loaded_at() > loaded);
@@ -225,7 +226,7 @@ mod tests {
     #[test]
     fn concurrent_requests_each_get_their_own_result() {
         let reload_status = ReloadStatus::new("a");
-        let keys = |key: &str| Some(ConfigChanges { rules: Vec::new(), keys: vec![key.into()] });
+        let keys = |key: &str| Some(ConfigChanges { keys: vec![key.into()], ..Default::default() });
         let mut requested = Vec::new();
         for changes in [keys("drain_delay"), None, keys("tcp")] {
             requested.push(reload_status.record_request());
@@ -263,7 +264,7 @@ mod tests {
             (status.unchanged, status.noticed)
         };
         let changes =
-            || Some(ConfigChanges { rules: Vec::new(), keys: vec!["drain_delay".into()] });
+            || Some(ConfigChanges { keys: vec!["drain_delay".into()], ..Default::default() });
         assert_eq!(reload(changes()), (false, true));
         // The file is saved again without a change.
         assert_eq!(reload(None), (true, true));
@@ -283,7 +284,7 @@ mod tests {
         let requested = reload_status.record_request();
         reload_status.record_applied(
             "b",
-            Some(ConfigChanges { rules: Vec::new(), keys: vec!["tcp".into()] }),
+            Some(ConfigChanges { keys: vec!["tcp".into()], ..Default::default() }),
         );
         reload_status.record_start();
         reload_status.record_applied("b", None);

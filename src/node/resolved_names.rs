@@ -17,8 +17,7 @@ struct ResolvedName {
 impl Node {
     pub(super) fn resolved_names(&self) -> ResolvedNames {
         let snapshot = self.snapshot.current();
-        let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
-        let names = pools.flat_map(|pool| {
+        let names = snapshot.pools().flat_map(|pool| {
             let named = pool.snapshot().backends.into_iter().filter_map(|backend| {
                 let (address, name) = (backend.address?.endpoint()?, backend.name);
                 name.fixed_address().is_none().then_some((name, address))

@@ -39,11 +39,16 @@ impl Node {
             &plan.digest[..8.min(plan.digest.len())],
             self.reload_status.status().loaded_at
         );
+        let mut split_notes = String::new();
+        for split in self.split_overrides().iter().filter(|split| split.idle.is_none()) {
+            split_notes +=
+                &format!("# A split overrides the weights of {}: {}\n", split.rule, split.backend);
+        }
         Ok(RunningConfig {
             digest: plan.digest.clone(),
             config: effective.to_json(),
             origins: effective.origins(),
-            yaml: header + &restart_note + &effective.to_yaml(),
+            yaml: header + &restart_note + &split_notes + &effective.to_yaml(),
         })
     }
 }

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 pub use self::address::{NotifyAddress, NotifyAddressError};
 use self::notifier::Notifier;
 use super::instance::Node;
+use crate::admin::access_file;
 use crate::base::text::{first_fault, steers};
 use crate::net::monotonic_clock;
 
@@ -50,6 +51,7 @@ pub(super) fn hand_over(pid: u32) {
 
 /// Reports that the node is serving, after startup or a reload.
 pub(super) fn notify_ready(node: &Node) {
+    publish_admin_access(node);
     send(format!("READY=1\nSTATUS={}\n", status_line(node)));
 }
 
@@ -92,6 +94,19 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
         }
         drop(node);
         sleep(interval).await;
+    }
+}
+
+/// Writes the admin address and token in use to the file that the service's commands read.
+fn publish_admin_access(node: &Node) {
+    let Some(path) = access_file::path() else { return };
+    let (admin, token) = (&node.boot_plan.admin, node.plan().admin.token.clone());
+    // Adding or removing the token requires a restart, so the existing file is still correct.
+    if token.is_some() != admin.token.is_some() && path.exists() {
+        return;
+    }
+    if let Err(error) = access_file::write(&path, node.admin_address, admin.tls.is_some(), token) {
+        tracing::warn!(?path, %error, "cannot write TIDEGATE_ADMIN_FILE");
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -14,8 +15,11 @@ use super::acme::Acme;
 use super::auto_bans::AutoBans;
 use super::boot_error::BootError;
 use super::build::RuleDeps;
+use super::discovery::{EmptyServices, SavedList, Watches};
 use super::floating_ips::{FloatingIpService, InheritedAddress};
+use super::jwt_keys::{JwtKeys, SavedKeySet};
 use super::shared_config::SharedConfig;
+use super::standalone_usage::StandaloneUsage;
 use crate::base::NodeName;
 use crate::cluster::machine::MachineDeps;
 use crate::cluster::purges::{LogLimits, Purges};
@@ -28,6 +32,9 @@ pub(super) struct Services {
     pub(super) shared_config: Option<SharedConfig>,
     pub(super) floating_ips: FloatingIpService,
     pub(super) acme: Arc<Acme>,
+    pub(super) jwt_keys: Arc<JwtKeys>,
+    pub(super) discovery: Arc<Watches>,
+    pub(super) usage: StandaloneUsage,
 }
 
 impl Services {
@@ -39,13 +46,25 @@ impl Services {
             shared_config: SharedConfig::open(plan)?,
             floating_ips: FloatingIpService::new(plan, name.clone(), deps.events.clone()),
             acme: Acme::new(plan, name, deps).map_err(BootError::ReplicationKeys)?,
+            jwt_keys: JwtKeys::new(plan, deps),
+            discovery: Watches::new(plan, deps.resolver.clone()),
+            usage: StandaloneUsage::default(),
         })
     }
 
     /// Every step runs the services in this order.
-    pub(super) fn all(&self) -> [&dyn Service; 5] {
-        let Services { purges, auto_bans, shared_config, floating_ips, acme } = self;
-        [purges, auto_bans, shared_config, floating_ips, acme]
+    pub(super) fn all(&self) -> [&dyn Service; 8] {
+        let Services {
+            purges,
+            auto_bans,
+            shared_config,
+            floating_ips,
+            acme,
+            jwt_keys,
+            discovery,
+            usage,
+        } = self;
+        [purges, auto_bans, shared_config, floating_ips, acme, jwt_keys, discovery, usage]
     }
 
     /// The state that services share with their gossip protocols.
@@ -65,6 +84,8 @@ pub(super) struct LoadedState {
     pub(super) state_dir: Option<PathBuf>,
     /// The names for which it has found no automatic certificate.
     pub(super) missing_certificates: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) empty_services: Option<EmptyServices>,
 }
 
 /// The state that the services hand over to a new process. The names are a wire format.
@@ -73,4 +94,11 @@ pub(super) struct LoadedState {
 pub(super) struct InheritedState {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) floating_ips: Vec<InheritedAddress>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) jwt_keys: Vec<SavedKeySet>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) discovery: Vec<SavedList>,
+    /// The traffic rate of each pool with `prefer_zone`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) zone_rates: BTreeMap<String, u32>,
 }

@@ -34,3 +34,4 @@ pub(super) use startup::{plan_without_revision, select_first_plan};
 pub(super) use state::SharedConfig;
 pub use state::SharedConfigError;
 pub(super) use state::{REVISION_MARKER, stored_revisions};
+pub(super) use sync::has_final_rules;

@@ -9,6 +9,7 @@
 //!     TakeOver: overrides, usage, counts ─▶    resumes gossip
 //!     sends MAINPID=
 //!     Commit ─────────────────────────────▶    starts accepting
+//!     Flows: UDP flows and their sockets ─▶    continues the flows
 //!     stops accepting
 //!     drains as an old process ◀── Report ─    enforces bans and limits for both
 //! ```
@@ -21,6 +22,8 @@ mod command_gate;
 mod connection_counts;
 pub(super) mod context;
 mod delegate;
+mod delegated;
+mod flows;
 mod frame;
 mod handover;
 mod launch;

@@ -32,8 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A Docker Compose project, taken down on drop.
 struct ComposeCluster {
-    /// The compose file. `None` uses the file named in `.env`.
-    file: Option<&'static str>,
+    /// The compose files. An empty list uses the file named in `.env`.
+    files: &'static [&'static str],
     /// The published address of each node, in order. The test overrides the ports with free ones.
     published: Vec<SocketAddr>,
     /// The published address of each node's HTTP rule.
@@ -44,12 +44,12 @@ struct ComposeCluster {
 
 impl ComposeCluster {
     /// Builds the image and runs `docker compose up` with free host ports.
-    fn up(file: Option<&'static str>) -> ComposeCluster {
+    fn up(files: &'static [&'static str]) -> ComposeCluster {
         build_image();
         let ip = [127, 0, 0, 1].into();
         let free_addrs = || (0..3).map(|_| SocketAddr::new(ip, free_port(ip))).collect();
         let cluster = ComposeCluster {
-            file,
+            files,
             published: free_addrs(),
             http: free_addrs(),
             admin: free_addrs(),
@@ -70,7 +70,7 @@ impl ComposeCluster {
         let mut command = Command::new(if standalone { "docker-compose" } else { "docker" });
         command.args((!standalone).then_some("compose"));
         command.current_dir(repo_root()).args(["--project-name", PROJECT]);
-        command.args(self.file.iter().flat_map(|file| ["--file", file]));
+        command.args(self.files.iter().flat_map(|&file| ["--file", file]));
         let port_variables =
             [("PORT", &self.published), ("HTTP_PORT", &self.http), ("ADMIN_PORT", &self.admin)];
         for (variable, published) in port_variables {
@@ -211,7 +211,10 @@ fn wait_converged(containers: &[Container]) -> Duration {
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
 fn cluster_survives_node_kill_and_pause() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let cluster = ComposeCluster::up(None);
+    let cluster = ComposeCluster::up(&[
+        "docker-compose.cluster.yml",
+        "deploy/docker-compose.floating-ip.yml",
+    ]);
     let nodes = NODES.map(|name| cluster.container(name));
     let startup_time = wait_converged(&nodes);
     cluster.wait_serving();
@@ -275,8 +278,9 @@ fn cluster_survives_node_kill_and_pause() {
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
 fn cluster_heals_partition_and_avoids_stopped_backend() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let cluster = ComposeCluster::up(None);
+    let cluster = ComposeCluster::up(&[]);
     let nodes = NODES.map(|name| cluster.container(name));
+    assert_eq!(nodes[0].inspect("{{.Config.User}}"), "65532:65532");
     wait_converged(&nodes);
     cluster.wait_serving();
     let start = Instant::now();
@@ -350,7 +354,7 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
 fn single_node_compose_file_serves_requests() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let cluster = ComposeCluster::up(Some("deploy/docker-compose.single.yml"));
+    let cluster = ComposeCluster::up(&["deploy/docker-compose.single.yml"]);
     let address = cluster.published[0];
     let mut seen = std::collections::BTreeSet::new();
     wait_until("all three backends respond", DEFAULT_TIMEOUT, || {

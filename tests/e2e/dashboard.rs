@@ -9,10 +9,12 @@ mod legibility;
 mod manual;
 mod memory_leaks;
 mod proxied;
+mod recovery;
 mod remote_access;
 mod screen_reader;
 mod screenshots;
 mod traffic;
+pub(crate) mod upstreams;
 mod windows;
 
 use std::time::{Duration, Instant};

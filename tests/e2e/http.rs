@@ -181,8 +181,8 @@ fn example_limit_is_cluster_wide_and_sets_retry_after() {
     let Some(_permit) = acquire_permit(&[CURL]) else { return };
     let site = Site::start();
     // Windows start on the minute, and all requests must fall into one window.
-    wait_until("at least 10 s remain in the window", DEFAULT_TIMEOUT, || {
-        (millis_into_minute() < 50_000).then_some(())
+    wait_until("at least 20 s remain in the window", DEFAULT_TIMEOUT, || {
+        (millis_into_minute() < 40_000).then_some(())
     });
 
     let status = ["--output", "/dev/null", "--write-out", "%{http_code}\n"];

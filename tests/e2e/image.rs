@@ -36,7 +36,7 @@ fn dockerfile_builds_small_healthy_non_root_image() {
     let base_images_script = repo_root().join("tests/e2e/base-images");
     run(&mut Command::new(&base_images_script), Duration::from_secs(300));
     let start = std::time::Instant::now();
-    let profile = std::env::var("BUILD_PROFILE").unwrap_or_else(|_| "dist".into());
+    let profile = std::env::var("BUILD_PROFILE").unwrap_or_else(|_| "ci".into());
     run(
         Command::new("docker")
             .args(["build", "--build-arg", &format!("BUILD_PROFILE={profile}")])
@@ -55,8 +55,8 @@ fn dockerfile_builds_small_healthy_non_root_image() {
     report(&format!(
         "image ({profile}): {to_pull:.1} MB to pull, {on_disk:.1} MB on disk, built in {took:.0?}"
     ));
-    // The `ci` profile is not optimized, and its binary is much larger.
-    assert!(profile == "ci" || compressed_size < 15_000_000, "{compressed_size} bytes");
+    // Only the `dist` profile is shipped. Other profiles give a much larger binary.
+    assert!(profile != "dist" || compressed_size < 15_000_000, "{compressed_size} bytes");
     let user = docker(&["image", "inspect", "--format", "{{.Config.User}}", IMAGE], 20);
     assert_eq!(user.trim(), "65532:65532");
     let title = "{{index .Config.Labels \"org.opencontainers.image.title\"}}";

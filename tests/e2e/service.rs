@@ -197,8 +197,10 @@ fn check_config_errors(container: &SystemdContainer) {
 
     container.exec(&format!("cp {CONFIG} /root/good; echo 'workers: many' >> {CONFIG}"));
     assert!(!container.try_exec("systemctl reload tidegate").0, "an invalid file was accepted");
-    let unit_status = container.try_exec("systemctl status --no-pager --lines 20 tidegate").1;
-    assert!(unit_status.contains("workers: "), "{unit_status}");
+    container.wait_until(
+        "the unit's status shows the error",
+        "systemctl status --no-pager --lines 20 tidegate | grep 'workers: '",
+    );
     let shows_rejection = || container.property("StatusText").contains("rejected: ").then_some(());
     wait_until("the status line reports the rejection", COMMAND_TIMEOUT, shows_rejection);
     container.exec(
@@ -238,7 +240,10 @@ fn check_restart_and_drain(container: &SystemdContainer) {
         container.exec(&format!("kill -{signal} {previous_pid}"));
         container.wait_for_restart(&previous_pid);
     }
-    assert!(container.exec("journalctl --no-pager -u tidegate").contains("Watchdog timeout"));
+    container.wait_until(
+        "the journal names the watchdog",
+        "journalctl --no-pager -u tidegate | grep 'Watchdog timeout'",
+    );
 
     // The file has `drain_delay: 2s`, the unit allows 1 s.
     container.exec("systemctl stop tidegate");

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use crate::dashboard::upstreams::start_node_with_upstream;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
@@ -38,10 +39,10 @@ fn top_shows_cluster_and_restores_terminal() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let mut cluster = TestCluster::start(&[]);
     let mut terminal = Terminal::start(&mut top_command(&cluster.nodes[0]), 80, 24);
-    let screen = wait_for_text(&mut terminal, &["Backends", "Quit", "n1"]);
+    let screen = wait_for_text(&mut terminal, &["Backends", "Quit"]);
     assert!(screen.contains(ALT_SCREEN[0]) && !terminal.is_cooked());
     terminal.press("5");
-    wait_for_text(&mut terminal, &["n2", "n3"]);
+    wait_for_text(&mut terminal, &["n1", "n2", "n3"]);
 
     // A failed node appears automatically and in color. Then the queried node restarts.
     cluster.nodes[2].kill();
@@ -98,4 +99,15 @@ fn top_applies_overrides_after_confirmation() {
     wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
     output += &terminal.take_output();
     assert!(!output.contains(COLOR_PREFIX), "{output:?}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn top_names_upstreams_and_backends() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let node = start_node_with_upstream();
+    let mut terminal = Terminal::start(&mut top_command(&node), 140, 30);
+    wait_for_text(&mut terminal, &["Backends"]);
+    terminal.press("2");
+    wait_for_text(&mut terminal, &["upstream:shop", "blue"]);
 }

@@ -96,12 +96,26 @@ pub(super) fn cases() -> Vec<Case> {
             "≤ 0.85 × nginx",
             WrkLoad { path: "/16k", ..KEEPALIVE_LOAD },
         ),
-        http_case(
-            "http-1m",
-            "HTTP, 1 MiB responses: wrk -t1 -c64",
-            "≤ 0.60 × nginx",
-            WrkLoad { path: "/1m", ..LARGE_RESPONSE_LOAD },
-        ),
+        Case {
+            // With `splice-auto`, HAProxy 2.6 copies these responses.
+            peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy, Peer::HaproxySplice],
+            ..http_case(
+                "http-1m",
+                "HTTP, 1 MiB responses: wrk -t1 -c64",
+                "≤ 0.60 × nginx",
+                WrkLoad { path: "/1m", ..LARGE_RESPONSE_LOAD },
+            )
+        },
+        Case {
+            kind: ServerKind::Https,
+            ..http_case(
+                "http-tls-1m",
+                "HTTP over TLS 1.3, 1 MiB responses: wrk -t1 -c16",
+                "≤ 0.95 × haproxy",
+                // With 64 connections, handshakes and unfinished responses would skew a round.
+                WrkLoad { path: "/1m", connections: 16, ..LARGE_RESPONSE_LOAD },
+            )
+        },
         http_case(
             "http-connect",
             "HTTP, new connection per request: wrk -t1 -c64 -H 'Connection: close'",

@@ -150,12 +150,13 @@ pub(super) fn haproxy(
         ServerKind::HttpProduction(format) => production_config::haproxy(format),
         _ => String::new(),
     };
+    let splice = if peer == Peer::HaproxySplice { "splice-response" } else { "splice-auto" };
     let max_streams = kind.max_streams();
     let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
     format!(
         "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n  tune.h2.max-concurrent-streams {max_streams}\n\
          defaults\n  mode http\n  timeout connect 2s\n  timeout client 10m\n  timeout server 10m\n  \
-         option splice-auto\n  http-reuse always\n\
+         option {splice}\n  http-reuse always\n\
          listen bench\n  bind {listen} backlog 4096{tls}{bind_options}\n{headers}{features}  server backend {server}{server_options}\n"
     )
 }

@@ -1,19 +1,50 @@
-//! The HTTP/1.1 client for tidegate's own requests. Callers open the connection and set the timeout.
+//! The HTTP/1.1 client for tidegate's own requests. Callers add TLS and set the timeout.
 
+use std::net::SocketAddr;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{Builder, Connection, SendRequest};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::base::Endpoint;
+use crate::net::Resolver;
+
+/// The value of `User-Agent`.
+pub const AGENT: &str = concat!("tidegate/", env!("CARGO_PKG_VERSION"));
+/// Timeout for each address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends requests on one connection.
 pub type Sender = SendRequest<Full<Bytes>>;
 /// The body is truncated, or exceeds its limit (`LengthLimitError`).
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Connects to the first address of `server` that accepts. The error is a message for operators.
+pub async fn connect(resolver: &Resolver, server: &Endpoint) -> Result<TcpStream, String> {
+    let resolved = resolver.resolve(&server.host).await.map_err(|error| error.to_string())?;
+    let mut first_error = None;
+    for ip in resolved.addresses {
+        let attempt = TcpStream::connect(SocketAddr::new(ip, server.port));
+        let error = match timeout(CONNECT_TIMEOUT, attempt).await {
+            Ok(Ok(stream)) => {
+                let _ = stream.set_nodelay(true);
+                return Ok(stream);
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "timed out".to_owned(),
+        };
+        first_error.get_or_insert(error);
+    }
+    Err(format!("cannot connect to {server}: {}", first_error.unwrap_or_default()))
+}
 
 /// Starts HTTP on `stream`. Requests make progress only while the connection is polled.
 pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(
@@ -50,4 +81,12 @@ pub async fn exchange<F: Future>(
 /// Reads a complete body of at most `max_bytes`.
 pub async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, BodyError> {
     Ok(Limited::new(body, max_bytes).collect().await?.to_bytes())
+}
+
+/// Like [`read_body`], for a limit of whole MiB. The error is a message for operators.
+pub async fn read_document(body: Incoming, max_bytes: usize) -> Result<Bytes, String> {
+    read_body(body, max_bytes).await.map_err(|error| match error.is::<LengthLimitError>() {
+        true => format!("the response exceeds {} MiB", max_bytes >> 20),
+        false => format!("truncated response: {error}"),
+    })
 }

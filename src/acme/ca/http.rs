@@ -15,12 +15,11 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::error::{RequestError, is_bad_nonce, parse_problem};
-use crate::acme::connect::connect;
 use crate::acme::order::FailureKind;
 use crate::acme::plan::IssuerPlan;
 use crate::base::text::printable;
 use crate::base::{Endpoint, time};
-use crate::http_client;
+use crate::http_client::{self, connect};
 use crate::net::Resolver;
 use crate::net::tls::{HandshakeFault, OriginatePlan, Originator, Trust};
 

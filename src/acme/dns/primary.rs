@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::acme::connect::connect;
 use crate::acme::plan::{TsigAlgorithm, UpdateServer};
 use crate::base::{Endpoint, time};
+use crate::http_client::connect;
 use crate::net::Resolver;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,21 +12,52 @@ use super::requests::Requests;
 pub struct Backends {
     /// Ordered by rule, then as in the configuration.
     pub backends: Vec<Backend>,
+    /// The Kubernetes and Consul services that this node watches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<DiscoveredService>,
 }
 
-/// One backend of one rule.
+/// A service whose instances are backends.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DiscoveredService {
+    /// The `name` of its backends, such as `consul:web`.
+    pub name: String,
+    /// False while an error keeps the instances from being updated.
+    pub ok: bool,
+    /// Instances in use, including draining ones.
+    pub instances: u64,
+    /// Instances with an unusable address.
+    pub ignored: u64,
+    /// Seconds since the API last confirmed the instances; `None` without a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_s: Option<f64>,
+    /// The current error or warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// One backend of one pool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// The pool: `rule` or `rule/route`.
+    /// The pool: `rule`, `rule/route` or `upstream:NAME`.
     pub rule: String,
+    /// The name of the upstream, if the pool is an upstream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<String>,
+    /// The backend's `name` in the configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     /// Resolved address.
     pub address: String,
-    /// The configured name or address.
+    /// The configured hostname or address.
     pub name: String,
     /// `up`, `down`, `drain` or `ejected`; `down` before the first result.
     pub state: String,
     /// Configured weight.
     pub weight: u32,
+    /// The configured or discovered zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// Whether it is used only when no primary backend is available.
     pub backup: bool,
     /// Active connections from this node.

@@ -35,6 +35,9 @@ pub struct Limit {
     pub admitted: u64,
     /// Rejected by this node since startup.
     pub refused: u64,
+    /// Tokens charged by this node since startup, if the limit has `charge`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charged: Option<u64>,
     /// Keys tracked.
     pub keys: u64,
     /// Maximum number of tracked keys.

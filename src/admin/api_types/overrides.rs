@@ -34,7 +34,10 @@ pub struct BackendOverride {
     pub rule: String,
     /// Backend.
     pub backend: String,
-    /// `drain`, `add`, `remove` or `weight`.
+    /// The backend's `name` in the configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// `drain`, `add`, `remove`, `weight`, or `split`, for which `backend` lists the group weights.
     pub act: String,
     /// The weight, for `add` and `weight`.
     pub weight: Option<u32>,

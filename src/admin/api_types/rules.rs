@@ -24,6 +24,9 @@ pub struct Rule {
     pub name: String,
     /// Listeners.
     pub listen: Vec<String>,
+    /// Whether this is a UDP rule. Its connections are flows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub udp: bool,
     /// Balancing policy, as in the configuration.
     pub balance: String,
     /// Open client connections.
@@ -33,6 +36,9 @@ pub struct Rule {
     /// Open HTTP/2 client connections; `None` for TCP rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http2: Option<u64>,
+    /// Open HTTP/3 client connections; `None` for rules without `http3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http3: Option<u64>,
     /// Closed connections by reason.
     pub outcomes: BTreeMap<String, u64>,
     /// Bytes from clients.
@@ -43,6 +49,9 @@ pub struct Rule {
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
+    /// The upstreams that the rule and its routes use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstreams: Vec<String>,
     /// Whether the rule is below its panic threshold and uses all backends.
     pub panic: bool,
     /// The requests of all routes; `None` for TCP rules.
@@ -57,6 +66,28 @@ pub struct Rule {
     pub cache: Option<CacheStats>,
 }
 
+impl Rule {
+    /// The protocol, as in the configuration.
+    pub fn protocol(&self) -> &'static str {
+        match (self.udp, &self.requests) {
+            (true, _) => "udp",
+            (false, Some(_)) => "http",
+            (false, None) => "tcp",
+        }
+    }
+
+    /// The listen addresses for display. UDP addresses end in `/udp`, and HTTP/3 adds `+h3`.
+    pub fn listen_text(&self) -> String {
+        let suffix = match (self.udp, self.http3) {
+            (true, _) => "/udp",
+            (false, Some(_)) => "+h3",
+            (false, None) => "",
+        };
+        let addresses = self.listen.iter().map(|address| format!("{address}{suffix}"));
+        addresses.collect::<Vec<_>>().join(", ")
+    }
+}
+
 /// One route of a rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Route {
@@ -65,6 +96,9 @@ pub struct Route {
     /// The route's request counters.
     #[serde(flatten)]
     pub requests: Requests,
+    /// The upstream of each group, or `None` for inline backends. Empty if the route uses none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstreams: Vec<Option<String>>,
     /// The weight of each backend group, by its pool name in `GET /api/v1/backends`. Empty if the
     /// route has a single group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -64,6 +64,12 @@ pub struct Status {
     /// Processes that were replaced by an upgrade and are still draining, oldest first.
     #[serde(default)]
     pub old_processes: Vec<DrainingProcess>,
+    /// The ports of the running UDP rules; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub udp_ports: Vec<u16>,
+    /// The UDP ports that serve HTTP/3; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub http3_ports: Vec<u16>,
     /// The problems of the node and its services; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<StatusProblem>,
@@ -184,6 +190,9 @@ pub struct ConfigStatus {
     /// Changed keys that take effect only after a restart.
     #[serde(default)]
     pub waits_for_restart: Vec<String>,
+    /// Side effects of the last reload that changed anything; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Names of the active peers that run a different configuration; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differs_from: Vec<String>,

@@ -48,7 +48,7 @@ function changes(config) {
   const rules = hasNoChanges ? [] : config.changed_rules.map(({ rule, change, keys }) => `Rule ${rule} ${change}${keys.length ? `: ${keys.join(", ")}` : ""}`);
   const keys = hasNoChanges || !config.changed_keys.length ? [] : [`Changed: ${config.changed_keys.join(", ")}`];
   const restartNotes = config.waits_for_restart.length ? [`Requires a restart: ${config.waits_for_restart.join(", ")}`] : [];
-  const all = [...rules, ...keys, ...restartNotes];
+  const all = [...rules, ...keys, ...(config.warnings ?? []).map((text) => `Warning: ${text}`), ...restartNotes];
   if (hasNoChanges) return ["No changes. The running configuration matches the file.", ...restartNotes];
   return all.length ? all : ["The changed configuration was applied."];
 }
@@ -92,6 +92,8 @@ function confirmAction({ title, text, verb, path, body, fields = [] }) {
   dialog.showModal();
 }
 
+export const backendName = ({ label, address }) => (label ? `${label} (${address})` : address);
+
 const CUT_FIELD = { name: "cut", label: "Also close open connections", type: "checkbox" };
 
 /** The rules and routes that use the backend under any name. A drain applies to all of them. */
@@ -102,19 +104,19 @@ function affectedPools({ address }) {
 }
 
 export const drain = (backend) => confirmAction({
-  title: `Drain ${backend.address}?`, verb: "Drain",
+  title: `Drain ${backendName(backend)}?`, verb: "Drain",
   text: `All nodes stop sending new connections and requests to this backend in ${affectedPools(backend)}. Open connections continue.`,
   path: "api/v1/backends/drain", body: { backend: backend.address, keep_last: true }, fields: [CUT_FIELD],
 });
 
 export const undrain = (backend) => confirmAction({
-  title: `Undrain ${backend.address}?`, text: `All nodes resume sending traffic to this backend in ${affectedPools(backend)}.`, verb: "Undrain",
+  title: `Undrain ${backendName(backend)}?`, text: `All nodes resume sending traffic to this backend in ${affectedPools(backend)}.`, verb: "Undrain",
   path: "api/v1/backends/undrain", body: { backend: backend.address },
 });
 
 export const setWeight = (backend) => confirmAction({
-  title: `Set the weight of ${backend.name}`, text: `The weight applies to ${backend.rule} on all nodes. A backend with weight 0 receives no traffic.`, verb: "Set",
-  path: "api/v1/backends/weight", body: { backend: backend.name, ...ownerOf(backend.rule), keep_last: true },
+  title: `Set the weight of ${backend.label ?? backend.name}`, text: `The weight applies to ${backend.rule} on all nodes. A backend with weight 0 receives no traffic.`, verb: "Set",
+  path: "api/v1/backends/weight", body: { backend: backend.name, ...(backend.upstream ? { upstream: backend.upstream } : ownerOf(backend.rule)), keep_last: true },
   fields: [{ name: "weight", label: "Weight", type: "number", min: 0, max: 65535, required: true, value: backend.weight }],
 });
 

@@ -1,4 +1,4 @@
-// Backends, grouped by the pool (rule or route) that uses them.
+// Backends, grouped by the pool (upstream, rule or route) that contains them.
 
 import * as actions from "./actions.js";
 import { h, reconcile, set, table, text, worstFirst } from "./dom.js";
@@ -23,10 +23,10 @@ function details(backend) {
 }
 
 export const backendColumns = [
-  { name: "Backend", title: "The resolved address", cell: text((b) => b.address, (b) => (b.name === b.address ? "" : b.name)) },
+  { name: "Backend", title: "The name and the resolved address", cell: text((b) => actions.backendName(b), (b) => (b.name === b.address ? "" : b.name)) },
   { name: "State", title: "The state that the cluster has agreed on", cell: (td, b) => set(td, b.state, b.why, `state ${b.state}`) },
   { name: "For", number: true, title: "Time in this state", cell: text((b) => ago(b.since)) },
-  { name: "Rate", number: true, title: "HTTP requests or TCP connections per second, including retries and failed connection attempts", cell: text((b) => perSecond(b.rate)) },
+  { name: "Rate", number: true, title: "HTTP requests, TCP connections or UDP flows per second, including retries and failed connection attempts", cell: text((b) => perSecond(b.rate)) },
   { name: "Errors", number: true, title: "5xx responses, failed requests and failed connection attempts per second", cell: errorsCell },
   statusColumn,
   { name: "p50", number: true, title: "Median time to the response headers", cell: text((b) => ms(b.p50)) },
@@ -40,9 +40,9 @@ export const backendColumns = [
   { name: "Check", number: true, title: "Duration of the last successful health check", cell: text((b) => ms(b.latency_ms)) },
   { name: "Details", wide: true, title: "The reason for the state, or the result of the last health check", cell: text(details, votes) },
   { name: "Actions", acts: true, title: "Actions apply to all nodes and ask for confirmation", cell: (td, b) => {
-    actions.button(td, "drain", b.address, "Stop new connections and let open ones finish", () => actions.drain(b)).hidden ||= b.state === "drain";
-    actions.button(td, "undrain", b.address, "Return the backend to service", () => actions.undrain(b)).hidden ||= b.state !== "drain";
-    actions.button(td, "weight", b.address, "Change the weight", () => actions.setWeight(b));
+    actions.button(td, "drain", actions.backendName(b), "Stop new connections and let open ones finish", () => actions.drain(b)).hidden ||= b.state === "drain";
+    actions.button(td, "undrain", actions.backendName(b), "Return the backend to service", () => actions.undrain(b)).hidden ||= b.state !== "drain";
+    actions.button(td, "weight", actions.backendName(b), "Change the weight", () => actions.setWeight(b));
   } },
 ];
 

@@ -38,7 +38,7 @@ const routeColumns = [
   { name: "p99", number: true, title: "99th percentile of the request duration", cell: text((r) => ms(r.p99)) },
 ];
 
-const poolColumn = { name: "Pool", title: "The rule, route or group that uses the backend", cell: text((b) => b.rule) };
+const poolColumn = { name: "Pool", title: "The upstream, rule, route or group that contains the backend", cell: text((b) => b.rule) };
 /** The pool takes the space of the vote count, which is also in the tooltip of the details. */
 const poolBackendColumns = backendColumns.toSpliced(1, 0, poolColumn).filter((column) => column.name !== "Votes");
 
@@ -89,7 +89,7 @@ async function loadSettings(view, rule, digest, changed) {
   const result = await fetch(`api/v1/config?${new URLSearchParams({ rule })}`).then((response) => response.json()).catch(() => ({}));
   if (view.digest !== digest) return;
   if (result.config) {
-    view.config = { rule: result.config.rules[0], origins: result.origins };
+    view.config = { rule: result.config.rules[0], upstreams: result.config.upstreams ?? [], origins: result.origins };
     view.cardsStale = true;
   } else {
     [view.digest, view.config, view.retryAt] = [undefined, undefined, performance.now() + RETRY_MS];
@@ -106,20 +106,21 @@ function routesOf(state, name, config) {
 }
 
 function drawSettings(view, state, routes, route) {
-  const { rule, origins } = view.config;
+  const { rule, upstreams, origins } = view.config;
   // The overview has no row for the only route of a rule, so the rule's view shows its settings.
   const only = routes.length === 0 && rule.routes?.length === 1 && { settings: rule.routes[0], index: 0 };
   const shown = route?.settings ? route : only;
-  const cards = settingCards(rule, shown ? { values: shown.settings, index: shown.index } : null, origins);
+  const cards = settingCards(rule, shown ? { values: shown.settings, index: shown.index } : null, origins, upstreams);
   view.cards.replaceChildren(...cards);
   set(view.note, `The running configuration of ${state.node}. Configured values are bold, and secrets are hidden.`, "The node that serves this page");
 }
 
 function backendsOf(state, row, route) {
   const ofRule = state.backends.filter((backend) => ownerOf(backend.rule).rule === row.rule);
-  if (!route) return ofRule;
+  const ofUpstreams = state.backends.filter((backend) => row.upstreams?.includes(backend.upstream));
+  if (!route) return [...ofUpstreams, ...ofRule];
   const pool = route.route === "" ? row.rule : seriesName(row);
-  return ofRule.filter((backend) => backend.rule === pool || backend.rule.startsWith(`${pool}#`));
+  return [...ofUpstreams, ...ofRule.filter((backend) => backend.rule === pool || backend.rule.startsWith(`${pool}#`))];
 }
 
 function extraTotals(row) {

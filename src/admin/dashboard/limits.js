@@ -11,6 +11,8 @@ export const limitKey = (limit) => `${limit.rule}\n${limit.counts}\n${limit.allo
 export const limitRows = ({ limits = [], clients = [] }) =>
   limits.map((limit) => ({ ...limit, clients: clients.filter((client) => client.limit === limit.rule && client.counts === limit.counts) }));
 
+const isMetered = (limit) => limit.charged !== undefined;
+
 /** Nodes track the rate of a client only after rejecting it. */
 function topClientRate({ clients }) {
   const rates = clients.map((client) => client.asked).filter((rate) => rate !== null);
@@ -29,12 +31,12 @@ function clientsCell(td, limit) {
 
 export const limitColumns = [
   { name: "Rule", title: "The rule or route that has the limit", cell: text((l) => l.rule) },
-  { name: "Applies to", title: "Whether the limit counts connections or requests", cell: text((l) => l.counts + (l.per_node ? ", per node" : "")) },
+  { name: "Applies to", title: "Whether the limit counts connections, requests or the cost that responses report", cell: text((l) => (isMetered(l) ? "metered tokens" : l.counts) + (l.per_node ? ", per node" : "")) },
   { name: "Limit per client", number: true, title: "The rate allowed for one client address, identity or header value", cell: text(
     (l) => `${l.allowed_text || perSecond(l.allowed)}${l.shared ? ", shared" : ""}`,
     (l) => `${l.shared ? "All clients share this limit" : "Each client has its own limit"}, with a burst of ${number(l.burst)}`) },
   { name: "Top client rate", number: true, title: "The rate of the busiest client that is being rejected", cell: text(topClientRate) },
-  { name: "Total admitted", number: true, title: "The sum over all clients, which can exceed the limit per client", cell: text((l) => perSecond(l.admitted)) },
+  { name: "Total admitted", number: true, title: "The sum over all clients, which can exceed the limit per client", cell: text((l) => perSecond(l.admitted) + (isMetered(l) ? `, ${number(l.charged)} tokens/s` : "")) },
   { name: "Total rejected", number: true, title: "The sum over all clients", cell: text((l) => perSecond(l.refused)) },
   { name: "Limited clients", wide: true, title: "Clients rejected in the last 5 minutes, with the number of rejections", cell: clientsCell },
 ];

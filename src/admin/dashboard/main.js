@@ -147,6 +147,8 @@ byId("expand").addEventListener("click", ({ target }) => {
   for (const group of document.querySelectorAll("#backends details")) group.touched = false;
   scheduleRender();
 });
+// A "Show all" button has changed its state by the time its click bubbles up.
+document.addEventListener("click", ({ target }) => target.matches(".more") && render());
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, dialog")) return;

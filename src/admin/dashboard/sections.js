@@ -11,9 +11,8 @@ import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
 import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
-const MAX_EVENTS = 50;
-/** The number of rules, limits and certificates that are shown until the user expands the list. */
-const [FIRST_RULES, FIRST_LIMITS, FIRST_CERTIFICATES] = [12, 5, 12];
+/** The number of rules, limits, events and certificates that are shown until the user expands the list. */
+const [FIRST_RULES, FIRST_LIMITS, FIRST_EVENTS, FIRST_CERTIFICATES] = [12, 5, 6, 12];
 const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
@@ -22,7 +21,7 @@ const cacheSummary = section("cache").appendChild(h("dl", { class: "totals" }));
 const cacheTable = table(section("cache"), "HTTP caches on all nodes", cacheColumns, (r) => r.rule);
 const backendGroups = section("backends").appendChild(h("div", { class: "groups" }));
 const limitsTable = table(section("limits"), "Rate limits on all nodes", limitColumns, limitKey);
-const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id, undefined, MAX_EVENTS);
+const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id);
 
 const nodeLevel = (node) => {
   if (node.state === "failed" || node.state === "suspect") return "bad";
@@ -48,7 +47,7 @@ const nodesTable = table(section("nodes"), "Cluster nodes", [
   { name: "State", title: "The membership state (alive, suspect, failed or left), or whether the node is not ready", cell: (td, n) => set(td, nodeState(n), n.why, `state ${n.state}`) },
   { name: "For", number: true, title: "Time in this state", cell: text((n) => ago(n.since)) },
   { name: "Requests", number: true, title: "HTTP requests per second on this node", cell: text((n) => perSecond(n.request_rate)) },
-  { name: "TCP connections", number: true, title: "New connections per second to TCP rules on this node", cell: text((n) => perSecond(n.connection_rate)) },
+  { name: "TCP and UDP", number: true, title: "New TCP connections and UDP flows per second on this node", cell: text((n) => perSecond(n.connection_rate)) },
   { name: "Errors", number: true, title: "5xx responses and failed connections per second on this node", cell: errorsCell },
   { name: "Active", number: true, title: "Open client connections", cell: text((n) => number(n.connections)) },
   { name: "Round trip", number: true, title: "Gossip round-trip time from the node that serves this page", cell: text((n) => (n.own ? "" : ms(n.round_trip_ms))) },
@@ -70,9 +69,9 @@ const acmeOmitted = section("certificates").appendChild(h("p", { class: "quiet",
 const filesTable = table(section("certificates"), "TLS files, earliest expiry first", fileColumns, (c) => `${c.file}\n${c.serial}\n${c.name}`);
 
 /** The first `maxRows` rows by `order`. Adds a button below the list `id` that shows the rest. */
-function firstOf(id, rows, maxRows, all, order) {
+function firstOf(id, rows, maxRows, all, order, title = "Rows with problems come first") {
   const more = section(id).querySelector(".more") ?? section(id).appendChild(
-    h("button", { type: "button", class: "more", title: "Rows with problems come first", click: () => (more.all = !more.all) }));
+    h("button", { type: "button", class: "more", title, click: () => (more.all = !more.all) }));
   more.hidden = all || rows.length <= maxRows;
   set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${id}`);
   return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, maxRows);
@@ -137,7 +136,8 @@ export function draw(state, words) {
   show("limits", filter(limitRows(state), (limit) => limit.clients.map((client) => client.client)),
     (rows) => limitsTable(worstFirst(firstLimits(rows, filtered), limitLevel), limitLevel));
   show("nodes", filter(state.nodes, (node) => [nodeState(node), node.drift && "differs"]), (rows) => nodesTable(worstFirst(rows, nodeLevel), nodeLevel));
-  show("events", mergeBackendEvents(filter(state.events)), (rows) => eventsTable(rows));
+  show("events", mergeBackendEvents(filter(state.events)),
+    (rows) => eventsTable(firstOf("events", rows, FIRST_EVENTS, filtered, () => 0, "The latest events come first")));
   show("bans", filter(state.bans), (rows) => bansTable(rows));
   // The section has the button that adds the first ban.
   section("bans").hidden &&= filtered || !actions.allowed();

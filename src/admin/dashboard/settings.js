@@ -7,11 +7,11 @@ const MAX_VALUE_LENGTH = 300;
 /** Keys that no card lists appear under "Other settings", so new configuration keys need no change here. */
 const CARDS = [
   { title: "Match conditions", keys: ["match"], routeOnly: true, none: "Matches every request that no other route matches." },
-  { title: "Listener", keys: ["listen", "protocol", "proxy_protocol"] },
+  { title: "Listener", keys: ["listen", "protocol", "http3", "udp", "proxy_protocol"] },
   { title: "TLS", keys: ["tls", "backend_tls"], extra: backendTls, none: "TLS is not configured." },
   { title: "Limits", keys: ["rate_limit", "connection_limit", "bandwidth_limit", "backend_connection_limit", "backend_queue"], none: "No limits are configured." },
   { title: "Access control", keys: ["access", "auth", "authorization"] },
-  { title: "Load balancing", keys: ["balance", "groups", "sticky", "slow_start", "panic_threshold", "retries"] },
+  { title: "Load balancing", keys: ["upstream", "balance", "groups", "sticky", "slow_start", "panic_threshold", "retries"] },
   { title: "Health checks", keys: ["health_check", "outlier", "circuit_breaker"] },
   { title: "Cache", keys: ["cache"] },
   { title: "Local response", keys: ["redirect", "respond"] },
@@ -69,20 +69,25 @@ function backendTls({ backends = [], groups = [] }) {
  * The setting cards of `rule`, or of one of its routes. `route` is `null` for the rule itself, and otherwise `{ values, index }`.
  * `origins` has the paths of all values that are not defaults.
  */
-export function settingCards(rule, route, origins) {
+export function settingCards(rule, route, origins, upstreams) {
   const ofRule = { values: rule, path: "rules[0]", note: route && "from the rule" };
   const own = route ? { values: route.values, path: `rules[0].routes[${route.index}]` } : ofRule;
   // Backend settings of the rule have no effect on a route that responds locally.
   const isLocal = Boolean(own.values.redirect ?? own.values.respond);
-  const inherits = (key) => route && (CUMULATIVE.includes(key) || !(key in own.values))
+  // The route for a rule's default backends has no settings of its own.
+  const target = Object.keys(own.values).length > 0 ? own.values : rule;
+  const names = [target, ...(target.groups ?? [])].map((user) => user.upstream);
+  const ofUpstreams = upstreams.map((values, index) => ({ values, path: `upstreams[${index}]`, note: `from upstream ${values.name}` }))
+    .filter(({ values }) => names.includes(values.name));
+  const inherits = (key) => route && (CUMULATIVE.includes(key) || ![own, ...ofUpstreams].some(({ values }) => key in values))
+    && (key !== "upstream" || target === rule)
     && !(isLocal && /^(backend_|balance|sticky|slow_start|panic_|retries|health_|outlier|circuit_|connect_)/.test(key));
   const listed = [...CARDS.flatMap((card) => card.keys), ...SHOWN_ELSEWHERE];
-  const others = { title: "Other settings", keys: Object.keys({ ...own.values, ...rule }).filter((key) => !listed.includes(key)) };
+  const others = { title: "Other settings", keys: Object.keys({ ...own.values, ...rule, ...ofUpstreams[0]?.values }).filter((key) => !listed.includes(key)) };
   return [...CARDS, others].filter((card) => route || !card.routeOnly).flatMap(({ title, keys, none, extra }) => {
-    const sources = (key) => [own, ...(inherits(key) ? [ofRule] : [])].filter((source) => key in source.values);
+    const sources = (key) => [own, ...ofUpstreams, ...(inherits(key) ? [ofRule] : [])].filter((source) => key in source.values);
     const entries = keys.flatMap((key) => sources(key).flatMap((source) => entry(key, source, origins)));
-    // The route for a rule's default backends has no settings of its own.
-    if (extra) entries.push(...extra(Object.keys(own.values).length > 0 ? own.values : rule));
+    if (extra) entries.push(...[target, ...ofUpstreams.map(({ values }) => values)].flatMap(extra));
     if (entries.length === 0 && !none) return [];
     return h("div", { class: "card" }, h("h4", {}, title), entries.length > 0 ? h("dl", {}, ...entries) : h("p", { class: "quiet" }, none));
   });

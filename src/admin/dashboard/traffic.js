@@ -17,11 +17,14 @@ const waitsLong = (rule) => rule.longest_wait_s >= 1;
 export const ruleLevel = (rule) => {
   if (rule.backends_total > 0 && rule.backends_up === 0) return "bad";
   if (rule.errors > 0.05 * rule.rate && rule.errors >= 1) return "bad";
-  return rule.backends_up < rule.backends_total || rule.errors > 0 || waitsLong(rule) ? "warn" : "";
+  return rule.backends_up < rule.backends_total || rule.errors > 0 || rule.dropped > 0 || waitsLong(rule) ? "warn" : "";
 };
 
-/** A cell with the error rate of a rule, backend or node. */
-export const errorsCell = (td, { errors }) => set(td, errors === 0 ? "0" : perSecond(errors), undefined, errors > 0 ? "number bad" : "number");
+/** A cell with the error rate of a rule, backend or node, followed by any dropped datagrams. */
+export function errorsCell(td, { errors, dropped }) {
+  const drops = dropped > 0 ? `, ${perSecond(dropped)} dropped` : "";
+  set(td, (errors === 0 ? "0" : perSecond(errors)) + drops, undefined, errors > 0 ? "number bad" : drops ? "number warn" : "number");
+}
 
 /** Active connections or requests, followed by the limit if there is one. */
 export const active = (row) => (row.active === null ? "" : number(row.active) + (row.limit ? `/${number(row.limit)}` : ""));
@@ -30,7 +33,7 @@ export function nameCell(td, row) {
   if (!td.firstChild) td.append(h("a", { href: detailLink(row), title: "Show charts and settings" }), " ", h("small"));
   td.className = row.route === null ? "rule" : "route";
   set(td.firstChild, row.route === null ? row.rule : routeLabel(row.route));
-  set(td.lastChild, row.listen === row.rule ? "" : row.listen);
+  set(td.lastChild, row.listen.replace("/udp", "-udp") === row.rule ? "" : row.listen);
 }
 
 function rateSparkline(td, row) {
@@ -46,7 +49,7 @@ function latencySparkline(td, row) {
   sparkline(td, lines, { label, length: row.steps, minTop: 10, format: ms });
 }
 
-export const rateColumn = { name: "Rate", number: true, title: "HTTP requests per second, or new connections per second for a TCP rule", cell: text((r) => perSecond(r.rate)) };
+export const rateColumn = { name: "Rate", number: true, title: "HTTP requests, new TCP connections or new UDP flows per second", cell: text((r) => perSecond(r.rate)) };
 export const errorsColumn = { name: "Errors", number: true, title: "5xx responses and failed connections per second", cell: errorsCell };
 
 export const ruleColumns = [
@@ -71,10 +74,12 @@ export const ruleColumns = [
 /** Fills the list `parent` with the totals of `rows`, followed by `extra` (`{ label, value, title }`). */
 export function drawTotals(parent, rows, extra = []) {
   const sum = (some, read) => some.reduce((total, row) => total + (read(row) ?? 0), 0);
-  const [http, tcp] = ["http", "tcp"].map((protocol) => rows.filter((row) => row.protocol === protocol));
+  const [http, tcp, udp] = ["http", "tcp", "udp"].map((protocol) => rows.filter((row) => row.protocol === protocol));
   const classes = CLASSES.map((name) => ({ name, rate: sum(http, (row) => row.statuses[name]) }));
   const totals = [
     tcp.length > 0 && { label: "TCP connections", value: perSecond(sum(tcp, (row) => row.rate)), title: "New connections per second to TCP rules" },
+    udp.length > 0 && { label: "UDP flows", value: perSecond(sum(udp, (row) => row.rate)), title: "New flows per second to UDP rules" },
+    udp.length > 0 && { label: "UDP drops", value: perSecond(sum(udp, (row) => row.dropped)), title: "Datagrams that UDP rules drop per second" },
     http.length > 0 && { label: "HTTP requests", value: perSecond(sum(http, (row) => row.rate)), title: "HTTP requests per second" },
     ...classes.filter(({ name, rate }) => http.length > 0 && (name !== "1xx" || rate > 0)).map(({ name, rate }) =>
       ({ label: name, value: perSecond(rate), title: `${name} responses per second`, swatch: `status-${name}` })),

@@ -34,6 +34,7 @@ macro_rules! documents {
 
 /// Every page that `docs/README.md` lists, except those under "Development".
 pub(super) static ALL: &[Document] = documents![
+    "api-quotas",
     "authentication",
     "cache",
     "capacity",
@@ -48,6 +49,7 @@ pub(super) static ALL: &[Document] = documents![
     "operations",
     "production",
     "protocols",
+    "udp",
     "quick-start",
     "rate-limiting",
     "retries",
@@ -61,7 +63,9 @@ pub(super) static ALL: &[Document] = documents![
     "reference/acme",
     "reference/admin-api",
     "reference/auth",
+    "reference/jwt",
     "reference/backends",
+    "reference/discovery",
     "reference/cache",
     "reference/cli",
     "reference/client-ip",
@@ -74,6 +78,8 @@ pub(super) static ALL: &[Document] = documents![
     "reference/glossary",
     "reference/health-checks",
     "reference/http",
+    "reference/http3",
+    "reference/metered-cost",
     "reference/metrics",
     "reference/node",
     "reference/rate-limit-service",
@@ -83,6 +89,7 @@ pub(super) static ALL: &[Document] = documents![
     "reference/security",
     "reference/shared-config",
     "reference/tcp",
+    "reference/udp",
     "reference/tls",
     "reference/upgrades",
 ];

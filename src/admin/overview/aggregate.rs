@@ -3,7 +3,7 @@
 mod rates;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::cache::CacheRow;
 use super::history::{SeriesKey, TrafficRates, round_significant};
@@ -19,6 +19,7 @@ use crate::admin::api_types::{
 use crate::admin::humanize::{self, natural_order};
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 use crate::base::time;
+use crate::internal::upstream::PoolPlan;
 
 /// Maximum number of limited clients in the overview, and in each node's report.
 pub const MAX_OVERVIEW_CLIENTS: usize = 50;
@@ -89,7 +90,8 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
     rates::fill_backend_rates(&mut overview.backends, &reports);
     rates::fill_node_rates(&mut overview.nodes, &reports);
     let routes = views.rules.rules.iter().flat_map(|rule| &rule.routes);
-    let groups: Vec<_> = routes.map(|route| &route.groups).collect();
+    let sole_upstreams = sole_upstreams(&views.rules);
+    let groups: Vec<_> = routes.map(|route| &route.groups).chain(&sole_upstreams).collect();
     overview.verdict = summarize(&overview, &groups, &reports, now);
     overview
 }
@@ -123,6 +125,19 @@ pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
     keys.collect()
 }
 
+/// A group of one pool for each upstream that some rule or route has no alternative to.
+fn sole_upstreams(rules: &Rules) -> Vec<BTreeMap<String, u32>> {
+    let mut names = BTreeSet::<&String>::new();
+    for rule in &rules.rules {
+        if rule.routes.is_empty() {
+            names.extend(&rule.upstreams);
+        }
+        let ungrouped = rule.routes.iter().filter(|route| route.groups.is_empty());
+        names.extend(ungrouped.flat_map(|route| &route.upstreams).flatten());
+    }
+    names.iter().map(|name| [(PoolPlan::upstream_key(name).to_string(), 1)].into()).collect()
+}
+
 /// Builds a dashboard row for each rule, followed by rows for its routes if it has several.
 /// `traffic` and `occupancy_by_key` (concurrency and queue usage) are summed over all nodes.
 fn rule_rows(
@@ -143,6 +158,7 @@ fn rule_rows(
             route,
             rate: round_significant(current.rate),
             errors: round_significant(current.errors),
+            dropped: (current.dropped > 0.0).then(|| round_significant(current.dropped)),
             failing_since: current.failing_since,
             p50: p50.map(round_significant),
             p99: p99.map(round_significant),
@@ -159,21 +175,25 @@ fn rule_rows(
     let mut rows = Vec::new();
     for rule in &views.rules.rules {
         let active = reports.iter().filter_map(|(_, report)| report.active.get(&rule.name)).sum();
-        let protocol = Some(if rule.requests.is_some() { "http" } else { "tcp" }.to_owned());
+        let protocol = Some(rule.protocol().to_owned());
         let key = SeriesKey { rule: rule.name.clone(), route: None, limit: None };
         rows.push(RuleRow {
             cache: CacheRow::sum(&rule.name, reports, traffic(&key).cache),
             protocol: protocol.clone(),
-            listen: rule.listen.join(", "),
+            listen: rule.listen_text(),
             active: Some(active),
             backends_up: rule.backends_up,
             backends_total: rule.backends_total,
+            upstreams: rule.upstreams.clone(),
             ..row(&rule.name, None)
         });
         // A single route would only repeat the rule's row.
         if rule.routes.len() > 1 {
-            let routes = rule.routes.iter().map(|route| row(&rule.name, Some(&route.name)));
-            rows.extend(routes.map(|route| RuleRow { protocol: protocol.clone(), ..route }));
+            rows.extend(rule.routes.iter().map(|route| RuleRow {
+                protocol: protocol.clone(),
+                upstreams: route.upstreams.iter().flatten().cloned().collect(),
+                ..row(&rule.name, Some(&route.name))
+            }));
         }
     }
     rows
@@ -263,12 +283,14 @@ fn backend_row(
         limit: backend.limit,
         weight: backend.weight,
         backup: backend.backup,
+        upstream: backend.upstream.clone(),
+        label: backend.label.clone(),
         ..BackendRow::default()
     }
 }
 
-/// Builds a dashboard row for each rate limit. In a limit's `traffic`, `rate` counts admissions and
-/// `errors` counts rejections.
+/// Builds a dashboard row for each rate limit. In a limit's `traffic`, `rate` counts admissions,
+/// `errors` counts rejections, and `up` counts charged tokens.
 fn limit_rows(views: &LocalViews, traffic: &dyn Fn(&SeriesKey) -> TrafficRates) -> Vec<LimitRow> {
     let limits = &views.limits.limits;
     let row = |(limit, key): (&Limit, SeriesKey)| {
@@ -283,6 +305,7 @@ fn limit_rows(views: &LocalViews, traffic: &dyn Fn(&SeriesKey) -> TrafficRates) 
             per_node: limit.scope == "node",
             admitted: round_significant(current.rate),
             refused: round_significant(current.errors),
+            charged: limit.charged.map(|_| round_significant(current.up)),
         }
     };
     limits.iter().zip(limit_series_keys(limits)).map(row).collect()

@@ -25,7 +25,7 @@ pub const ERROR_RATE_THRESHOLD: f64 = 0.02;
 /// The names of the HTTP status classes, in the order of [`TrafficCounters::statuses`].
 pub const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// Maximum number of series. Rules and routes beyond it have no history.
-const MAX_SERIES: usize = 2000;
+pub(crate) const MAX_SERIES: usize = 2000;
 
 /// Identifies the rule, route or rate limit of a series.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,7 +47,10 @@ pub struct TrafficCounters {
     /// Failures, or rejections of a limit.
     #[serde(skip_serializing_if = "is_default")]
     pub errors: u64,
-    /// Bytes from clients.
+    /// Datagrams that a UDP rule dropped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dropped: u64,
+    /// Bytes from clients, or tokens that a metered limit charged.
     #[serde(skip_serializing_if = "is_default")]
     pub up: u64,
     /// Bytes to clients.
@@ -71,6 +74,9 @@ pub struct TrafficRates {
     pub rate: f64,
     /// As in [`TrafficCounters`], per second.
     pub errors: f64,
+    /// Dropped datagrams per second. Older nodes do not send this field.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dropped: f64,
     /// Bytes per second.
     pub up: f64,
     /// Bytes per second.
@@ -94,6 +100,7 @@ impl TrafficRates {
     pub fn add(&mut self, other: &TrafficRates) {
         self.rate += other.rate;
         self.errors += other.errors;
+        self.dropped += other.dropped;
         self.up += other.up;
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
@@ -252,6 +259,7 @@ impl TrafficCounters {
         TrafficCounters {
             count: self.count.saturating_sub(previous.count),
             errors: self.errors.saturating_sub(previous.errors),
+            dropped: self.dropped.saturating_sub(previous.dropped),
             up: self.up.saturating_sub(previous.up),
             down: self.down.saturating_sub(previous.down),
             statuses: std::array::from_fn(|class| {
@@ -265,6 +273,7 @@ impl TrafficCounters {
     fn add(&mut self, other: &TrafficCounters) {
         self.count += other.count;
         self.errors += other.errors;
+        self.dropped += other.dropped;
         self.up += other.up;
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
@@ -279,6 +288,7 @@ impl TrafficCounters {
         TrafficRates {
             rate: rate(self.count),
             errors: rate(self.errors),
+            dropped: rate(self.dropped),
             up: rate(self.up),
             down: rate(self.down),
             statuses: self.statuses.map(rate),

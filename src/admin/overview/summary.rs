@@ -128,7 +128,7 @@ fn healthy_summary(overview: &Overview) -> String {
     if drained > 0 {
         text += &format!(" ({drained} drained)");
     }
-    for (protocol, noun) in [("http", "request"), ("tcp", "connection")] {
+    for (protocol, noun) in [("http", "request"), ("tcp", "connection"), ("udp", "flow")] {
         let rules = overview.rules.iter().filter(|rule| rule.route.is_none());
         let rules = rules.filter(|rule| rule.protocol.as_deref() == Some(protocol));
         if let Some(rate) = rules.map(|rule| rule.rate).reduce(|sum, rate| sum + rate) {

@@ -2,15 +2,18 @@
 
 use super::layout::{Table, Width};
 use super::requests::render_requests;
-use crate::admin::api_types::{Backend, Backends};
+use crate::admin::api_types::{Backend, Backends, DiscoveredService};
 use crate::admin::humanize;
+
+/// The position of the column that appears if any backend has a zone.
+const ZONE_COLUMN: usize = 2;
 
 /// `tidegate backends`.
 pub fn render_backends(view: &Backends, width: Width) -> String {
-    if view.backends.is_empty() {
+    if view.backends.is_empty() && view.services.is_empty() {
         return "no backends\n".to_owned();
     }
-    let header = [
+    let mut header = vec![
         "RULE",
         "ADDRESS",
         "STATE",
@@ -23,14 +26,16 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
         "VOTES",
         "~LAST CHECK",
     ];
+    let has_zones = view.backends.iter().any(|backend| backend.zone.is_some());
+    if has_zones {
+        header.insert(ZONE_COLUMN, "ZONE");
+    }
     let mut table = Table::new(&header);
     for backend in &view.backends {
-        let mut address = backend.address.clone();
-        if backend.name != backend.address && !backend.name.is_empty() {
-            address = format!("{address} ({})", backend.name);
-        }
+        let has_hostname = backend.name != backend.address && !backend.name.is_empty();
+        let address = address_cell(backend, has_hostname.then_some(&*backend.name));
         let up = backend.votes.values().filter(|vote| *vote == "up").count();
-        table.rows.push(vec![
+        let mut row = vec![
             backend.rule.clone(),
             address,
             if backend.backup {
@@ -53,19 +58,53 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
                 Some(reason) => format!("circuit open: {reason}"),
                 None => backend.last_check.clone(),
             },
-        ]);
+        ];
+        if has_zones {
+            row.insert(
+                ZONE_COLUMN,
+                backend.zone.as_deref().unwrap_or("-").escape_debug().to_string(),
+            );
+        }
+        table.rows.push(row);
     }
     let mut text = table.render(width);
     let with_requests = view.backends.iter().filter_map(|backend| {
         let requests = backend.requests.as_ref().filter(|requests| requests.requests > 0)?;
-        Some((vec![backend.rule.clone(), backend.address.clone()], requests))
+        Some((vec![backend.rule.clone(), address_cell(backend, None)], requests))
     });
     let mut with_requests = with_requests.peekable();
     if with_requests.peek().is_some() {
         text.push('\n');
         text.push_str(&render_requests(&["RULE", "ADDRESS"], with_requests, width));
     }
+    if !view.services.is_empty() {
+        text.push('\n');
+        text.push_str(&render_services(&view.services, width));
+    }
     text
+}
+
+fn render_services(services: &[DiscoveredService], width: Width) -> String {
+    let mut table = Table::new(&["SERVICE", ">INSTANCES", ">IGNORED", ">AGE", "~PROBLEM"]);
+    for service in services {
+        table.rows.push(vec![
+            service.name.clone(),
+            humanize::count(service.instances),
+            humanize::count(service.ignored),
+            service.age_s.map_or("-".into(), humanize::seconds),
+            service.problem.clone().unwrap_or_else(|| "-".into()),
+        ]);
+    }
+    table.render(width)
+}
+
+/// The address, followed by the backend's name and `hostname` in parentheses.
+fn address_cell(backend: &Backend, hostname: Option<&str>) -> String {
+    let names: Vec<&str> = backend.label.as_deref().into_iter().chain(hostname).collect();
+    match names.is_empty() {
+        true => backend.address.clone(),
+        false => format!("{} ({})", backend.address, names.join(", ")),
+    }
 }
 
 /// How long a backend has been in its state.
@@ -90,6 +129,16 @@ web   10.0.0.7:8081  up     2m5s       1       7       21    600       0  2/2 up
 web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up  connection refused
 ";
         assert_eq!(render_backends(&FakeNode::sample().backends, None), expected);
+    }
+
+    #[test]
+    fn zones_add_a_column() {
+        let mut view = FakeNode::sample().backends;
+        view.backends[0].zone = Some("eu\n1a".into());
+        let text = render_backends(&view, None);
+        let cells: Vec<_> =
+            text.lines().filter_map(|line| line.split_whitespace().nth(2)).collect();
+        assert_eq!(cells, ["ZONE", "eu\\n1a", "-"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `tidegate connections`.
 
 use super::layout::{Table, Width, truncate};
-use crate::admin::api_types::{MissingNode, NodeResponses};
+use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::{Connection, ConnectionQuery, Connections, KillResult};
 use crate::admin::humanize;
 
@@ -11,12 +11,10 @@ pub fn render_connections(
     query: &ConnectionQuery,
     width: Width,
 ) -> String {
-    let mut rows: Vec<(&str, &Connection)> = view
+    let mut rows: Vec<(&NodeResponse<Connections>, &Connection)> = view
         .nodes
         .iter()
-        .flat_map(|node| {
-            node.answer.connections.iter().map(|connection| (node.node.as_str(), connection))
-        })
+        .flat_map(|node| node.answer.connections.iter().map(move |connection| (node, connection)))
         .collect();
     rows.sort_by(|(_, left), (_, right)| {
         query.sort.sort_key(right).total_cmp(&query.sort.sort_key(left))
@@ -35,7 +33,7 @@ pub fn render_connections(
     text + &incomplete_results(uninspected, &view.missing)
 }
 
-fn render_table(rows: &[(&str, &Connection)], width: Width) -> String {
+fn render_table(rows: &[(&NodeResponse<Connections>, &Connection)], width: Width) -> String {
     let mut header = vec![
         "ID",
         "CLIENT",
@@ -50,16 +48,23 @@ fn render_table(rows: &[(&str, &Connection)], width: Width) -> String {
         "~TLS",
     ];
     // Node names are empty if only one node was queried.
-    let show_nodes = rows.iter().any(|(node, _)| !node.is_empty());
+    let show_nodes = rows.iter().any(|(node, _)| !node.node.is_empty());
     if show_nodes {
         header.insert(0, "NODE");
     }
     let mut table = Table::new(&header);
     for (node, connection) in rows {
+        let names = node.answer.backend_names.get(&connection.rule);
+        let named = |address: &String| {
+            humanize::backend(
+                names.and_then(|names| names.get(address)).map(String::as_str),
+                address,
+            )
+        };
         let backend = match &connection.backends[..] {
             [] => "-".to_owned(),
-            [only] => only.clone(),
-            [first, more @ ..] => format!("{first} +{}", more.len()),
+            [only] => named(only),
+            [first, more @ ..] => format!("{} +{}", named(first), more.len()),
         };
         let state = match connection.requests {
             Some(requests @ 2..) => format!("{}, {requests} requests", connection.state),
@@ -80,7 +85,7 @@ fn render_table(rows: &[(&str, &Connection)], width: Width) -> String {
             tls.into_iter().flatten().next().cloned().unwrap_or_else(|| "-".to_owned()),
         ];
         if show_nodes {
-            row.insert(0, (*node).to_owned());
+            row.insert(0, node.node.clone());
         }
         table.rows.push(row);
     }
@@ -132,7 +137,6 @@ fn incomplete_results<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api_types::NodeResponse;
     use crate::admin::connections::ConnectionFilter;
     use crate::internal::proxy::ConnectionOrder;
 

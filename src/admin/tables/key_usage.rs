@@ -23,11 +23,17 @@ pub fn render_key_usage(usage: &KeyUsage, action: KeyAction, width: Width) -> St
 }
 
 fn cells(bucket: &BucketUsage) -> [String; 8] {
-    let rate = match (bucket.exempt, bucket.overridden) {
+    let mut rate = match (bucket.exempt, bucket.overridden) {
         (true, _) => "exempt".to_owned(),
         (false, true) => format!("{} (override)", bucket.rate_text),
         (false, false) => bucket.rate_text.clone(),
     };
+    if let Some(plan) = &bucket.plan {
+        rate = format!("{rate} (plan {plan})");
+    }
+    if bucket.metered && !bucket.exempt {
+        rate += ", metered";
+    }
     let if_limited = |text: String| if bucket.exempt { "-".to_owned() } else { text };
     [
         bucket.limit.clone(),

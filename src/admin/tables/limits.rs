@@ -36,8 +36,12 @@ pub fn render_limits_all_nodes(responses: &NodeResponses<Limits>, width: Width) 
 fn cells(limit: &Limit) -> [String; 9] {
     let scope = &limit.scope;
     [
-        // Older versions do not report it.
-        if limit.counts.is_empty() { "-".to_owned() } else { limit.counts.clone() },
+        match limit.counts.as_str() {
+            _ if limit.charged.is_some() => "metered tokens".to_owned(),
+            // Older versions do not report it.
+            "" => "-".to_owned(),
+            counts => counts.to_owned(),
+        },
         if limit.shadow { format!("{scope}, shadow") } else { scope.clone() },
         limit.algorithm.clone(),
         humanize::limit(&limit.rate_text, limit.rate),
@@ -90,5 +94,12 @@ web   (total)  -            -        -             -                   -      22
 missing: n3? has failed
 ";
         assert_eq!(render_limits_all_nodes(&responses, None), expected);
+    }
+
+    #[test]
+    fn metered_limit_counts_tokens() {
+        let mut view = FakeNode::sample().limits;
+        view.limits[0].charged = Some(0);
+        assert!(render_limits(&view, None).contains("web   metered tokens  cluster"));
     }
 }

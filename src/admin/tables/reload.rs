@@ -37,6 +37,11 @@ pub fn render_reload_result(config: &ConfigStatus) -> String {
             }
         }
     }
+    if !config.unchanged || config.noticed {
+        for warning in &config.warnings {
+            text += &format!("warning: {}\n", truncate(warning, usize::MAX));
+        }
+    }
     if !config.waits_for_restart.is_empty() {
         let keys = config.waits_for_restart.join(", ");
         text += &format!("changes to {keys} require a restart\n");

@@ -36,7 +36,7 @@ pub fn render_rules_all_nodes(responses: &NodeResponses<Rules>, width: Width) ->
 fn cells(rule: &Rule) -> [String; 7] {
     let usable = format!("{}/{}", rule.backends_up, rule.backends_total);
     [
-        rule.listen.join(", "),
+        rule.listen_text(),
         rule.balance.clone(),
         humanize::count(rule.active),
         humanize::count(rule.connections),
@@ -117,6 +117,7 @@ web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 M
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };
         view.rules[0].requests = Some(requests.clone());
         let route = |name: &str| Route {
+            upstreams: Vec::new(),
             name: name.into(),
             requests: requests.clone(),
             groups: BTreeMap::new(),

@@ -175,7 +175,7 @@ fn describe_override(change: &BackendOverride) -> String {
     format!(
         "{} {}: {}{weight} (by {}, {}){}",
         change.rule,
-        change.backend,
+        humanize::backend(change.label.as_deref(), &change.backend),
         change.act,
         change.by,
         change.since,

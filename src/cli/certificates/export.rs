@@ -28,7 +28,7 @@ pub(super) struct ExportArgs {
     dir: PathBuf,
     /// Read `state_dir` from this file [default: lb.yaml if it exists, otherwise
     /// /etc/tidegate/lb.yaml]
-    #[arg(short, long, visible_short_alias = 'f', value_name = "FILE")]
+    #[arg(short, long, visible_short_alias = 'f', alias = "file", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Read this state directory instead
     #[arg(long, value_name = "DIR", conflicts_with = "config")]

@@ -18,8 +18,11 @@ pub(in crate::cli) const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/l
 pub(in crate::cli) struct DoctorArgs {
     /// Check this configuration file [default: lb.yaml if it exists, otherwise
     /// /etc/tidegate/lb.yaml]
-    #[arg(short, long, visible_short_alias = 'f', value_name = "FILE")]
+    #[arg(short, long, visible_short_alias = 'f', alias = "file", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Read the configuration from FILE, like `--config`
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    file: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
     /// Choose the output format
@@ -33,7 +36,7 @@ pub(in crate::cli) struct DoctorArgs {
 pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let default_path =
         || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
-    let file = args.config.clone().or_else(default_path);
+    let file = args.file.as_ref().or(args.config.as_ref()).cloned().or_else(default_path);
     let client = admin_client(&args.node)?;
     let node = block_on(fetch_views(&client))?.map_err(|error| error.to_string());
     let report = doctor::run_checks(&Facts::gather(file.as_deref(), node));

@@ -10,7 +10,6 @@ use crate::cli::check::unwritable_path_errors;
 use crate::cli::ip_problems::{self, IpProblem};
 use crate::config::{self, Plan};
 use crate::internal::proxy::AccessLogOutput;
-use crate::internal::proxy::http_plan::HttpPlan;
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
 
@@ -38,6 +37,12 @@ pub struct ConfigFacts {
     pub plaintext_label: Option<String>,
     /// All ports that the node binds.
     pub ports: BTreeSet<u16>,
+    /// The ports of UDP rules.
+    pub udp_ports: BTreeSet<u16>,
+    /// The ports of rules with HTTP/3.
+    pub http3_ports: BTreeSet<u16>,
+    /// The sum of `udp.max_flows` over all rules.
+    pub max_udp_flows: u64,
     /// Expired or expiring certificates: file, problem and hint.
     pub expiring: Vec<(PathBuf, String, &'static str)>,
     /// Disks that the node writes to.
@@ -77,11 +82,7 @@ impl ConfigFileState {
 impl ConfigFacts {
     /// Extracts the ports, backends, certificates and directories that the host checks examine.
     fn from_plan(plan: &Plan) -> ConfigFacts {
-        let pools = plan.rules.iter().flat_map(|rule| {
-            let routes = rule.http.iter().flat_map(HttpPlan::pools);
-            std::iter::once(&rule.pool).chain(routes)
-        });
-        let backends = pools.flat_map(|pool| &pool.backends);
+        let backends = plan.rules.pools().flat_map(|pool| &pool.backends);
         let literal = backends.filter_map(|backend| backend.address.literal());
         let now = time::unix_ms();
         let describe_expiry = |certificate: Expiring| {
@@ -99,6 +100,8 @@ impl ConfigFacts {
         let bound = rules.chain(cluster).chain(admin.into_iter().flatten());
         let disks = [(plan.state_dir_key, state_dir), ("access_log.output", log)];
         let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
+        let http3_rules = plan.rules.iter().filter(|rule| rule.has_http3());
+        let udp_rules = || plan.rules.iter().filter_map(|rule| Some((rule, rule.udp.as_ref()?)));
         ConfigFacts {
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
@@ -108,6 +111,12 @@ impl ConfigFacts {
             gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
             plaintext_label: plaintext.map(|cluster| cluster.label.clone()),
             ports: bound.map(|address| address.port()).collect(),
+            udp_ports: udp_rules()
+                .flat_map(|(rule, _)| &rule.listen)
+                .map(SocketAddr::port)
+                .collect(),
+            http3_ports: http3_rules.flat_map(|rule| &rule.listen).map(SocketAddr::port).collect(),
+            max_udp_flows: udp_rules().map(|(_, udp)| u64::from(udp.max_flows)).sum(),
             expiring: plan.expiring().into_iter().filter_map(describe_expiry).collect(),
             disks: disks.into_iter().filter_map(|(key, path)| disk_usage(key, path?)).collect(),
         }

@@ -25,6 +25,8 @@ pub struct HostInfo {
     pub conntrack: Option<(u64, u64)>,
     /// `rmem_max`, the maximum socket receive buffer in bytes.
     pub receive_buffer: Option<u64>,
+    /// `wmem_max`, the maximum socket send buffer in bytes.
+    pub send_buffer: Option<u64>,
     /// `nr_open`, the highest possible file descriptor limit.
     pub max_files: Option<u64>,
     /// Available and total memory, in bytes.
@@ -115,6 +117,7 @@ impl SystemRoot<'_> {
             conntrack: sysctl("netfilter/nf_conntrack_count")
                 .zip(sysctl("netfilter/nf_conntrack_max")),
             receive_buffer: sysctl("core/rmem_max"),
+            send_buffer: sysctl("core/wmem_max"),
             max_files: self.read_number("proc/sys/fs/nr_open"),
             memory: parse_kib_field(&memory, "MemAvailable:")
                 .zip(parse_kib_field(&memory, "MemTotal:")),

@@ -17,6 +17,7 @@ mod label;
 mod network;
 mod resources;
 mod running;
+mod udp;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -143,6 +144,7 @@ const CHECKS: &[Check] = &[
     ("connection_tracking", network::check_connection_tracking),
     ("mtu", network::check_mtu),
     ("gossip_buffer", network::check_gossip_buffer),
+    ("udp", udp::check),
     ("gossip", cluster::check_gossip),
     ("cluster_label", label::check),
     ("members", cluster::check_members),

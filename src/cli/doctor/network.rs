@@ -16,7 +16,7 @@ const WIDEST_RANGE: (u64, u64) = (1024, 65_535);
 /// Size of the IPv6 and UDP headers of a gossip datagram.
 const DATAGRAM_HEADER_SIZE: u64 = 48;
 
-fn sysctl_command(name: &str, value: impl std::fmt::Display) -> String {
+pub(super) fn sysctl_command(name: &str, value: impl std::fmt::Display) -> String {
     format!("sysctl -w {name}={value}")
 }
 
@@ -143,7 +143,7 @@ fn find_unreserved_ports(facts: &Facts, first: u64, last: u64) -> Option<Finding
 
 /// Builds the command that widens the ephemeral range. It reserves listener ports first, because a
 /// port in use by a connection cannot be bound.
-fn widen_range_command(facts: &Facts) -> String {
+pub(super) fn widen_range_command(facts: &Facts) -> String {
     let range = sysctl_command(
         "net.ipv4.ip_local_port_range",
         shell_quote(&format!("{} {}", WIDEST_RANGE.0, WIDEST_RANGE.1)),

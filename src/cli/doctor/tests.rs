@@ -24,6 +24,7 @@ fn healthy_facts() -> Facts {
         tcp_tw_reuse: Some(2),
         conntrack: Some((10, 262_144)),
         receive_buffer: Some(1 << 20),
+        send_buffer: Some(1 << 20),
         max_files: Some(1 << 20),
         memory: Some((3 * GIB, 4 * GIB)),
         interfaces: vec![("eth0".to_owned(), 1500)],
@@ -109,6 +110,41 @@ fn healthy_node_passes_every_check() {
     assert!(report.findings.is_empty() && report.skipped.is_empty(), "{report:?}");
     assert!(report.ok && report.node.as_deref() == Some("lb1"));
     assert!(report.to_text().ends_with("no problems found\n"));
+}
+
+#[test]
+fn udp_rules_need_descriptors_and_ports_and_report_kernel_drops() {
+    let mut facts = healthy_facts();
+    facts.host.receive_buffer = Some(4 << 20);
+    config_mut(&mut facts).udp_ports = [53].into();
+    config_mut(&mut facts).max_udp_flows = 65_536;
+    assert!(run_checks(&facts).ok);
+
+    facts.process.max_files = Some(20_000);
+    facts.host.dropped_datagrams = (33_000..60_000).map(|port| (port, 0)).collect();
+    facts.host.dropped_datagrams.extend([(53, 7), (123, 9)]);
+    let findings = run_checks(&facts).findings.into_iter().map(|finding| finding.measured);
+    let expected = [
+        "the file descriptor limit is 20000, for up to 28232 UDP flows",
+        "27000 of 28232 ephemeral UDP ports in use",
+        "the kernel has dropped 7 datagrams since UDP port 53 was opened",
+    ];
+    assert_eq!(findings.collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn http3_needs_large_socket_buffers_in_both_directions() {
+    let (mut from_file, mut from_node) = (healthy_facts(), healthy_facts());
+    config_mut(&mut from_file).http3_ports = [443].into();
+    node_mut(&mut from_node).status.http3_ports = vec![443];
+    for mut facts in [from_file, from_node] {
+        facts.host.send_buffer = Some(212_992);
+        let findings = run_checks(&facts).findings.into_iter().map(|finding| finding.measured);
+        let expected = ["rmem_max is 1048576 bytes", "wmem_max is 212992 bytes"];
+        assert_eq!(findings.collect::<Vec<_>>(), expected);
+        (facts.host.receive_buffer, facts.host.send_buffer) = (Some(4 << 20), Some(4 << 20));
+        assert!(run_checks(&facts).ok);
+    }
 }
 
 #[test]
@@ -241,6 +277,11 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             |f| f.host.conntrack = Some((250_000, 262_144)),
             "connection_tracking",
             "sysctl -w net.netfilter.nf_conntrack_max=524288",
+        ),
+        (
+            |f| node_mut(f).status.udp_ports = [53].into(),
+            "udp",
+            "sysctl -w net.core.rmem_max=4194304",
         ),
         (|f| f.host.interfaces[0].1 = 1200, "mtu", "ip link set dev eth0 mtu 1500"),
         (

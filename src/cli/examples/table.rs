@@ -172,6 +172,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Send a backend three times the traffic of a backend with weight 1",
             "tidegate backend weight 10.0.1.1:8081 3"),
     ]),
+    ("tidegate split", &[
+        ("Send 20% to a canary", "tidegate split site/shop app=80 app-next=20"),
+    ]),
     ("tidegate purge", &[
         ("Purge one URL", "tidegate purge https://example.com/index.html"),
         ("Purge every URL under a path, for all host names", "tidegate purge --prefix /assets/"),

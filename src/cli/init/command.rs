@@ -35,6 +35,16 @@ pub(in crate::cli) struct InitArgs {
         default_value_if("rules_only", "true", "rules.yaml")
     )]
     file: PathBuf,
+    /// Same as FILE
+    #[arg(
+        short,
+        long,
+        visible_short_alias = 'f',
+        alias = "file",
+        value_name = "FILE",
+        conflicts_with = "file"
+    )]
+    config: Option<PathBuf>,
     /// Accept clients on this address [default: 0.0.0.0:8080, or port 443 with --domain; also IPv6
     /// with --domain or an IPv6 floating IP]
     #[arg(long, value_name = "ADDRESS", value_parser = parse_listen_address)]
@@ -135,6 +145,11 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
                 "warning: the cluster provides the rules, so `--backend` and `--http` are ignored"
             ));
         }
+        if args.listen.is_some() {
+            print_note(format_args!(
+                "warning: the cluster provides the rules, so `--listen` is ignored"
+            ));
+        }
         if !options.domains.is_empty() {
             print_note(format_args!(
                 "warning: the cluster provides the rules, so `--domain` is ignored; add the name \
@@ -186,7 +201,7 @@ fn to_options(args: InitArgs) -> Result<InitOptions, CliError> {
     // A CA prefers the AAAA record of a name.
     let needs_ipv6 = is_https || args.floating_ips.iter().any(IpAddr::is_ipv6);
     Ok(InitOptions {
-        file: args.file,
+        file: args.config.unwrap_or(args.file),
         contents: match (args.shared_config, args.rules_only) {
             (true, _) => Contents::Node,
             (false, true) => Contents::Rules,

@@ -32,7 +32,7 @@ pub(in crate::cli) enum KeysCommand {
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct KeysFileArgs {
     /// Use this key file, which should match `cluster.keys_file`
-    #[arg(long, value_name = "FILE", default_value = "cluster.keys")]
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.keys")]
     file: PathBuf,
 }
 

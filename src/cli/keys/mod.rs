@@ -72,8 +72,8 @@ pub fn list(path: &Path) -> Result<String, KeysError> {
     }
     if file::is_accessible_to_others(path) {
         text += &format!(
-            "warning: other users can read the file; run `chmod 600 {}`\n",
-            path.display()
+            "warning: other users can read the file; run: {}\n",
+            crate::config::permissions_hint(path)
         );
     }
     Ok(text)

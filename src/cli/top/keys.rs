@@ -1,5 +1,6 @@
 //! Key bindings: the same as in `htop`, plus a letter for each action.
 
+use crate::admin::humanize;
 use crate::admin::overview::{BackendRow, RuleRow};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
@@ -188,14 +189,16 @@ fn open_prompt(state: &mut State, key: char) {
         }
         ('d', Subject::Backend { address, .. }) => Prompt::yes_or_no(
             format!(
-                "Drain {address} on every node, in {}? Open connections are not closed.",
+                "Drain {} on every node, in {}? Open connections are not closed.",
+                display_name(&state.overview.backends, &address),
                 affected_pools(&state.overview.backends, &address)
             ),
             Action::Drain { backend: address, cut: false, force: false },
         ),
         ('u', Subject::Backend { address, .. }) => Prompt::yes_or_no(
             format!(
-                "Undrain {address} on every node, in {}?",
+                "Undrain {} on every node, in {}?",
+                display_name(&state.overview.backends, &address),
                 affected_pools(&state.overview.backends, &address)
             ),
             Action::Undrain { backend: address },
@@ -214,6 +217,12 @@ fn open_prompt(state: &mut State, key: char) {
         }
     };
     state.mode = Mode::Confirm(prompt);
+}
+
+/// Formats `address` with the backend's name, if it has a name in any pool.
+fn display_name(backends: &[BackendRow], address: &str) -> String {
+    let mut rows = backends.iter().filter(|backend| backend.address == address);
+    humanize::backend(rows.find_map(|backend| backend.label.as_deref()), address)
 }
 
 /// Splits `web/api` into rule and route, unless a rule has that exact name.

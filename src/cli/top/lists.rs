@@ -204,7 +204,7 @@ fn backend_row(backend_row: &BackendRow) -> Row {
     Row {
         cells: vec![
             (&backend_row.rule).into(),
-            (&backend_row.address).into(),
+            humanize::backend(backend_row.label.as_deref(), &backend_row.address).into(),
             (&backend_row.state).into(),
             duration_cell(backend_row.since_s),
             ratio_cell(up_votes, backend_row.votes.len()),
@@ -229,11 +229,8 @@ fn backend_row(backend_row: &BackendRow) -> Row {
 }
 
 fn limit_row(limit_row: &LimitRow) -> Row {
-    let counts = if limit_row.per_node {
-        format!("{}, per node", limit_row.counts)
-    } else {
-        limit_row.counts.clone()
-    };
+    let unit = if limit_row.charged.is_some() { "metered tokens" } else { &limit_row.counts };
+    let counts = if limit_row.per_node { format!("{unit}, per node") } else { unit.to_owned() };
     let allowed = humanize::limit(&limit_row.allowed_text, limit_row.allowed);
     Row {
         cells: vec![

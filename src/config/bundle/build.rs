@@ -41,12 +41,15 @@ impl Bundle {
         }
         let (source, draft) = Draft::record(texts, name, environment);
         let mut draft = draft?;
-        // The rules will run in a cluster. Each node checks them against its own ports and state
-        // directory.
+        // The rules will run in a cluster. Each node checks them against its own ports, state
+        // directory and discovery APIs.
         let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
         draft.file.admin.listen = any_port.clone();
         draft.file.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
         draft.file.state_dir = Some("state".into());
+        let discovery = draft.file.discovery.get_or_insert_default();
+        discovery.kubernetes.get_or_insert_default();
+        discovery.consul.get_or_insert_default();
         let mut paths = Vec::new();
         for_each_text(&draft.written, |value| {
             if matches!(value.kind, Kind::Path) {

@@ -11,7 +11,7 @@ use crate::config::{
 };
 
 impl Plan {
-    /// Returns this plan with its `rules` and `trusted_proxies` replaced by `rules`, and the
+    /// Returns this plan with its shared settings replaced by `rules`, and the
     /// warnings about them. All other settings stay as they are.
     ///
     /// # Errors
@@ -76,8 +76,8 @@ pub(super) fn node_setting_errors(tree: &SpannedNode, names: &[Arc<str>]) -> Vec
             return None;
         }
         let message = format!("{} cannot be applied to the cluster", quote(name));
-        let hint = "keep only `rules` and `trusted_proxies` here, and set other keys in each \
-                    node's own file";
+        let hint = "keep only `rules`, `upstreams` and `trusted_proxies` here, and set other \
+                    keys in each node's own file";
         let file = names.get(key.position.file_index).cloned();
         Some(ConfigError { file, ..yaml::error_at(key.position, &message, hint) })
     });

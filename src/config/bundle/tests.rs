@@ -267,6 +267,16 @@ fn rules_can_name_a_dns_hook_but_not_declare_one() {
 }
 
 #[test]
+fn rules_can_name_a_service_but_not_its_api() {
+    let rules = "rules: [{ listen: 80, backends: [{ consul: web }] }]";
+    let error = TestNode::new().load(&build(rules, "", &[]).unwrap()).err().unwrap();
+    assert!(error.contains("requires `discovery.consul`"), "{error}");
+    let bundle = unchecked(&format!("{rules}\ndiscovery: {{ consul: {{}} }}"));
+    let error = TestNode::new().load(&bundle).err().unwrap();
+    assert!(error.contains("`discovery` cannot be applied to the cluster"), "{error}");
+}
+
+#[test]
 fn cluster_cache_is_checked_against_the_settings_of_each_node() {
     let rules = format!("{PAGE_RULES}    cache: {{ scope: cluster }}\n");
     let bundle = build(&rules, "busy", &[]).unwrap();

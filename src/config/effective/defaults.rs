@@ -1,7 +1,7 @@
 //! Defaults that depend on other settings. No default is shown for a key that would conflict with
 //! another key, or that would change behavior if it were set explicitly.
 
-use crate::config::file::{File, Mapping, Retries, Yaml};
+use crate::config::file::{File, Mapping, Retries, Upstream, Yaml};
 use crate::config::plan::Plan;
 use crate::internal::proxy::RuleSpec;
 
@@ -73,6 +73,9 @@ pub(super) fn shown_default(
         ),
         // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
+        ("jwt", "jwks_refresh" | "jwks_max_stale") => {
+            only_if(!has("jwks_file") && !has("secret_file"))
+        }
         ("circuit_breaker", "min_requests") => only_if(has("error_rate")),
         ("circuit_breaker", "open_for") => {
             only_if(has("error_rate") || written.get("failures") != Some(&0_u64.into()))
@@ -84,6 +87,9 @@ pub(super) fn shown_default(
 /// The default to show for the rule-level `key`. `written` has the rule's explicit settings.
 fn rule_default(key: &str, written: &Mapping, rule: &RuleSpec) -> ShownDefault {
     match key {
+        _ if Upstream::pool_keys().any(|name| name == key) && relies_on_upstreams(rule) => {
+            ShownDefault::Nothing
+        }
         "name" => ShownDefault::Derived((&*rule.name.0).into()),
         "http" if rule.http.is_some() => {
             File::http_defaults().map_or(ShownDefault::Nothing, ShownDefault::Value)
@@ -103,6 +109,13 @@ fn rule_default(key: &str, written: &Mapping, rule: &RuleSpec) -> ShownDefault {
         },
         _ => ShownDefault::Default,
     }
+}
+
+/// Whether the rule's default backends, or all backends of its routes, come from upstreams.
+fn relies_on_upstreams(rule: &RuleSpec) -> bool {
+    let mut pools = rule.pool_uses().filter(|pool| !pool.backends.is_empty()).peekable();
+    rule.pool.upstream.is_some()
+        || pools.peek().is_some() && pools.all(|pool| pool.upstream.is_some())
 }
 
 /// The rule that contains `field`.

@@ -6,15 +6,16 @@ pub mod diff;
 mod overridden;
 mod render;
 mod secrets;
+mod udp_defaults;
 mod walk;
 
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::error::ConfigErrors;
-use super::file::File;
+use super::file::{File, Yaml};
 use super::plan::Plan;
 use super::schema_check;
 use super::written::PlanSource;
@@ -44,16 +45,50 @@ pub fn show(
     options: &ShowOptions,
     overrides: &[OverriddenBackend],
 ) -> Result<EffectiveConfig, String> {
-    show_with(plan, options, overrides, false)
+    show_with(plan, options, overrides, false, |_| {})
+}
+
+/// The settings of `plan` that differ from their defaults, as JSON. An HTTP route is null unless it
+/// contains or is part of one of `fields`, such as `rules[0].routes[7].retries`. Expanding thousands
+/// of routes takes longer than loading them.
+pub(crate) fn settings_at(plan: &Plan, fields: &[String]) -> Result<serde_json::Value, String> {
+    let options = ShowOptions { changed: true, rule: None };
+    let config = show_with(plan, &options, &[], false, |file| clear_other_routes(file, fields))?;
+    Ok(config.to_json())
+}
+
+fn clear_other_routes(file: &mut Yaml, fields: &[String]) {
+    let fields: HashSet<&str> = fields
+        .iter()
+        .map(|field| &field[..field.match_indices('.').nth(1).map_or(field.len(), |(end, _)| end)])
+        .collect();
+    let is_needed = |field: String| fields.contains(field.as_str());
+    for (i, rule) in list_mut(file, "rules").enumerate() {
+        if is_needed(format!("rules[{i}]")) || is_needed(format!("rules[{i}].routes")) {
+            continue;
+        }
+        for (j, route) in list_mut(rule, "routes").enumerate() {
+            if !is_needed(format!("rules[{i}].routes[{j}]")) {
+                *route = Yaml::Null;
+            }
+        }
+    }
+}
+
+fn list_mut<'a>(section: &'a mut Yaml, key: &str) -> std::slice::IterMut<'a, Yaml> {
+    let list = section.get_mut(key).and_then(Yaml::as_sequence_mut);
+    list.map(|items| items.iter_mut()).unwrap_or_default()
 }
 
 /// Builds the effective configuration: the file's settings with defaults filled in and backend
-/// `overrides` applied. Tests can set `reveal_secrets` to disable redaction.
+/// `overrides` applied. Tests can set `reveal_secrets` to disable redaction. `prune` removes the
+/// settings that the caller does not need.
 fn show_with(
     plan: &Plan,
     options: &ShowOptions,
     overrides: &[OverriddenBackend],
     reveal_secrets: bool,
+    prune: impl FnOnce(&mut Yaml),
 ) -> Result<EffectiveConfig, String> {
     let PlanSource { source, name, dir, .. } = &plan.written;
     let errors = |errors| ConfigErrors::new(name, errors).to_string();
@@ -62,14 +97,16 @@ fn show_with(
         unexpanded.extend(secrets::collect_unexpanded(tree, environment));
     });
     let (tree, files) = expanded.map_err(errors)?;
-    let (checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
+    let (mut checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
+    drop(tree);
     let walk = Walker {
         plan,
         positions: &positions,
         dir,
-        secrets: Secrets::new(unexpanded, reveal_secrets),
+        secrets: Secrets::new(unexpanded, reveal_secrets).with_required_headers(&checked),
         overrides,
     };
+    prune(&mut checked);
     let canonical = File::fill_defaults(&checked)?;
     let defaults = File::fill_defaults(&walk::without_values(&checked))?;
     let mode = if options.changed { Mode::Changed } else { Mode::Full };
@@ -87,7 +124,9 @@ fn show_with(
                 }
             }
         })?;
-        root.keep_rule(index);
+        let used: HashSet<_> = plan.rules[index].pools().flat_map(|pool| &pool.upstream).collect();
+        let is_used: Vec<_> = plan.rules.upstreams.iter().map(|name| used.contains(name)).collect();
+        root.keep_rule(index, &is_used);
     }
     Ok(EffectiveConfig::new(root))
 }

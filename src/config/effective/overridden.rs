@@ -42,6 +42,9 @@ pub(super) fn with_overrides(
     plan: &Plan,
     overrides: &[OverriddenBackend],
 ) -> Vec<Node> {
+    if overrides.is_empty() {
+        return items;
+    }
     let Some(pool) = pool_at(field, plan) else { return items };
     let changes = overrides.iter().filter(|change| change.pool == pool.rule);
     let mut added = Vec::new();
@@ -79,6 +82,10 @@ pub(super) fn with_overrides(
 /// The pool whose backend list is `field`.
 fn pool_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
     let owner = field.strip_suffix(".backends")?;
+    if let Some(index) = owner.strip_prefix("upstreams[") {
+        let name = plan.rules.upstreams.get(index.strip_suffix(']')?.parse::<usize>().ok()?)?;
+        return plan.rules.pools().find(|pool| pool.upstream.as_ref() == Some(name));
+    }
     let rule = rule_at(field, plan)?;
     let Some((_, route)) = owner.split_once(".routes[") else {
         return (!owner.contains('.')).then_some(&rule.pool);
@@ -89,5 +96,5 @@ fn pool_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
         Some(group) => group.strip_suffix(']')?.parse().ok()?,
         None => 0,
     };
-    route.action.groups().get(group).map(|group| &group.pool)
+    route.action.groups().get(group).map(|group| &*group.pool)
 }

@@ -5,10 +5,12 @@
 //! value may be a secret, so only variable names are shown.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::base::redact::{Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
+use crate::config::file::Yaml;
+use crate::config::schema::walk::for_each_text;
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
 
@@ -19,11 +21,15 @@ const CREDENTIAL_WORDS: &[&str] = &["auth", "login", "pass", "secret", "token", 
 type UnexpandedValues = HashMap<(usize, u64, u64), String>;
 
 /// Replaces secrets with numbered placeholders.
+#[derive(Default)]
 pub(super) struct Secrets {
     unexpanded: UnexpandedValues,
     /// Disables redaction.
     reveal_secrets: bool,
     placeholder_numbers: RefCell<HashMap<String, usize>>,
+    /// The lowercase names of the headers under `require`.
+    required_names: HashSet<String>,
+    required_values: HashSet<String>,
 }
 
 /// Collects the values in `tree` that reference variables. Call it before substitution.
@@ -58,7 +64,32 @@ fn position_key(position: Position) -> (usize, u64, u64) {
 
 impl Secrets {
     pub(super) fn new(unexpanded: UnexpandedValues, reveal_secrets: bool) -> Self {
-        Secrets { unexpanded, reveal_secrets, placeholder_numbers: RefCell::default() }
+        Secrets { unexpanded, reveal_secrets, ..Secrets::default() }
+    }
+
+    /// Also redacts the `require` secrets of `file` in other headers, queries and payloads.
+    pub(super) fn with_required_headers(mut self, file: &Yaml) -> Self {
+        for_each_text(file, |value| {
+            if let Some((_, entry)) = value.field.split_once(".require.headers.") {
+                self.required_names.extend(entry.split('[').next().map(str::to_ascii_lowercase));
+                self.required_values.insert(value.text.to_owned());
+            }
+        });
+        self
+    }
+
+    /// Whether the header or parameter `name` with this `value` may be a credential.
+    fn is_secret(&self, name: &str, value: &str) -> bool {
+        names_secret(name)
+            || self.required_names.contains(&name.to_ascii_lowercase())
+            || self.contains_secret(value)
+    }
+
+    fn contains_secret(&self, text: &str) -> bool {
+        let words = text.split([' ', ',', ';', '"', '\\', '\r', '\n']);
+        let values = words.clone().filter_map(|word| Some(word.split_once('=')?.1));
+        looks_secret(text)
+            || words.chain(values).chain([text]).any(|part| self.required_values.contains(part))
     }
 
     /// The placeholder for `secret`. Variable names are preserved.
@@ -109,7 +140,7 @@ impl Secrets {
 
     /// Redacts the value of the header `name`.
     pub(super) fn redact_header(&self, name: &str, value: &str) -> String {
-        match names_secret(name) || looks_secret(value) {
+        match self.is_secret(name, value) {
             true => self.redact(value),
             false => self.redact_urls(value),
         }
@@ -118,7 +149,8 @@ impl Secrets {
     /// Redacts a payload that is sent to backends.
     pub(super) fn redact_payload(&self, text: &str) -> String {
         let lower = text.to_ascii_lowercase();
-        match CREDENTIAL_WORDS.iter().any(|word| lower.contains(word)) || looks_secret(text) {
+        match CREDENTIAL_WORDS.iter().any(|word| lower.contains(word)) || self.contains_secret(text)
+        {
             true => self.redact(text),
             false => text.to_owned(),
         }
@@ -164,9 +196,7 @@ impl Secrets {
         for (index, part) in query.split('&').enumerate() {
             redacted.push(if index == 0 { '?' } else { '&' });
             let secret = match part.split_once('=') {
-                Some((name, value)) if names_secret(name) || looks_secret(value) => {
-                    Some(name.len() + 1)
-                }
+                Some((name, value)) if self.is_secret(name, value) => Some(name.len() + 1),
                 // The parameter may contain another URL, or be followed by one.
                 _ => secret_parameters(part).first().map(|(_, secret)| secret.start),
             };

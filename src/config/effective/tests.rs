@@ -11,7 +11,8 @@ pub(in crate::config) fn assert_effective_config_round_trips(loaded: &Loaded) {
     for changed in [false, true] {
         let options = ShowOptions { changed, rule: None };
         for reveal_secrets in [true, false] {
-            let shown = show_with(&loaded.plan, &options, &[], reveal_secrets).unwrap().to_yaml();
+            let shown =
+                show_with(&loaded.plan, &options, &[], reveal_secrets, |_| {}).unwrap().to_yaml();
             let reloaded = parse(&shown, "shown.yaml", &dir)
                 .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
             if reveal_secrets {
@@ -264,4 +265,22 @@ fn shows_backend_overrides() {
     let route = &rules[0].http.as_ref().unwrap().routes[0];
     assert_eq!(backends(&route.action.groups()[0].pool), [(1, 1), (4, 2)]);
     assert_eq!(shown.origins()["rules[0].backends[0].weight"], "set at n2");
+}
+
+#[test]
+fn only_the_requested_routes_are_expanded() {
+    let plan = plan(
+        "rules: [{ listen: 8080, protocol: http, \
+         routes: [{ match: { path: /a }, respond: 201 }, { respond: 202 }] }]",
+    );
+    for (field, expected) in [
+        ("rules[0]", [Some(201), Some(202)]),
+        ("rules[0].routes", [Some(201), Some(202)]),
+        ("rules[0].routes[1].respond.status", [None, Some(202)]),
+        ("rules[0].listen", [None, None]),
+    ] {
+        let settings = settings_at(&plan, &[field.to_owned()]).unwrap();
+        let status = |i: usize| settings["rules"][0]["routes"][i]["respond"]["status"].as_u64();
+        assert_eq!([status(0), status(1)], expected, "{field}");
+    }
 }

@@ -8,6 +8,7 @@ use super::defaults::{ShownDefault, shown_default};
 use super::overridden::{OverriddenBackend, with_overrides};
 use super::render::{Content, Node, percentage};
 use super::secrets::Secrets;
+use super::udp_defaults::udp_default;
 use crate::config::file::{File, Mapping, Yaml};
 use crate::config::plan::Plan;
 use crate::config::positions::Positions;
@@ -95,7 +96,9 @@ impl Walker<'_> {
             } else {
                 format!("{section_field}.{}", key.name)
             };
-            let default = match shown_default(key.name, section_field, written, self.plan) {
+            let shown = udp_default(key.name, section_field, written, self.plan)
+                .unwrap_or_else(|| shown_default(key.name, section_field, written, self.plan));
+            let default = match shown {
                 ShownDefault::Default => Cow::Borrowed(&default[key.name]),
                 ShownDefault::Value(value) => Cow::Owned(value),
                 ShownDefault::Derived(value) if mode == Mode::Full => {
@@ -129,7 +132,9 @@ impl Walker<'_> {
     ) -> Option<Node> {
         let (canonical, default) = filled;
         let is_scalar = !value.is_mapping() && !value.is_sequence();
-        if mode == Mode::Changed && is_scalar && canonical == default && !canonical.is_null() {
+        let is_default = is_scalar && canonical == default && !canonical.is_null();
+        // An explicit `protocol: tcp` silences a warning, so it differs from the default.
+        if mode == Mode::Changed && is_default && !field.ends_with("].protocol") {
             return None;
         }
         let origin = self.position(field).map(|position| (self.positions, position));
@@ -161,21 +166,26 @@ impl Walker<'_> {
                 let is_bare_item = items.len() == 1 && !self.positions.has(&format!("{field}[0]"));
                 let is_route_list = field.starts_with("rules")
                     && field.split_once('.').is_some_and(|(_, key)| key == "routes");
+                // Consecutive routes tend to have the same sections, and thus the same defaults.
+                let (mut sections, mut route_defaults) = (Yaml::Null, Yaml::Null);
                 let node = |(i, value): (usize, &Yaml)| {
                     let item_field =
                         if is_bare_item { field.to_owned() } else { format!("{field}[{i}]") };
-                    let route = is_route_list
-                        .then(|| [value, &without_values(value)].map(File::fill_route_defaults));
-                    let filled = match &route {
-                        Some([canonical, default]) => (canonical, default),
-                        None => (item_at(canonical, i), item_at(default, i)),
-                    };
+                    if !is_route_list || value.is_null() {
+                        let filled = (item_at(canonical, i), item_at(default, i));
+                        return self.item_node(item, value, filled, &item_field, mode);
+                    }
+                    let previous_sections = std::mem::replace(&mut sections, without_values(value));
+                    if sections != previous_sections {
+                        route_defaults = File::fill_route_defaults(&sections);
+                    }
+                    let filled = (&File::fill_route_defaults(value), &route_defaults);
                     self.item_node(item, value, filled, &item_field, mode)
                 };
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
                 Content::List(with_overrides(items, field, self.plan, self.overrides))
             }
-            (Kind::Map(_, item), Yaml::Mapping(map)) => {
+            (Kind::Map(_, item) | Kind::OneOrMap(_, item), Yaml::Mapping(map)) => {
                 let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str().unwrap_or_default();
                     let no_defaults = (&Yaml::Null, &Yaml::Null);

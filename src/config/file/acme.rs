@@ -36,9 +36,9 @@ section! {
 
 section! {
     struct AcmeDns {
-        server: Option<Scalar<Endpoint>> => required_unless(Text(any::<Endpoint>), "hook");
-        key_name: Option<String> => required_unless(Text(key_name), "hook");
-        key: Option<String> => required_unless(Kind::Secret(base64_key), "hook");
+        server: Option<Scalar<Endpoint>> => required_unless(Text(any::<Endpoint>), &["hook"]);
+        key_name: Option<String> => required_unless(Text(key_name), &["hook"]);
+        key: Option<String> => required_unless(Kind::Secret(base64_key), &["hook"]);
         algorithm: KeyAlgorithm = KeyAlgorithm::Sha256 => optional(KeyAlgorithm::KIND);
         hook: Option<String> => optional(Text(hook_name)), omit_if "Option::is_none";
         propagation_delay: Scalar<Duration> = seconds(10) => optional(Text(propagation_delay));

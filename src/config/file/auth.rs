@@ -18,6 +18,8 @@ section! {
         client_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
         user_header: Option<String> => optional(Text(header_name));
         sign_in: Option<Scalar<SignInUrl>> => optional(Text(any::<SignInUrl>)), omit_if "Option::is_none";
+        jwt: Items<Jwt>
+            => guard(OneOrMore(&Section(Jwt::KEYS)), NO_AUTHENTICATION), omit_if "Vec::is_empty";
         allow_preflight: bool => optional(Bool);
         hide_credentials: bool => guard(Bool, "backends receive the clients' passwords");
     }
@@ -29,6 +31,11 @@ impl Auth {
     /// A disabled section, whose other keys are ignored.
     pub(in crate::config) fn disabled() -> Self {
         Auth { enabled: false, ..Auth::default() }
+    }
+
+    /// The names in the `claim_headers` of all issuers.
+    pub(in crate::config) fn claim_headers(&self) -> impl Iterator<Item = &String> {
+        self.jwt.iter().flatten().flat_map(|jwt| jwt.claim_headers.keys())
     }
 }
 

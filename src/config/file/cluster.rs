@@ -16,6 +16,7 @@ section! {
             => optional(SOCKET_ADDRESS).node_specific(), omit_if "Option::is_none";
         peers: Items<Scalar<Endpoint>> => optional(List(&Text(any::<Endpoint>))).node_specific();
         node_name: Option<String> => optional(NAME).node_specific();
+        zone: Option<String> => optional(NAME).node_specific(), omit_if "Option::is_none";
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable)).node_specific();
         label: String = "default".to_owned() => optional(NAME);
         state_dir: Option<PathBuf>

@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::scalars::Statuses;
 use crate::config::schema::parsers::{
-    account_name, escaped, grpc_service, host, interval, non_empty, request_path,
+    account_name, escaped, grpc_service, host, interval, non_empty, query_name, request_path,
 };
 use crate::health::CheckPlan;
 
@@ -28,6 +28,7 @@ section! {
         password: Option<String> => optional(Kind::Secret(non_empty)), omit_if "Option::is_none";
         database: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
         service: Option<String> => optional(Text(grpc_service)), omit_if "Option::is_none";
+        name: Option<String> => optional(Text(query_name)), omit_if "Option::is_none";
         tls: Option<BackendTls> => guard(
             Shorthand(BackendTls::KEYS),
             "checks use TLS only if client traffic to the same port does",
@@ -43,6 +44,8 @@ keywords! {
         Mysql = "mysql",
         Postgresql = "postgresql",
         Redis = "redis",
+        Dns = "dns",
+        Udp = "udp",
         None = "none",
     }
     aliases { "mariadb" => "mysql", "postgres" => "postgresql", "pgsql" => "postgresql" }

@@ -15,6 +15,8 @@ pub(in crate::config) enum LimitKey {
     Header(String),
     Cookie(String),
     Query(String),
+    /// The claim with this path in a verified token.
+    Claim(String),
     /// Two or more of the other keys.
     Combination(Vec<LimitKey>),
 }
@@ -36,6 +38,7 @@ impl LimitKey {
         Word::Prefix("header:", "\"header:NAME\"", header_name),
         Word::Prefix("cookie:", "\"cookie:NAME\"", cookie_name),
         Word::Prefix("query:", "\"query:NAME\"", parameter_name),
+        Word::Prefix("claim:", "\"claim:NAME\"", super::plans::claim_name),
     ]));
 
     /// The parts of a combination, or else this key alone.
@@ -55,6 +58,7 @@ impl LimitKey {
             (_, Some(("header", name))) => LimitKey::Header(name.to_ascii_lowercase()),
             (_, Some(("cookie", name))) => LimitKey::Cookie(name.to_owned()),
             (_, Some(("query", name))) => LimitKey::Query(name.to_owned()),
+            (_, Some(("claim", path))) => LimitKey::Claim(path.to_owned()),
             _ => LimitKey::Client,
         }
     }
@@ -71,6 +75,7 @@ impl std::fmt::Display for LimitKey {
             LimitKey::Header(name) => write!(f, "header:{name}"),
             LimitKey::Cookie(name) => write!(f, "cookie:{name}"),
             LimitKey::Query(name) => write!(f, "query:{name}"),
+            LimitKey::Claim(path) => write!(f, "claim:{path}"),
             LimitKey::Combination(parts) => {
                 f.write_str(&parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
             }

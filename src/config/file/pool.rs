@@ -1,7 +1,7 @@
 //! Backend and pool settings.
 
 use super::*;
-use crate::base::{Endpoint, Ratio};
+use crate::base::{Endpoint, Ratio, Service, ServiceError};
 use crate::config::scalars::{BackendAddress, SrvName};
 use crate::config::schema::parsers::tls_name;
 use crate::health::{BreakerPlan, OutlierPlan};
@@ -26,7 +26,7 @@ keywords! {
         "source" => "consistent_hash",
         "random(1)" => "random",
         "random(2)" => "power_of_two",
-        // nginx. Hashes of anything but the client address are configured with `sticky`.
+        // nginx. Hashes of anything but the client address are configured with `hash_by`.
         "hash" => "consistent_hash",
         "hash $remote_addr" => "consistent_hash",
         "hash $remote_addr consistent" => "consistent_hash",
@@ -36,6 +36,14 @@ keywords! {
         "random two least_conn" => "power_of_two",
         "least_time" => "peak_ewma",
         "least_time header" => "peak_ewma",
+    }
+    mistakes {
+        "uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
+        "url_param" => "write `consistent_hash`, and give the rule or route `hash_by: query:NAME`",
+        "hdr" => "write `consistent_hash`, and give the rule or route `hash_by: header:NAME`",
+        "hash $uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
+        "hash $request_uri" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
+        "hash $request_uri consistent" => "write `consistent_hash`, and give the rule or route `hash_by: '{path}{query}'`",
     }
 }
 
@@ -52,8 +60,14 @@ pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 section! {
     struct Backend {
         address: Option<Scalar<BackendAddress>>
-            => required_unless(Text(any::<BackendAddress>), "srv");
+            => required_unless(Text(any::<BackendAddress>), &["srv", "kubernetes", "consul"]);
         srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>)), omit_if "Option::is_none";
+        kubernetes: Option<String> => optional(NAME), omit_if "Option::is_none";
+        port: Option<String> => optional(NAME), omit_if "Option::is_none";
+        consul: Option<String> => optional(NAME), omit_if "Option::is_none";
+        tag: Option<String>
+            => guard(NAME, "all instances receive traffic"), omit_if "Option::is_none";
+        name: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
         weight: u32 = 1 => optional(Int(0, 65_535));
         backup: bool => optional(Bool);
         max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");
@@ -63,16 +77,43 @@ section! {
             Section(BackendTls::KEYS),
             "this backend uses the rule's `backend_tls` setting",
         );
-        #[serde(skip)]
-        _zone as "zone": Reserved => later();
+        zone: Option<String> => optional(NAME), omit_if "Option::is_none";
     }
 }
 
 impl Backend {
-    /// The value of `address` or `srv`, or `None` if it was rejected.
-    pub(in crate::config) fn endpoint(&self) -> Option<&Endpoint> {
+    /// The address, SRV name or service, or `None` if it is invalid.
+    pub(in crate::config) fn endpoint(&self) -> Option<Endpoint> {
         let address = self.address.as_ref().map(|address| &address.0.endpoint);
-        address.or(self.srv.as_ref().map(|name| &name.0.0))
+        let name = address.or(self.srv.as_ref().map(|name| &name.0.0));
+        name.cloned().or_else(|| Some(self.service()?.ok()?.endpoint()))
+    }
+
+    /// The service that `kubernetes` or `consul` names.
+    pub(in crate::config) fn service(&self) -> Option<Result<Service, ServiceError>> {
+        match &self.kubernetes {
+            Some(path) => Some(Service::kubernetes(path, self.port.as_deref())),
+            None => Some(Service::consul(self.consul.as_ref()?, self.tag.as_deref())),
+        }
+    }
+
+    /// Moves a service from `address` to its own keys, so that both spellings have the same digest.
+    pub(super) fn normalize_service(&mut self) {
+        if self.service().is_some() || self.port.is_some() || self.tag.is_some() {
+            return;
+        }
+        match self.address.as_ref().and_then(|address| address.0.endpoint.service()) {
+            Some(Service::Kubernetes { namespace, name, port }) => {
+                self.kubernetes = Some(format!("{namespace}/{name}"));
+                self.port = port.as_deref().map(str::to_owned);
+            }
+            Some(Service::Consul { name, tag }) => {
+                self.consul = Some(name.to_string());
+                self.tag = tag.as_deref().map(str::to_owned);
+            }
+            None => return,
+        }
+        self.address = None;
     }
 }
 

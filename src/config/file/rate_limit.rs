@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::plans::{PLAN_SOURCE, PLANS, WrittenPlans};
 use super::*;
 use crate::config::error::{Problem, quote};
 use crate::config::schema::parsers::non_empty;
@@ -34,9 +35,13 @@ section! {
         shadow: bool => optional(Bool);
         max_keys: u32 = traffic::MAX_KEYS => optional(Int(1, 1 << 26));
         headers: bool => optional(Bool), omit_if "is_false";
+        charge: Option<Charge> => guard(Section(Charge::KEYS), "requests are counted instead of their cost"),
+            omit_if "Option::is_none";
         overrides: Items<LimitOverride> => optional(List(&Section(LimitOverride::KEYS))),
             omit_if "Vec::is_empty";
         overrides_file: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        plan: Option<String> => optional(PLAN_SOURCE), omit_if "Option::is_none";
+        plans: WrittenPlans => optional(PLANS), omit_if "BTreeMap::is_empty";
     }
 }
 

@@ -70,7 +70,9 @@ impl MatchValues {
 section! {
     struct Group {
         weight: u32 = 1 => optional(Int(0, 65_535));
-        backends: Option<Items<Backend>> => required(BACKENDS);
+        backends: Option<Items<Backend>>
+            => required_unless(Kind::NonEmptyList(&Shorthand(Backend::KEYS)), &["upstream"]);
+        upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
     }
 }
 

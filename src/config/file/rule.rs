@@ -1,5 +1,6 @@
 //! The keys of rules and routes.
 
+use super::hash_by::HASH_BY;
 use super::*;
 use crate::base::Ratio;
 use crate::config::schema::parsers::{non_empty_header_value, route_name, route_path};
@@ -10,6 +11,7 @@ rule_and_route! {
     route name: Option<String> => optional(Text(route_name));
     route matches as "match": Match => guard(Match::KIND, "the route matches every request");
     route backends: Option<Items<Backend>> => optional(BACKENDS);
+    route upstream: Option<String> => optional(IDENTIFIER);
     route groups: Option<Items<Group>> => optional(List(&Section(Group::KEYS)));
     route redirect: Option<Redirect> => optional(Shorthand(Redirect::KEYS));
     route respond: Option<Respond> => optional(Shorthand(Respond::KEYS));
@@ -17,11 +19,14 @@ rule_and_route! {
     rule name: Option<String> => optional(NAME);
     rule listen: Items<Scalar<SocketAddr>> => required(OneOrMore(&SOCKET_ADDRESS));
     rule protocol: Protocol = Protocol::Tcp => optional(Protocol::KIND);
+    rule udp: Option<Udp> => optional(Section(Udp::KEYS)), omit_if "Option::is_none";
 
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
-    rule backends: Option<Items<Backend>> => required_unless(BACKENDS, "routes");
+    rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
+    rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
     inherited backup_policy: BackupPolicy = BackupPolicy::All
         => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
+    inherited prefer_zone: bool => optional(Bool), omit_if "is_false";
     inherited health_check: HealthCheck => optional(Section(HealthCheck::KEYS));
     inherited outlier: Outlier => optional(Section(Outlier::KEYS));
     inherited panic_threshold: Scalar<Ratio> = Scalar(default_pool().panic_threshold)
@@ -52,6 +57,12 @@ rule_and_route! {
         => guard(AnyOf(&["client", "backend"], BandwidthLimit::KEYS), NO_BANDWIDTH_LIMIT);
     shared access: Access
         => guard(AnyOf(&["allow", "deny"], Access::KEYS), "every client can connect");
+    rule require: Option<Require>
+        => guard(Section(Require::KEYS), "no header is required").http_only(),
+        omit_if "Option::is_none";
+    rule client_ip_header: Option<ClientIpHeader>
+        => guard(Section(ClientIpHeader::KEYS), "a CDN counts as one client").http_only(),
+        omit_if "Option::is_none";
 
     rule proxy_protocol: ProxyProtocol => guard(
         AnyOf(&["accept", "send"], ProxyProtocol::KEYS),
@@ -65,6 +76,7 @@ rule_and_route! {
         "every client can use every backend",
     );
 
+    shared hash_by: Option<String> => optional(HASH_BY).http_only(), omit_if "Option::is_none";
     inherited sticky: Option<Sticky>
         => optional(Shorthand(Sticky::KEYS)).http_only(), omit_if "Option::is_none";
     shared strip_prefix: Option<String>
@@ -75,12 +87,14 @@ rule_and_route! {
     shared rewrite_responses: Option<bool>
         => optional(Bool).http_only(), omit_if "Option::is_none";
     shared request_headers: Headers
-        => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
+        => optional(Section(Headers::REQUEST_KEYS)).http_only(), omit_if "Headers::is_empty";
     shared response_headers: Headers
         => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
     rule routes: Items<Route> => optional(List(&Section(ROUTE_KEYS))).http_only();
     rule http: Http => optional(Section(Http::KEYS)).http_only();
     route http: Http => optional(Section(Http::ROUTE_KEYS));
+    rule http3: Option<Http3>
+        => optional(Shorthand(Http3::KEYS)).http_only(), omit_if "Option::is_none";
     #[serde(serialize_with = "names")]
     shared error_pages: ErrorPages
         => optional(ERROR_PAGES).http_only(), omit_if "ErrorPages::is_empty";
@@ -92,8 +106,12 @@ rule_and_route! {
     ).http_only(), omit_if "Option::is_none";
     /// A route's section replaces the rule's. If it is disabled, the route has no authentication.
     shared auth: Option<Auth>
-        => guard(AnyOf(&["basic", "forward"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
+        => guard(AnyOf(&["basic", "forward", "jwt"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
         omit_if "Option::is_none";
+    /// A route's claims are required in addition to the rule's.
+    shared require_claims: RequiredClaims
+        => guard(REQUIRED_CLAIMS, "every valid token is admitted").http_only(),
+        omit_if "RequiredClaims::is_empty";
     /// A route's entries apply in addition to the rule's.
     shared auto_ban: Items<AutoBan>
         => guard(OneOrMore(&Section(AutoBan::KEYS)), "no client is banned automatically").http_only(),
@@ -123,7 +141,7 @@ const ROUTE_KEYS: &[Key] = &move_before::<{ Route::KEYS.len() }>(
     ],
 );
 
-keywords! { enum Protocol { Tcp = "tcp", Http = "http" } }
+keywords! { enum Protocol { Tcp = "tcp", Http = "http", Udp = "udp" } }
 
 fn default_pool() -> PoolPlan {
     PoolPlan::new("")

@@ -20,15 +20,19 @@ const REFERENCE_PAGES: &[&str] = reference_pages![
     "client-ip",
     "cluster",
     "concurrency",
+    "discovery",
     "floating-ips",
     "health-checks",
     "http",
+    "http3",
+    "jwt",
     "node",
     "rate-limits",
     "retries",
     "routes",
     "tcp",
     "tls",
+    "udp",
 ];
 const TOP_LEVEL: &str = "Top-level keys";
 /// The sections that describe the keys of a rule, which routes share.
@@ -58,7 +62,7 @@ impl Scope {
     /// Whether a key here may have a heading of its own. Elsewhere the same word means something
     /// else: `routes` inside `tls` is not the section `routes`.
     fn has_subsections(&self) -> bool {
-        [TOP_LEVEL, "rules", "routes"].contains(&self.section)
+        [TOP_LEVEL, "upstreams", "rules", "routes"].contains(&self.section)
     }
 }
 
@@ -107,6 +111,7 @@ impl Reference {
             ("backends" | "auth" | "health_check", "tls") => {
                 Scope { section: "backend_tls", prefix: String::new() }
             }
+            (_, "plans") => Scope { section: "rate_limit", prefix: "overrides.".to_owned() },
             (_, "shared_limits") => Scope { section: "rate_limit", prefix: String::new() },
             _ if scope.has_subsections() && self.0.contains_key(key) => {
                 Scope { section: key, prefix: String::new() }
@@ -119,7 +124,7 @@ impl Reference {
     /// introduction of its section or the row of its parent.
     pub(super) fn describe(&self, scope: &Scope, key: &str) -> Option<String> {
         let find_row = |path: &str| {
-            let is_rule = ["rules", "routes"].contains(&scope.section);
+            let is_rule = ["upstreams", "rules", "routes"].contains(&scope.section);
             let shared = RULE_SECTIONS.iter().filter(|_| is_rule);
             let mut sections = [&scope.section].into_iter().chain(shared);
             sections.find_map(|section| self.0.get(section)?.rows.get(path))

@@ -37,7 +37,7 @@ const FORMATS: &[Format] = &[
     Format {
         valid_sample: "example.com:80",
         invalid_sample: "example.com",
-        pattern: r"^([A-Za-z]+://[^/]+|[^/]+:[0-9]+|unix:/.+|srv:.+)$",
+        pattern: r"^([A-Za-z]+://[^/]+|[^/]+:[0-9]+|unix:/.+|(srv|kubernetes|consul):.+)$",
         number_range: None,
     },
     // Listen address.

@@ -1,20 +1,24 @@
 //! Visits the values of a plan that were read from files.
 
-use std::collections::HashMap;
-use std::iter;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{iter, ptr};
 
 use crate::acme::IssuerPlan;
 use crate::config::plan::Plan;
 use crate::http::error_page::{ErrorPage, ErrorPages};
 use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
-use crate::internal::upstream::CheckTls;
-use crate::net::tls::{Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, Trust};
+use crate::internal::proxy::http_plan::HttpOptions;
+use crate::internal::proxy::jwt_keys::{KeyFile, KeySourcePlan};
+use crate::internal::upstream::{CheckTls, PoolPlan};
+use crate::net::tls::{
+    Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, TlsPlan, Trust,
+};
 use crate::traffic::request_limits::OverridePlan;
 
-/// Certificates, revocation lists, users, overrides or pages that were read from files.
+/// Certificates, revocation lists, users, keys, overrides or pages that were read from files.
 pub(super) enum Material<'a> {
     Certificate(&'a mut Arc<Certificate>),
     Roots(&'a mut Arc<Roots>),
@@ -22,6 +26,7 @@ pub(super) enum Material<'a> {
     Pinned(&'a mut Arc<Roots>),
     Crl(&'a mut Arc<RevocationLists>),
     Users(&'a mut Arc<UserFile>),
+    JwtKeys(&'a mut Arc<KeyFile>),
     Overrides(&'a mut Arc<OverridePlan>),
     Page(&'a mut Arc<ErrorPage>),
 }
@@ -36,14 +41,65 @@ impl Material<'_> {
             Material::Roots(current) | Material::Pinned(current) => vec![current.file.clone()],
             Material::Crl(current) => vec![current.file.clone()],
             Material::Users(current) => vec![current.path.clone()],
+            Material::JwtKeys(current) => vec![current.path.clone()],
             Material::Overrides(current) => Vec::from_iter(current.file.clone()),
             Material::Page(current) => Vec::from_iter(current.file().map(Path::to_path_buf)),
         }
     }
 }
 
-/// Visits all file-backed values in a plan. Shared values remain shared.
-pub(super) fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+/// Visits all file-backed values in a plan, which `visit` may replace. Shared values remain shared.
+pub(super) fn update_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+    visit_node(plan, &mut visit);
+    for rule in plan.rules.iter_mut() {
+        update_rule_material(rule, &mut visit);
+    }
+}
+
+/// Visits the same values as [`update_material`], and discards replacements.
+pub(super) fn read_material(plan: &Plan, mut visit: impl FnMut(Material<'_>)) {
+    visit_node(&mut plan.clone(), &mut visit);
+    for rule in &plan.rules {
+        read_rule_material(rule, &mut visit);
+    }
+}
+
+/// Visits the values of one rule. It copies one part at a time, because a copy of a rule with
+/// thousands of routes takes many megabytes.
+pub(super) fn read_rule_material(rule: &RuleSpec, visit: &mut impl FnMut(Material<'_>)) {
+    let (mut visited, mut pools) = (Visited::default(), HashSet::new());
+    visit_listener_tls(rule.tls.clone().as_mut(), visit);
+    for pool in rule.pool_uses().filter(|pool| pools.insert(ptr::from_ref(*pool))) {
+        visit_pool(&mut pool.clone(), &mut visited.tls, visit);
+    }
+    let Some(http) = &rule.http else { return };
+    let quotas = iter::once(&http.quotas).chain(http.routes.iter().map(|route| &route.quotas));
+    let shared = http.shared_limits.iter().map(|limit| &limit.overrides);
+    for plan in quotas.flat_map(|quotas| &quotas.overrides).chain(shared).flatten() {
+        visit(Material::Overrides(&mut Arc::clone(plan)));
+    }
+    let route_options = http.routes.iter().map(|route| &route.options);
+    let route_options = route_options.filter(|options| !Arc::ptr_eq(options, &http.options));
+    for options in iter::once(&http.options).chain(route_options) {
+        visit_options(&mut HttpOptions::clone(options), &mut visited, visit);
+    }
+}
+
+fn update_rule_material(rule: &mut RuleSpec, visit: &mut impl FnMut(Material<'_>)) {
+    let mut visited = Visited::default();
+    visit_listener_tls(rule.tls.as_mut(), visit);
+    rule.update_pools(|pool| visit_pool(pool, &mut visited.tls, visit));
+    let Some(http) = &mut rule.http else { return };
+    let quotas =
+        iter::once(&mut http.quotas).chain(http.routes.iter_mut().map(|route| &mut route.quotas));
+    let overrides = quotas.flat_map(|quotas| &mut quotas.overrides);
+    let shared = http.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
+    overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
+    http.update_options(|options| visit_options(options, &mut visited, visit));
+}
+
+/// Visits the values outside the rules.
+fn visit_node(plan: &mut Plan, visit: &mut impl FnMut(Material<'_>)) {
     if let Some(certificate) = &mut plan.node.admin.tls {
         visit(Material::Certificate(certificate));
     }
@@ -56,62 +112,83 @@ pub(super) fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<
         });
         *issuer = Arc::clone(updated);
     }
-    for rule in plan.rules.iter_mut() {
-        for_each_rule_material(rule, &mut visit);
+}
+
+fn visit_listener_tls(tls: Option<&mut TlsPlan>, visit: &mut impl FnMut(Material<'_>)) {
+    let Some(TlsMode::Terminate(tls)) = tls.map(|tls| &mut tls.mode) else { return };
+    for served in &mut tls.certificates {
+        visit(Material::Certificate(&mut served.certificate));
+    }
+    if let Some(clients) = &mut tls.clients {
+        visit(Material::Roots(&mut clients.ca));
+        clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
     }
 }
 
-pub(super) fn for_each_rule_material(rule: &mut RuleSpec, visit: &mut impl FnMut(Material<'_>)) {
-    if let Some(TlsMode::Terminate(tls)) = rule.tls.as_mut().map(|tls| &mut tls.mode) {
-        for served in &mut tls.certificates {
-            visit(Material::Certificate(&mut served.certificate));
-        }
-        if let Some(clients) = &mut tls.clients {
-            visit(Material::Roots(&mut clients.ca));
-            clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
-        }
+fn visit_pool(
+    pool: &mut PoolPlan,
+    visited_tls: &mut VisitedTlsPlans,
+    visit: &mut impl FnMut(Material<'_>),
+) {
+    let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
+    let check_tls = check_tls(&mut pool.check_tls);
+    for tls in backend_tls.chain(pool.tls.as_mut()).chain(check_tls) {
+        visit_backend_tls(tls, visited_tls, visit);
     }
-    let mut visited_tls = VisitedTlsPlans::new();
-    for pool in rule.pools_mut() {
-        let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
-        let check_tls = check_tls(&mut pool.check_tls);
-        for tls in backend_tls.chain(pool.tls.as_mut()).chain(check_tls) {
-            visit_backend_tls(tls, &mut visited_tls, visit);
-        }
-    }
-    let Some(http) = &mut rule.http else { return };
-    let quotas =
-        iter::once(&mut http.quotas).chain(http.routes.iter_mut().map(|route| &mut route.quotas));
-    let overrides = quotas.flat_map(|quotas| &mut quotas.overrides);
-    let shared = http.shared_limits.iter_mut().map(|limit| &mut limit.overrides);
-    overrides.chain(shared).flatten().for_each(|plan| visit(Material::Overrides(plan)));
-    let mut visited_pages: HashMap<*const ErrorPages, Arc<ErrorPages>> = HashMap::new();
-    http.update_options(|options| {
-        let pages = &mut options.error_pages;
-        let updated = visited_pages.entry(Arc::as_ptr(pages)).or_insert_with(|| {
-            let mut pages = ErrorPages::clone(pages);
-            pages.pages_mut().for_each(|page| visit(Material::Page(page)));
-            Arc::new(pages)
-        });
-        *pages = Arc::clone(updated);
+}
+
+fn visit_options(
+    options: &mut HttpOptions,
+    visited: &mut Visited,
+    visit: &mut impl FnMut(Material<'_>),
+) {
+    let pages = &mut options.error_pages;
+    let updated = visited.pages.entry(Arc::as_ptr(pages)).or_insert_with(|| {
+        let mut pages = ErrorPages::clone(pages);
+        pages.pages_mut().for_each(|page| visit(Material::Page(page)));
+        Arc::new(pages)
     });
-    let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
-    http.update_options(|options| {
-        let Some(auth) = &mut options.auth else { return };
-        let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
-            let mut plan = AuthPlan::clone(auth);
-            match &mut plan.by {
-                AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
-                AuthMethod::Forward(forward) => {
-                    for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
-                        visit_backend_tls(tls, &mut visited_tls, visit);
-                    }
+    *pages = Arc::clone(updated);
+    let Some(auth) = &mut options.auth else { return };
+    let updated = visited.auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
+        let mut plan = AuthPlan::clone(auth);
+        match &mut plan.by {
+            AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
+            AuthMethod::Jwt(jwt) => {
+                for issuer in &mut jwt.issuers {
+                    visit_jwt_keys(&mut issuer.keys, &mut visited.tls, visit);
                 }
             }
-            Arc::new(plan)
-        });
-        *auth = Arc::clone(new);
+            AuthMethod::Forward(forward) => {
+                for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
+                    visit_backend_tls(tls, &mut visited.tls, visit);
+                }
+            }
+        }
+        Arc::new(plan)
     });
+    *auth = Arc::clone(updated);
+}
+
+fn visit_jwt_keys(
+    keys: &mut KeySourcePlan,
+    visited_tls: &mut VisitedTlsPlans,
+    visit: &mut impl FnMut(Material<'_>),
+) {
+    match keys {
+        KeySourcePlan::File(file) => visit(Material::JwtKeys(file)),
+        KeySourcePlan::Remote(remote) => {
+            visit_backend_tls(&mut Arc::make_mut(remote).tls, visited_tls, visit);
+        }
+    }
+}
+
+/// The replacements of a rule's shared values, by the address of the original.
+#[derive(Default)]
+struct Visited {
+    tls: VisitedTlsPlans,
+    pages: HashMap<*const ErrorPages, Arc<ErrorPages>>,
+    auth: HashMap<*const AuthPlan, Arc<AuthPlan>>,
 }
 
 /// Plans that were already visited, keyed by their original address.

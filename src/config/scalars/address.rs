@@ -34,6 +34,9 @@ impl ConfigScalar for SocketAddr {
         let hint = match (parse_unbracketed_ipv6(text), text.parse::<IpAddr>()) {
             (Some(address), _) => format!("write `{address}` in quotes"),
             (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
+            _ if text.contains(' ') => {
+                "write only the address and port, without options; `tls:` enables TLS".to_owned()
+            }
             _ => "write an IP address and a port: `0.0.0.0:8080` or `[::]:8080`".to_owned(),
         };
         Err(Problem::new(message, hint))
@@ -132,7 +135,8 @@ impl ConfigScalar for BackendAddress {
             return Ok(BackendAddress { endpoint: endpoint?, tls: None });
         }
         let Some((scheme, rest)) = text.split_once("://") else {
-            return Ok(BackendAddress { endpoint: Endpoint::parse(text)?, tls: None });
+            let endpoint = Endpoint::parse(text).map_err(|error| with_server_hint(text, error))?;
+            return Ok(BackendAddress { endpoint, tls: None });
         };
         let (tls, port) = match scheme.to_ascii_lowercase().as_str() {
             "tcp" => (None, None),
@@ -187,6 +191,17 @@ impl ConfigScalar for IpNet {
     fn canonical(&self) -> String {
         self.to_string()
     }
+}
+
+/// Adapts the hint if the invalid backend `text` looks like another proxy's `server` line, or like
+/// the name of an upstream.
+fn with_server_hint(text: &str, mut problem: Problem) -> Problem {
+    if text.contains(' ') {
+        problem.hint = "write `{ name: app1, address: \"10.0.0.1:8080\", weight: 3 }`".to_owned();
+    } else if text.starts_with(char::is_alphabetic) && !text.contains(':') {
+        problem.hint += "; to use an upstream, replace `backends:` with `upstream: NAME`";
+    }
+    problem
 }
 
 /// Parses `unix:PATH` or `srv:NAME`, and rejects other proxies' spellings of a socket path with a

@@ -100,6 +100,17 @@ pub(in crate::config) fn escaped(text: &str) -> Result<(), Problem> {
     unescape(text).map(drop)
 }
 
+/// The name that a DNS health check queries.
+pub(in crate::config) fn query_name(text: &str) -> Result<(), Problem> {
+    if text == "." || is_dns_name(text.strip_suffix('.').unwrap_or(text)) {
+        return Ok(());
+    }
+    Err(Problem::new(
+        format!("{} is not a DNS name", quote(text)),
+        "write an ASCII name such as `example.com`",
+    ))
+}
+
 /// The name of a user or of a database.
 pub(in crate::config) fn account_name(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 128 || text.chars().any(char::is_control) {
@@ -158,7 +169,11 @@ pub(in crate::config) fn route_path(text: &str) -> Result<(), Problem> {
         // The hint repeats the path, so the path must be valid.
         route_path(&text[..end])?;
         let message = format!("{} contains a query or fragment", quote(text));
-        return Err(Problem::new(message, format!("write `{}`", &text[..end])));
+        let mut hint = format!("write `{}`", &text[..end]);
+        if text[end..].starts_with('?') {
+            hint += "; to match parameters, add `query: { NAME: VALUE }` to the match";
+        }
+        return Err(Problem::new(message, hint));
     }
     // `/café` is matched in its percent-encoded form, as browsers send it.
     if text.starts_with('/') && !text.is_ascii() { Ok(()) } else { request_path(text) }
@@ -173,6 +188,20 @@ pub(in crate::config) fn route_name(text: &str) -> Result<(), Problem> {
         return Err(Problem::new(message, "write it without `/` and `#`"));
     }
     Ok(())
+}
+
+/// Checks the name of an upstream or backend, which commands must not mistake for an address or a
+/// position.
+pub(in crate::config) fn identifier(text: &str) -> Result<(), Problem> {
+    let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.len() <= 64
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let hint = match text.contains(':') {
+        true => "use a name here; for addresses, write `backends:`",
+        false => "write up to 64 letters, digits, `-`, `_` and `.`, starting with a letter",
+    };
+    let problem = || Problem::new(format!("{} is not a valid name", quote(text)), hint);
+    is_valid.then_some(()).ok_or_else(problem)
 }
 
 /// A request host, exact or `*.example.com`, with an optional port.

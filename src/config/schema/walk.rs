@@ -26,9 +26,11 @@ struct Walker<'v> {
 impl Walker<'_> {
     /// Visits the text values under each of the schema's `keys` that is set in `section`.
     fn section(&mut self, keys: &'static [Key], section: &Yaml, field: &str) {
+        // A section sets few of its keys, so a scan is faster than hashing each key.
+        let entries = || section.as_mapping().into_iter().flatten();
         for key in keys {
             let Some(kind) = key.kind() else { continue };
-            if let Some(value) = section.get(key.name) {
+            if let Some((_, value)) = entries().find(|(name, _)| name.as_str() == Some(key.name)) {
                 self.keys.push(key.name);
                 self.value(kind, value, &join(field, key.name));
                 self.keys.pop();
@@ -72,5 +74,5 @@ impl Walker<'_> {
 
 /// The field of `key` within `field`.
 pub(in crate::config) fn join(field: &str, key: &str) -> String {
-    if field.is_empty() { key.to_owned() } else { format!("{field}.{key}") }
+    if field.is_empty() { key.to_owned() } else { [field, ".", key].concat() }
 }

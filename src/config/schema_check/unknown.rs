@@ -1,7 +1,9 @@
 //! Suggests the intended name or location of an unknown key.
 
+use super::directives;
 use crate::config::error::{Problem, quote};
 use crate::config::guard::has_text;
+use crate::config::positions::Positions;
 use crate::config::scalars::matches_keyword;
 use crate::config::schema::{Key, Kind, Presence};
 use crate::config::yaml::{SpannedNode, Value};
@@ -18,10 +20,8 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("proxy_pass", "backends"),
     ("maxconn", "max_connections"),
     ("maxconn", "connection_limit"),
+    ("maxconn", "backend_connection_limit"),
     ("option", "health_check"),
-    ("server", "rules"),
-    ("servers", "rules"),
-    ("upstream", "rules"),
     ("frontend", "rules"),
     ("retry_join", "peers"),
 ];
@@ -32,8 +32,12 @@ pub(super) fn unknown_key_error(
     name: &str,
     field: &str,
     enclosing_keys: &[&'static [Key]],
+    positions: &Positions,
 ) -> Problem {
     let message = format!("unknown key {}", quote(name));
+    if let Some(hint) = directives::hint(name, field) {
+        return Problem::new(message, hint);
+    }
     let (keys, outer) = enclosing_keys
         .split_last()
         .map_or((&[][..], &[][..]), |(current, enclosing)| (*current, enclosing));
@@ -64,7 +68,18 @@ pub(super) fn unknown_key_error(
         return Problem::new(message, format!("move it into {}", subsections.join(" or ")));
     }
     if outer.iter().any(|keys| known_in(keys)) {
-        return Problem::new(message, "it belongs to an outer section; reduce its indentation");
+        let parent = field.rfind('.').map_or("", |end| &field[..=end]);
+        let hint = match positions.has(&format!("{parent}{name}")) {
+            true => "it belongs to an outer section, which already sets it; remove it here",
+            false
+                if field.contains(".routes[")
+                    && !outer.iter().skip(2).any(|keys| known_in(keys)) =>
+            {
+                "it belongs to an outer section, where it affects all routes"
+            }
+            false => "it belongs to an outer section; reduce its indentation",
+        };
+        return Problem::new(message, hint);
     }
     let section = field.rsplit('.').next().unwrap_or_default();
     let mut same_named =

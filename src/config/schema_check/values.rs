@@ -53,6 +53,18 @@ pub(super) fn type_mismatch(expectation: &str, node: &SpannedNode) -> Problem {
     Problem::new(format!("found {found}"), format!("write {expectation}"))
 }
 
+/// The error for a list of `item` that was written as a mapping by name.
+pub(super) fn list_mismatch(item: &Kind, node: &SpannedNode) -> Problem {
+    match item {
+        Kind::Section(keys) | Kind::Shorthand(keys)
+            if keys.iter().any(|key| key.name == "name") =>
+        {
+            type_mismatch("a list, and start each item with `- name: NAME`", node)
+        }
+        _ => type_mismatch("a list `[…]`", node),
+    }
+}
+
 fn parse_int(text: &str, min: u64, max: u64) -> Result<u64, Problem> {
     let bounds = || format!("write an integer from {min} to {max}");
     let digits = text.strip_prefix('-').unwrap_or(text);
@@ -103,7 +115,7 @@ fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
                     return validate(rest).map(|()| format!("{prefix}{rest}"));
                 }
             }
-            Word::Mistake(word, hint) if matches_keyword(text, word) => {
+            Word::Mistake(word, hint) if starts_with_keyword(text, word) => {
                 return Err(invalid((*hint).to_owned()));
             }
             Word::Alias(..) | Word::Mistake(..) => {}
@@ -114,6 +126,13 @@ fn parse_keyword(text: &str, words: &[Word]) -> Result<String, Problem> {
         None => keyword_hint(words),
     };
     Err(invalid(hint))
+}
+
+/// Whether `text` is `word`, with or without arguments, as in `url_param id` and `hdr(host)`.
+fn starts_with_keyword(text: &str, word: &str) -> bool {
+    text.split_at_checked(word.len()).is_some_and(|(start, rest)| {
+        matches_keyword(start, word) && (rest.is_empty() || rest.starts_with([' ', '(']))
+    })
 }
 
 fn keyword_hint(words: &[Word]) -> String {

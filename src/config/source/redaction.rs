@@ -12,6 +12,7 @@ use crate::base::secrecy::{looks_secret, names_secret};
 use crate::config::error::ConfigError;
 use crate::config::variables;
 use crate::config::yaml::{SpannedNode, Value};
+use crate::http::field_name::is_token;
 
 /// Secrets are indexed by this many leading bytes. Shorter ones would match ordinary words.
 const PREFIX_LEN: usize = 4;
@@ -106,6 +107,9 @@ impl Secrets {
     /// Collects the secrets in `node` and its descendants. `key` is the name under which `node` is
     /// written.
     fn collect(&mut self, node: &SpannedNode, key: &str) {
+        if key.eq_ignore_ascii_case("require") {
+            self.collect_required(node);
+        }
         match &node.value {
             Value::Scalar { text, .. } => self.collect_value(text.trim(), key),
             Value::List(items) => items.iter().for_each(|item| self.collect(item, key)),
@@ -116,6 +120,24 @@ impl Secrets {
                         Value::Scalar { text, .. } => self.collect(value, text),
                         _ => self.collect(value, ""),
                     }
+                }
+            }
+            Value::Null | Value::Unresolved(_) => {}
+        }
+    }
+
+    /// Registers every value under `require`, however the section is misshapen.
+    fn collect_required(&mut self, node: &SpannedNode) {
+        match &node.value {
+            Value::Scalar { text, .. } => self.add(text.trim(), MASK.to_owned()),
+            Value::List(items) => items.iter().for_each(|item| self.collect_required(item)),
+            Value::Map(pairs) => {
+                for (name, value) in pairs {
+                    // Without a space after its colon, a value becomes part of the name.
+                    if matches!(&name.value, Value::Scalar { text, .. } if !is_token(text)) {
+                        self.collect_required(name);
+                    }
+                    self.collect_required(value);
                 }
             }
             Value::Null | Value::Unresolved(_) => {}

@@ -51,6 +51,13 @@ fn invalid_backends_are_rejected_with_a_hint() {
         ("{ address: unix:/a, check_port: 1 }", "has no ports"),
         ("{ srv: a.b:80 }", "without a port"),
         ("{ srv: a.b, address: a:1 }", "cannot be combined"),
+        ("{ kubernetes: web }", "NAMESPACE/NAME"),
+        ("{ kubernetes: a/web, port: 65536 }", "valid port"),
+        ("{ consul: ../kv }", "Consul service"),
+        ("{ consul: web, tag: a b }", "supported tag"),
+        ("{ address: a:1, consul: web }", "cannot be combined"),
+        ("{ address: a:1, port: 80 }", "only with `kubernetes`"),
+        ("{ address: a:1, tag: v2 }", "only with `consul`"),
         ("{ weight: 1 }", "is missing"),
     ] {
         let errors = load_invalid(&config(&format!("backends: [{backend}]")));
@@ -63,6 +70,8 @@ fn invalid_backends_are_rejected_with_a_hint() {
 fn ineffective_settings_cause_a_warning() {
     for (keys, field) in [
         ("backends: [a:1], backup_policy: first", "backup_policy"),
+        ("backends: [a:1], prefer_zone: true", "prefer_zone"),
+        ("backends: [{ address: a:1, zone: a }], prefer_zone: true", "prefer_zone"),
         ("backends: [unix:/a], health_check: { port: 1 }", "health_check.port"),
         ("backends: [a:1], health_check: { type: none, tls: true }", "health_check.tls"),
         (
@@ -111,4 +120,36 @@ fn authorization_can_name_sockets_and_srv_backends() {
     let rules = &loaded.plan.rules[0].authorization.as_ref().unwrap().rules;
     let backends: Vec<_> = rules.iter().flat_map(|r| &r.backend).map(|b| b.to_string()).collect();
     assert_eq!(backends, ["unix:/run/a.sock", "10.0.0.1:80", "srv:a.b"]);
+}
+
+#[test]
+fn both_spellings_of_a_service_are_equivalent() {
+    let discovery = "\ndiscovery: { kubernetes: { server: 'http://127.0.0.1:1' }, consul: {} }";
+    let load =
+        |backend: &str| load_valid(&(config(&format!("backends: [{backend}]")) + discovery)).plan;
+    for (mapping, text) in [
+        ("{ kubernetes: shop/web, port: 8080 }", "kubernetes:shop/web:8080"),
+        ("{ consul: Web, tag: v2 }", "consul:Web:v2"),
+    ] {
+        assert_eq!(load(mapping).rules[0].pool.backends[0].address.to_string(), text);
+        assert_eq!(load(mapping).digest, load(text).digest);
+    }
+}
+
+#[test]
+fn node_zone_reaches_routes_and_upstreams_but_not_the_digest() {
+    let rules = config(
+        "protocol: http, prefer_zone: true, routes: [
+        { name: a, match: { path: /a }, backends: [{ address: a:1, zone: west }] },
+        { name: b, match: { path: /b }, backends: [a:1], prefer_zone: false },
+        { name: c, upstream: app }]",
+    );
+    let upstreams =
+        "upstreams: [{ name: app, prefer_zone: true, backends: [{ address: a:1, zone: west }] }]";
+    let [east, west] = ["east", "west"]
+        .map(|zone| load_valid(&format!("{rules}\n{upstreams}\ncluster: {{ zone: {zone} }}")).plan);
+    let pools = east.rules[0].http.iter().flat_map(|http| http.pools());
+    let zones: Vec<_> = pools.map(|pool| pool.local_zone.as_deref()).collect();
+    assert_eq!(zones, [Some("east"), None, Some("east")]);
+    assert_eq!(east.digest, west.digest);
 }

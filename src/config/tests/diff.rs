@@ -29,6 +29,8 @@ const TEXTS: &[[&str; 2]] = &[
     ["Via", "Forwarded"],
     ["2030-01-01T00:00:00Z", "2031-01-01T00:00:00Z"],
     ["cookie", "client"],
+    ["path", "host"],
+    ["claim:a", "claim:b"],
     ["_a._tcp.a.test", "_b._tcp.a.test"],
 ];
 
@@ -41,7 +43,9 @@ fn two_values(site: &KeySite) -> Option<[String; 2]> {
         Kind::Rate | Kind::Ratio => ["7", "8"],
         Kind::Words([Word::Name(first), Word::Name(second), ..]) => [*first, *second],
         Kind::Pairs(..) | Kind::PairsOfMore(..) => ["{ a: b }", "{ a: c }"],
-        Kind::Map(_, Kind::Section(_)) => ["{ a: { limit: 7 } }", "{ a: { limit: 8 } }"],
+        Kind::Map(_, Kind::Section(_) | Kind::TextOr(..)) => {
+            ["{ a: { limit: 7 } }", "{ a: { limit: 8 } }"]
+        }
         Kind::Map(..) => ["{ 503: a.html }", "{ 503: b.html }"],
         _ if site.key.name == "allow_methods" => ["[]", "TRACE"],
         _ => {

@@ -104,8 +104,6 @@ fn suggests_closest_key_or_value() {
 
 #[test]
 fn rejects_reserved_keys_as_unsupported() {
-    let zone = "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", zone: a }] }]";
-    assert!(error_lines(zone)[0].contains("is not supported yet"), "{:?}", error_lines(zone));
     assert!(
         error_lines(&format!("{}tracing: {{ sample: 1% }}\n", rule("")))[0]
             .contains("is not supported")

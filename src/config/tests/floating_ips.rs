@@ -14,6 +14,12 @@ fn load_with_keys(floating_ips: &str) -> Result<Loaded, ConfigErrors> {
 }
 
 #[test]
+fn address_alone_is_a_complete_entry() {
+    let plans = |entry| load_with_keys(entry).unwrap().plan.node.floating_ips.clone();
+    assert_eq!(plans("10.0.0.9"), plans("{ address: 10.0.0.9 }"));
+}
+
+#[test]
 fn encrypted_gossip_is_required() {
     for cluster in ["", "cluster: {}\n", "cluster: { enabled: false, keys_file: keys }\n"] {
         let errors =

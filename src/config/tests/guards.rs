@@ -7,11 +7,14 @@ use crate::config::schema::{Key, Kind, Presence};
 /// schema.
 const UNGUARDED: &str = "
 workers shutdown_timeout drain_delay upgrade_timeout max_memory log log.level log.format access_log access_log.output access_log.format
+access_log.add_fields access_log.skip rule.response_headers.replace
 admin admin.listen admin.health_endpoint admin.trusted_origins admin.tls.cert admin.tls.key trusted_proxies tcp tcp.nodelay tcp.keepalive tcp.keepalive.idle tcp.keepalive.interval
 tcp.keepalive.count tcp.backlog tcp.max_handshakes
 rule.name rule.protocol rule.balance rule.backends.weight rule.backends.backup rule.backends.server_name
 rule.backends.tls.enabled rule.backends.tls.server_name rule.backends.tls.cert rule.backends.tls.key
 rule.backends.tls.insecure_skip_verify
+upstreams rule.upstream rule.groups.upstream rule.tls.routes.upstream rule.backends.name
+rule.backends.kubernetes rule.backends.port rule.backends.consul rule.backends.zone rule.prefer_zone cluster.zone
 rule.backends.srv rule.backends.check_port rule.backup_policy
 rule.health_check.tls.enabled rule.health_check.tls.server_name rule.health_check.tls.cert rule.health_check.tls.key
 rule.health_check.tls.insecure_skip_verify
@@ -20,6 +23,8 @@ rule.health_check.rise rule.health_check.fall rule.health_check.port rule.health
 rule.health_check.host rule.health_check.expect_status rule.health_check.expect_body
 rule.health_check.on_down rule.health_check.send rule.health_check.expect rule.health_check.user
 rule.health_check.password rule.health_check.database rule.health_check.service
+rule.health_check.name rule.udp rule.udp.balance_each rule.udp.responses rule.udp.max_flows
+rule.http3 rule.http3.enabled rule.http3.advertise_port rule.http3.advertise_for
 rule.outlier rule.outlier.failures rule.outlier.eject_for rule.outlier.max_ejected
 rule.circuit_breaker.failures rule.circuit_breaker.open_for rule.circuit_breaker.error_rate
 rule.circuit_breaker.min_requests rule.circuit_breaker.max_latency
@@ -31,6 +36,8 @@ rule.rate_limit.connections_per_second rule.rate_limit.burst rule.rate_limit.typ
 rule.rate_limit.limit rule.rate_limit.window rule.rate_limit.scope rule.rate_limit.key rule.rate_limit.consistency
 rule.rate_limit.action rule.rate_limit.status rule.rate_limit.delay_queue rule.rate_limit.delay_max rule.rate_limit.ipv6_prefix
 rule.rate_limit.exempt rule.rate_limit.shadow rule.rate_limit.max_keys rule.rate_limit.headers rule.bandwidth_limit.enabled
+rule.rate_limit.charge.json rule.rate_limit.charge.header rule.rate_limit.charge.drain_timeout
+rule.rate_limit.plan rule.rate_limit.plans
 rule.rate_limit.overrides rule.rate_limit.overrides_file rule.rate_limit.overrides.limit rule.rate_limit.overrides.window
 rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
@@ -49,18 +56,25 @@ rule.http.max_streams
 rule.http.allow_methods rule.http.forwarded_headers rule.error_pages
 rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout rule.retries.budget rule.retries.methods
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
-rule.sticky.same_site
+rule.sticky.same_site rule.hash_by
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
 rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
+rule.cache.ignore_query rule.cache.ignore_cookies rule.cache.wait_timeout
 rule.auto_ban.exempt rule.auto_ban.ipv6_prefix
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
 rule.auth.allow_preflight rule.auth.sign_in rule.auth.tls.enabled rule.auth.tls.server_name rule.auth.tls.cert rule.auth.tls.key
 rule.auth.tls.insecure_skip_verify
+rule.auth.jwt.jwks_url rule.auth.jwt.jwks_file rule.auth.jwt.secret_file rule.auth.jwt.jwks_refresh
+rule.auth.jwt.jwks_max_stale rule.auth.jwt.leeway rule.auth.jwt.header rule.auth.jwt.cookie rule.auth.jwt.claim_headers
+rule.auth.jwt.user_prefix rule.auth.jwt.tls.enabled rule.auth.jwt.tls.server_name rule.auth.jwt.tls.cert
+rule.auth.jwt.tls.key rule.auth.jwt.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify
+discovery discovery.empty_grace discovery.kubernetes discovery.kubernetes.server discovery.kubernetes.token_file
+discovery.consul discovery.consul.address discovery.consul.token_file
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
@@ -107,7 +121,8 @@ impl KeySite {
 
     /// The key's name as listed in `UNGUARDED`, such as `rule.tls.cert`.
     pub(super) fn name(&self) -> String {
-        let name = self.field.replace("rules", "rule").replace("[0]", "");
+        let name =
+            self.field.replace("upstreams[0]", "rule").replace("rules", "rule").replace("[0]", "");
         // Keys shared by rules and routes are listed only once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
             .replace("rule.routes.", "rule.")
@@ -193,7 +208,9 @@ fn guard_keys_require_a_value() {
 
 #[test]
 fn rejects_empty_strings_and_empty_allow_list() {
-    for site in key_sites() {
+    // An empty replacement deletes the matched text, and an empty prefix disables the default one.
+    for site in key_sites().iter().filter(|site| !["with", "user_prefix"].contains(&site.key.name))
+    {
         assert_ne!(site.errors_for("\"\""), [], "{}", site.field);
     }
     for (field, is_rejected) in [

@@ -182,10 +182,6 @@ fn following_a_hint_fixes_the_config() {
 
 #[test]
 fn reserved_keys_are_never_suggested() {
-    for (text, reserved) in
-        [(rule("") + "tracings: 1", "`tracing`"), (rule("zone: a"), "`backends:`")]
-    {
-        let errors = load_invalid(&text);
-        assert!(errors.iter().all(|error| !error.hint.contains(reserved)), "{errors}");
-    }
+    let errors = load_invalid(&(rule("") + "tracings: 1"));
+    assert!(errors.iter().all(|error| !error.hint.contains("`tracing`")), "{errors}");
 }

@@ -123,3 +123,39 @@ fn override_with_too_little_indentation_is_not_quoted() {
         assert!(shown.contains("indentation") && !shown.contains("s3cret"), "{text}{shown}");
     }
 }
+
+#[test]
+fn override_must_hold_the_reservation() {
+    let metered = |keys: &str| {
+        limit(&format!("key: 'header:K', charge: {{ header: C, reserve: 4 }}, {keys}"))
+    };
+    load_valid(&metered("overrides: { a: 4, b: exempt }"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "a 3").unwrap();
+    let from_file = format!("overrides_file: '{}'", file.path().display());
+    for keys in ["overrides: { a: 3 }", "overrides: { a: { limit: 9, burst: 3 } }", &from_file] {
+        let errors = error_lines(&metered(keys));
+        assert!(errors.len() == 1 && errors[0].contains("`charge.reserve`"), "{errors:?}");
+    }
+}
+
+#[test]
+fn unsaved_long_term_budget_has_a_warning() {
+    let daily = "window: 1d, charge: { header: C, reserve: 1 }";
+    let daily_plan = "window: 1m, plan: 'auth_header:P', plans: { a: { limit: 9, window: 1d } }";
+    for (keys, node, expected) in [
+        (daily, "", true),
+        (daily, "state_dir: s", false),
+        (daily, "cluster: { bind_addr: '127.0.0.1:9090' }", true),
+        (daily, "cluster: { bind_addr: '127.0.0.1:9090', state_dir: s }", false),
+        (daily_plan, "", true),
+        ("window: 1h, charge: { header: C, reserve: 1 }", "", false),
+        ("window: 1d", "", false),
+    ] {
+        let auth = "auth: { forward: 'http://127.0.0.1:9091/' }";
+        let text = http_rule(&format!("{auth}\nrate_limit: {{ limit: 5, {keys} }}")) + node;
+        let warnings = load_valid(&text).warnings;
+        let has_warning = warnings.iter().any(|warning| warning.message.contains("not saved"));
+        assert_eq!(has_warning, expected, "{text}");
+    }
+}

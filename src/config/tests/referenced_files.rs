@@ -4,7 +4,7 @@ use super::*;
 
 /// The reference example has every key, so this test also covers keys that are added later.
 #[test]
-fn every_file_of_the_reference_example_is_watched() {
+fn every_file_of_the_reference_example_is_watched_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let example = robust::reference_example();
     write_referenced_files(&example, dir.path());
@@ -29,6 +29,14 @@ fn every_file_of_the_reference_example_is_watched() {
     // The node has separate watchers for these two.
     let expected = ["cluster.keys", "token"].map(|name| dir.path().join(name));
     assert_eq!(Vec::from_iter(unwatched.into_keys()), expected);
+
+    for file in loaded.plan.material_files() {
+        let moved = dir.path().join("moved");
+        std::fs::rename(&file, &moved).unwrap();
+        let (plan, errors) = loaded.plan.reload_material();
+        assert!(!errors.is_empty() || plan != loaded.plan, "{file:?} is not reloaded");
+        std::fs::rename(&moved, &file).unwrap();
+    }
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn equivalent_files_have_same_digest() {
         original.replace("\"127.0.0.1:8080\"", "8080"),
         original.replace("[\"127.0.0.1:8081\"]", "127.0.0.1:8081"),
         original.replace("127.0.0.1:8081", "tcp://127.0.0.1:8081"),
-        original.replace("127.0.0.1:8081", "http://127.0.0.1:8081"),
+        rule("protocol: tcp").replace("127.0.0.1:8081", "http://127.0.0.1:8081"),
         original.replace("rules:\n  - name", "rules:\n    name"),
     ] {
         assert_eq!(digest(&text), canonical, "{text}");

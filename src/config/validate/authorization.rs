@@ -164,7 +164,10 @@ fn may_be_among<'a>(target: &Endpoint, mut backends: impl Iterator<Item = &'a En
     backends.any(|backend| {
         let may_resolve = matches!((&target.host, &backend.host), (Host::Ip(_), Host::Name(_)));
         *backend == *target
-            || (may_resolve && (backend.port == target.port || backend.srv_name().is_some()))
+            || (may_resolve
+                && (backend.port == target.port
+                    || backend.srv_name().is_some()
+                    || backend.service().is_some()))
     })
 }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::context::RuleContext;
 use super::{Diagnostics, originate};
-use crate::base::Endpoint;
+use crate::base::{Endpoint, ServiceError};
+use crate::config::error::quote;
 use crate::config::file::{self, BackendTls, Items, Mode};
 use crate::internal::upstream::BackendPlan;
 use crate::net::tls::{OriginatePlan, TlsRoute};
@@ -69,12 +70,14 @@ pub(super) fn plans(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<BackendPlan> {
     let mut index_by_address: HashMap<_, usize> = HashMap::new();
+    let mut index_by_name = HashMap::new();
     let mut plans = Vec::with_capacity(backends.len());
     for (i, backend) in backends.iter().enumerate() {
         let Some(backend) = backend else { continue };
-        let Some(address) = backend.endpoint() else { continue };
-        let scheme_tls = backend.address.as_ref().and_then(|address| address.0.tls);
         let field_path = format!("{list_path}[{i}]");
+        check_source(backend, &field_path, diagnostics);
+        let Some(address) = &backend.endpoint() else { continue };
+        let scheme_tls = backend.address.as_ref().and_then(|address| address.0.tls);
         if let Some(first) = index_by_address.insert(address.clone(), i) {
             let message = format!("{address} duplicates backends[{first}]");
             diagnostics.error(
@@ -83,9 +86,15 @@ pub(super) fn plans(
                 "keep one, and set its share with `weight`",
             );
         }
-        if backend.srv.is_some() && backend.address.is_some() {
-            let field = format!("{field_path}.srv");
-            diagnostics.error(&field, "cannot be combined with `address`", "keep one of them");
+        if let Some(name) = &backend.name
+            && let Some(first) = index_by_name.insert(name, i)
+        {
+            let message = format!("`{name}` is already the name of backends[{first}]");
+            diagnostics.error(
+                &format!("{field_path}.name"),
+                message,
+                "give each backend a unique name",
+            );
         }
         if backend.check_port.is_some() && address.unix_path().is_some() {
             let message = "a Unix socket has no ports, and is checked directly";
@@ -108,8 +117,10 @@ pub(super) fn plans(
             originate::check_setup(tls, address, &field_path, diagnostics);
         }
         plans.push(BackendPlan {
+            name: backend.name.as_deref().map(Arc::from),
             address: address.clone(),
             weight: backend.weight,
+            zone: backend.zone.as_deref().map(Arc::from),
             backup: backend.backup,
             max_connections: backend.max_connections.and_then(NonZeroU32::new),
             tls,
@@ -126,11 +137,45 @@ pub(super) fn plans(
     plans
 }
 
+/// Checks that `backend` has only one source of addresses, and that a service is valid.
+fn check_source(backend: &file::Backend, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
+    let field = |key: &str| format!("{field_path}.{key}");
+    let sources = [
+        backend.address.as_ref().map(|_| "address"),
+        backend.srv.as_ref().map(|_| "srv"),
+        backend.kubernetes.as_ref().map(|_| "kubernetes"),
+        backend.consul.as_ref().map(|_| "consul"),
+    ];
+    let mut sources = sources.into_iter().flatten();
+    let Some(source) = sources.next() else { return };
+    if let Some(second) = sources.next() {
+        let message = format!("cannot be combined with `{source}`");
+        return diagnostics.error(&field(second), message, "keep one of them");
+    }
+    if backend.port.is_some() && source != "kubernetes" {
+        let hint = "remove it; an address is written `host:port`";
+        diagnostics.error(&field("port"), "applies only with `kubernetes`", hint);
+    }
+    if backend.tag.is_some() && source != "consul" {
+        diagnostics.error(&field("tag"), "applies only with `consul`", "remove it");
+    }
+    if let Some(Err(error)) = backend.service() {
+        let (key, value) = match error {
+            ServiceError::KubernetesName => ("kubernetes", &backend.kubernetes),
+            ServiceError::Port => ("port", &backend.port),
+            ServiceError::ConsulName => ("consul", &backend.consul),
+            ServiceError::Tag => ("tag", &backend.tag),
+        };
+        let message = format!("{} {error}", quote(value.as_deref().unwrap_or_default()));
+        diagnostics.error(&field(key), message, error.hint());
+    }
+}
+
 /// The `check_port` of each backend that has one.
 pub(super) fn check_ports(backends: Option<&Items<file::Backend>>) -> HashMap<Endpoint, u16> {
     let with_port = |backend: &file::Backend| {
         let port = backend.check_port?;
-        Some((backend.endpoint()?.clone(), port))
+        Some((backend.endpoint()?, port))
     };
     backends.into_iter().flatten().flatten().filter_map(with_port).collect()
 }

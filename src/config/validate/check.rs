@@ -6,12 +6,14 @@ use super::Diagnostics;
 use crate::base::Endpoint;
 use crate::config::file::{CheckType, HealthCheck, OnDown};
 use crate::config::scalars::unescape;
-use crate::health::{CheckKind, CheckPlan, Password};
+use crate::health::{CheckKind, CheckPlan, DatagramCheck, Password};
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 
 /// The default user and database of PostgreSQL.
 const POSTGRES: &str = "postgres";
 const MYSQL_PORT: u16 = 3306;
+/// The largest UDP payload over IPv4, less a PROXY header without addresses.
+const MAX_DATAGRAM_BYTES: usize = 65_507 - 16;
 
 /// Builds the health check plan, and warns about keys that its type ignores.
 pub(super) fn plan(
@@ -20,6 +22,7 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> CheckPlan {
     warn_about_unused_keys(check, field_path, diagnostics);
+    reject_misplaced_name(check, field_path, diagnostics);
     CheckPlan {
         kind: check_kind(check, field_path, diagnostics),
         interval: check.interval.0,
@@ -28,6 +31,18 @@ pub(super) fn plan(
         fall: check.fall,
         port: check.port,
     }
+}
+
+/// Builds the check of type `dns` or `udp`. [`plan`] reports its errors.
+pub(super) fn datagram_check(check: &HealthCheck) -> Option<DatagramCheck> {
+    Some(match check.kind {
+        CheckType::Dns => DatagramCheck::Dns { name: check.name.clone()? },
+        CheckType::Udp if check.send.is_none() && check.expect.is_none() => DatagramCheck::OpenPort,
+        CheckType::Udp => {
+            DatagramCheck::Exchange { send: bytes(&check.send), expect: bytes(&check.expect) }
+        }
+        _ => return None,
+    })
 }
 
 /// Warns if a MySQL backend is checked with connections that do not log in.
@@ -49,13 +64,23 @@ pub(super) fn warn_about_mysql_tcp_check(
     }
 }
 
+/// Rejects `name` outside a DNS check. It is probably misindented, and ignoring it would leave the
+/// rule or route with its default name.
+fn reject_misplaced_name(check: &HealthCheck, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
+    if check.name.is_some() && check.kind != CheckType::Dns {
+        let hint = "to name the rule, route or upstream, reduce its indentation; otherwise write \
+                    `type: dns`, or remove it";
+        diagnostics.error(&format!("{field_path}.name"), "is valid only in a DNS check", hint);
+    }
+}
+
 /// Warns about keys that this type of check ignores.
 fn warn_about_unused_keys(
     check: &HealthCheck,
     field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp};
+    use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp, Udp};
     if check.kind == CheckType::None && check.on_down == OnDown::Reset {
         let message = "has no effect, because health checks are disabled";
         diagnostics.warn(
@@ -68,7 +93,8 @@ fn warn_about_unused_keys(
     let http = (&[Http][..], "an HTTP check", "write `type: http`, or remove it");
     let host = (&[Http, Grpc][..], "an HTTP or gRPC check", "write `type: http`, or remove it");
     let grpc = (&[Grpc][..], "a gRPC check", "write `type: grpc`, or remove it");
-    let tcp = (&[Tcp][..], "a TCP check", "write `type: tcp`, or remove it");
+    let payload =
+        (&[Tcp, Udp][..], "a TCP or UDP check", "write `type: tcp` or `udp`, or remove it");
     let login = "write `type: mysql`, `postgresql` or `redis`, or remove it";
     let user = (&[Mysql, Postgresql, Redis][..], "a database check", login);
     let database =
@@ -84,8 +110,8 @@ fn warn_about_unused_keys(
         ("host", check.host.is_some(), host),
         ("expect_status", check.expect_status.is_some(), http),
         ("expect_body", check.expect_body.is_some(), http),
-        ("send", check.send.is_some(), tcp),
-        ("expect", check.expect.is_some(), tcp),
+        ("send", check.send.is_some(), payload),
+        ("expect", check.expect.is_some(), payload),
         ("user", check.user.is_some(), user),
         ("password", check.password.is_some(), password),
         ("database", check.database.is_some(), database),
@@ -108,10 +134,6 @@ fn check_kind(
     field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<CheckKind> {
-    let bytes = |text: &Option<String>| {
-        // The schema has already rejected invalid escapes.
-        text.as_deref().map(|text| unescape(text).unwrap_or_default()).unwrap_or_default()
-    };
     Some(match check.kind {
         CheckType::None => return None,
         CheckType::Tcp if check.send.is_none() && check.expect.is_none() => CheckKind::Tcp,
@@ -125,6 +147,10 @@ fn check_kind(
                 );
             }
             CheckKind::Exchange { send: bytes(&check.send), expect: bytes(&check.expect) }
+        }
+        CheckType::Dns | CheckType::Udp => {
+            check_datagram_keys(check, field_path, diagnostics);
+            CheckKind::Exchange { send: Vec::new(), expect: Vec::new() }
         }
         CheckType::Http => CheckKind::Http {
             path: check.path.clone().unwrap_or_else(|| "/".to_owned()),
@@ -167,4 +193,29 @@ fn check_kind(
             }
         }
     })
+}
+
+fn check_datagram_keys(check: &HealthCheck, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
+    if check.kind == CheckType::Dns {
+        let hint = "add `name:` with a name that every backend resolves";
+        diagnostics.error_unless_set(field_path, &["name"], "has no name to query", hint);
+    }
+    for (key, payload) in [("send", &check.send), ("expect", &check.expect)] {
+        let field = format!("{field_path}.{key}");
+        if bytes(payload).len() > MAX_DATAGRAM_BYTES {
+            let hint = format!("write at most {MAX_DATAGRAM_BYTES} bytes");
+            diagnostics.error(&field, "does not fit in a datagram", hint);
+        }
+        // In double quotes, YAML turns `\xff` into a character, which is two bytes in UTF-8.
+        if payload.iter().flat_map(|text| text.chars()).any(|c| ('\u{80}'..='\u{ff}').contains(&c))
+        {
+            let hint = r"write binary data in single quotes, such as '\xff'";
+            diagnostics.warn(&field, "has a character that is encoded as two bytes", hint);
+        }
+    }
+}
+
+/// Decodes `send` or `expect`. The schema has already rejected invalid escapes.
+fn bytes(text: &Option<String>) -> Vec<u8> {
+    text.as_deref().map(|text| unescape(text).unwrap_or_default()).unwrap_or_default()
 }

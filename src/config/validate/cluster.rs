@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use super::secret_files::permissions_hint;
 use super::{Diagnostics, resolve};
 use crate::base::{Host, NodeName, time};
 use crate::cluster::transport::keyring::file as keys_file;
@@ -136,7 +137,7 @@ fn load_keys(
     };
     if keys_file::is_accessible_to_others(&read_path) {
         let message = format!("{} is readable by other users", path.display());
-        diagnostics.warn("cluster.keys_file", message, format!("chmod 600 {}", path.display()));
+        diagnostics.warn("cluster.keys_file", message, permissions_hint(&path));
     }
     Some(Keys { file: path, keyring: ring })
 }

@@ -20,6 +20,6 @@ pub(super) struct RuleContext<'a> {
 impl RuleContext<'_> {
     /// The field path of `key` within this rule or route.
     pub(super) fn field(&self, key: &str) -> String {
-        format!("{}.{key}", self.path)
+        [self.path, ".", key].concat()
     }
 }

@@ -2,8 +2,11 @@
 
 mod auto_ban;
 mod cache;
+mod cdn;
 mod client_cert;
 mod cors;
+mod hash_by;
+mod header_rewrites;
 mod rewrites;
 mod shadowing;
 
@@ -34,6 +37,7 @@ pub(super) fn apply(
         let mut base = for_rule(&http.options, &cache, context, diagnostics);
         let rule_quotas = quotas::for_rule(context, diagnostics);
         base.auto_bans = auto_ban::plans(&rule.auto_ban, &exemptions, context, diagnostics);
+        warn_if_session_ignored(&base, context, diagnostics);
         let base = Arc::new(base);
         let mut routes = Vec::with_capacity(rule.routes.len());
         // The plan also omits rejected routes, so the indexes agree.
@@ -44,6 +48,9 @@ pub(super) fn apply(
             let context =
                 RuleContext { name: &name, path: &format!("{path}.routes[{j}]"), ..context };
             let mut options = for_route((route, route_plan), (&base, &cache), context, diagnostics);
+            if ignored_session_cookie(&options) != ignored_session_cookie(&base) {
+                warn_if_session_ignored(&options, context, diagnostics);
+            }
             let rewrite = rewrites::rewrite(route, route_plan, context, diagnostics);
             let limits = (&http.rate_limits[..], &shared_limits[..]);
             let quotas = quotas::for_route((route, route_plan), limits, context, diagnostics);
@@ -64,6 +71,7 @@ pub(super) fn apply(
         }
         let is_cached = http.all_options().any(|options| options.cache.is_some());
         http.cache_size = is_cached.then_some(max_size);
+        hash_by::apply(http, &plan.pool, context, diagnostics);
         shadowing::check(http, context, diagnostics);
     }
 }
@@ -89,6 +97,9 @@ fn for_rule(
         session_cookie: session_cookie(rule.sticky.as_ref()),
         sign_in: sign_in(rule.auth.as_ref()),
         rewrites_responses: rewrites::responses_for_rule(context, diagnostics),
+        required_headers: cdn::required_headers(context, diagnostics),
+        client_ip_header: cdn::client_ip_header(context, diagnostics),
+        header_rewrites: header_rewrites::plan(&rule.response_headers, None, context, diagnostics),
         ..options.clone()
     }
 }
@@ -115,6 +126,14 @@ fn for_route(
         session_cookie: session_cookie(route.sticky.as_ref().or(context.rule.sticky.as_ref())),
         sign_in: sign_in(route.auth.as_ref().or(context.rule.auth.as_ref())),
         rewrites_responses: rewrites::responses_for_route(route, plan, context, diagnostics),
+        required_headers: Arc::clone(&base.required_headers),
+        client_ip_header: base.client_ip_header.clone(),
+        header_rewrites: header_rewrites::plan(
+            edits,
+            base.header_rewrites.as_ref(),
+            context,
+            diagnostics,
+        ),
         ..HttpOptions::clone(&plan.options)
     }
 }
@@ -124,6 +143,46 @@ fn session_cookie(sticky: Option<&file::Sticky>) -> Option<Arc<str>> {
     Some(name.as_str().into())
 }
 
+fn warn_if_session_ignored(
+    options: &HttpOptions,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    if let Some(name) = ignored_session_cookie(options) {
+        let message = format!("the cache removes the session cookie `{name}` from GET requests");
+        let hint = "remove it from `cache.ignore_cookies`, or write `sticky: none` here";
+        diagnostics.warn(&context.field("sticky"), message, hint);
+    }
+}
+
+/// The name of the session cookie, if `cache.ignore_cookies` covers it.
+fn ignored_session_cookie(options: &HttpOptions) -> Option<&str> {
+    let ignored = options.cache.as_ref()?.ignored_cookies.as_ref()?;
+    options.session_cookie.as_deref().filter(|name| ignored.contains(name.as_bytes()))
+}
+
 fn sign_in(auth: Option<&file::Auth>) -> Option<Arc<SignInUrl>> {
     Some(Arc::new(auth?.sign_in.as_ref()?.0.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::config;
+
+    #[test]
+    fn ignored_session_cookie_causes_one_warning() {
+        for (rule, route, expected) in [("S*", "SID", 1), ("a", "S*", 1), ("a", "b", 0)] {
+            let text = format!(
+                "rules: [{{ listen: '127.0.0.1:1', protocol: http, backends: ['b:1'], \
+                 sticky: 'cookie:SID', cache: {{ ignore_cookies: ['{rule}'] }}, \
+                 routes: [{{ match: {{ path: /a }}, backends: ['b:2'], \
+                 cache: {{ ignore_cookies: ['{route}'] }} }}] }}]"
+            );
+            let warnings = config::parse(&text, "lb.yaml", Path::new("")).unwrap().warnings;
+            let matching = warnings.iter().filter(|warning| warning.message.contains("`SID`"));
+            assert_eq!(matching.count(), expected, "{rule} {route}");
+        }
+    }
 }

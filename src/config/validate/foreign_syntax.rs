@@ -22,7 +22,10 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
         let is_rejected = context == Context::Redirect && !is_valid_template(value.text, context);
         let problem = check_placeholders(value.text, context, is_rejected)
             .or_else(|| check_special_value(&value));
-        let Some(problem) = problem else { return };
+        let Some(mut problem) = problem else { return };
+        if value.keys == ["access_log", "add_fields"] {
+            problem.hint += "; to log a header, write `{header:NAME}` or `{response_header:NAME}`";
+        }
         match is_rejected {
             true => diagnostics.error(value.field, problem.message, problem.hint),
             false => diagnostics.warn(value.field, problem.message, problem.hint),
@@ -40,8 +43,11 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
+        (_, ["access_log", "add_fields"] | [.., "replace", "with"]) => Context::Header,
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
-        (_, [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"]) => Context::PathMatch,
+        (_, [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]) => {
+            Context::PathMatch
+        }
         _ => Context::Literal,
     })
 }
@@ -154,8 +160,13 @@ fn is_valid_template(text: &str, context: Context) -> bool {
 fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
     let text = value.text;
     match value.keys {
+        ["access_log", "add_fields"] if text.starts_with("header:") => {
+            Some(Problem::new("is logged literally", "add braces and quotes"))
+        }
         ["access_log", "output"] => log_output::check(text),
-        [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"] if text.contains('*') => {
+        [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]
+            if text.contains('*') =>
+        {
             let key = if value.keys.ends_with(&["strip_prefix"]) { "strip" } else { "path" };
             let prefix = ["(.*)", ".*", "**", "*"].iter().find_map(|end| text.strip_suffix(end));
             let prefix = prefix.filter(|prefix| !prefix.contains('*'));
@@ -170,6 +181,12 @@ fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
             Some(Problem::new(
                 "`~` looks like an nginx location modifier, but is part of the regex",
                 "remove it; start the regex with `(?i)` to ignore case",
+            ))
+        }
+        [.., "replace", "regex"] if text.starts_with("~^") || text.starts_with("~*") => {
+            Some(Problem::new(
+                "`~` looks like nginx's regex modifier, but is part of the regex",
+                "remove the modifier; start the regex with `(?i)` to ignore case",
             ))
         }
         [.., "match", "host"] | [.., "certificates" | "routes", "server_name"] if text == "_" => {

@@ -3,6 +3,9 @@
 mod auth;
 mod compression;
 mod headers;
+mod http3;
+mod jwt;
+mod jwt_keys;
 mod names;
 mod pages;
 mod retries;
@@ -16,7 +19,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use self::names::name_routes;
-pub(super) use self::sticky::apply_sticky_policy;
+pub(super) use self::route::route_match;
+pub(super) use self::sticky::{apply_sticky_policy, uses_hashing};
 use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, conditions, limits};
@@ -42,13 +46,16 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> HttpPlan {
     let rule = context.rule;
+    let user_sources = jwt::UserSources::of(rule);
+    jwt::check_required_claims(&rule.require_claims, rule.auth.as_ref(), context, diagnostics);
     let mut options = HttpOptions {
         error_pages: pages::plan(&rule.error_pages, &Arc::default(), context, diagnostics),
         sticky: rule
             .sticky
             .as_ref()
             .and_then(|sticky| sticky::plan(sticky, Some(rule.balance), &[], context, diagnostics)),
-        auth: auth::plan(rule.auth.as_ref(), None, context, diagnostics),
+        auth: auth::plan(rule.auth.as_ref(), None, user_sources, context, diagnostics),
+        http3: http3::plan(context, diagnostics),
         ..merge_options(&rule.http, &HttpOptions::default())
     };
     options.retries = retries::plan(rule.retries.as_ref(), &options, context, diagnostics);
@@ -83,11 +90,11 @@ pub(super) fn plan(
         let path = format!("{}.routes[{i}]", context.path);
         let qualified_name = full_name(context.name, &name);
         let context = RuleContext { name: &qualified_name, path: &path, ..context };
-        let base = RuleDefaults { pool: &pool_defaults, tls, rule: &rule_plan };
+        let base = RuleDefaults { pool: &pool_defaults, tls, rule: &rule_plan, user_sources };
         let route = route::plan(config, name, &base, context, diagnostics);
         if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
-            other_conditions.push(conditions::plan(&config.matches));
+            other_conditions.push(conditions::case_sensitive_plan(&config.matches));
             file_indexes.push(i);
         }
         // A missing redirect target has already been reported.
@@ -138,6 +145,14 @@ pub(super) fn plan(
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);
     }
+    if has_catch_all && rule.upstream.is_some() {
+        let message = "has no effect, because a route without `match` matches every request";
+        diagnostics.warn(
+            &context.field("upstream"),
+            message,
+            "add `match:` to that route, or remove it",
+        );
+    }
     rule_plan.routes = routes;
     let auth = rule_plan.all_options().filter_map(|options| options.auth.as_ref());
     auth::check_headers(&rule.request_headers, auth, context, diagnostics);
@@ -174,6 +189,7 @@ struct RuleDefaults<'a> {
     tls: &'a DefaultTls,
     /// The rule's plan, without its routes.
     rule: &'a HttpPlan,
+    user_sources: jwt::UserSources,
 }
 
 /// Applies the settings in `http` on top of `base`.

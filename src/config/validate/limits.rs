@@ -54,6 +54,7 @@ pub(super) fn request_limit(
         authorization::require_identity(context, &format!("{key}.key"), diagnostics);
     }
     check_combination(&limit.key, &context.field(&format!("{key}.key")), diagnostics);
+    let is_claim = matches!(limit.key, file::LimitKey::Claim(_));
     let header = match &limit.key {
         file::LimitKey::Header(name) => Some(name.as_str().into()),
         file::LimitKey::Cookie(_) | file::LimitKey::Query(_) | file::LimitKey::Combination(_) => {
@@ -61,14 +62,24 @@ pub(super) fn request_limit(
         }
         _ => None,
     };
-    Some(RequestLimitPlan {
+    let plan = rate_limit(limit, context, &context.field(key), diagnostics)?;
+    let charge = limit.charge.as_ref().and_then(|charge| {
+        let field = context.field(&format!("{key}.charge"));
+        super::charge::plan(charge, (context.rule.protocol, plan.algorithm), &field, diagnostics)
+    });
+    let plan = RequestLimitPlan {
         name: context.name.to_string().into(),
-        limit: rate_limit(limit, context, &context.field(key), diagnostics)?,
+        limit: plan,
+        charge,
         header,
-        per_user: limit.key == file::LimitKey::User,
+        per_user: is_claim || limit.key == file::LimitKey::User,
+        claim: is_claim.then(|| limit.key.to_string().into()),
+        plans: super::plans::plans(limit, &context.field(key), diagnostics),
         advertise_quota: limit.headers,
         status: limit.status.unwrap_or(429),
-    })
+    };
+    super::state_dir::check_usage_is_saved(&plan, &context.field(key), diagnostics);
+    Some(plan)
 }
 
 /// Checks that the parts of a combined key are distinct, and known before authentication.
@@ -80,7 +91,7 @@ fn check_combination(key: &file::LimitKey, field: &str, diagnostics: &mut Diagno
         return diagnostics.error(field, format!("has {} parts", parts.len()), hint);
     }
     for (index, part) in parts.iter().enumerate() {
-        if matches!(part, file::LimitKey::Rule | file::LimitKey::User) {
+        if matches!(part, file::LimitKey::Rule | file::LimitKey::User | file::LimitKey::Claim(_)) {
             let message = format!("`{part}` cannot be combined with other keys");
             diagnostics.error(field, message, "give it a limit of its own");
         } else if parts[..index].contains(part) {
@@ -141,7 +152,7 @@ fn rate_limit(
         exempt: values(&limit.exempt),
         shadow: limit.shadow,
         max_keys: limit.max_keys,
-        sharing: sharing(limit),
+        sharing: sharing(limit, context.rule.protocol),
     })
 }
 
@@ -163,9 +174,11 @@ fn check_status(
 }
 
 /// Converts the settings that control how cluster nodes share a rate limit.
-fn sharing(limit: &file::RateLimit) -> Sharing {
+fn sharing(limit: &file::RateLimit, protocol: Protocol) -> Sharing {
     Sharing {
         consistency: match limit.consistency {
+            // A datagram may have a forged source, so it must not cause a query to a peer.
+            _ if protocol == Protocol::Udp => Consistency::Optimistic,
             file::Consistency::Auto => Consistency::Auto,
             file::Consistency::Optimistic => Consistency::Optimistic,
             file::Consistency::Strict => Consistency::Strict,
@@ -186,7 +199,7 @@ fn sharing(limit: &file::RateLimit) -> Sharing {
 fn rate_key(protocol: Protocol, field_path: &str, diagnostics: &Diagnostics<'_>) -> &'static str {
     let is_set = |key: &&str| diagnostics.positions.has(&format!("{field_path}.{key}"));
     let preferred = match protocol {
-        Protocol::Tcp => "connections_per_second",
+        Protocol::Tcp | Protocol::Udp => "connections_per_second",
         Protocol::Http => "requests_per_second",
     };
     ["requests_per_second", "connections_per_second"].into_iter().find(is_set).unwrap_or(preferred)

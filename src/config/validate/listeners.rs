@@ -8,11 +8,59 @@ use crate::base::{Endpoint, ListenAddr};
 use crate::internal::proxy::RuleSpec;
 
 /// Reports address conflicts and proxy loops. `rules` are paired with their index in the file.
-/// `node_listeners` lists the node's own listeners and the keys that set them. Port 0 conflicts
+/// The other lists have the node's own listeners and the keys that set them. Port 0 conflicts
 /// only with an identical address, because the system chooses the port but a listener is identified
 /// by its configured address.
 pub(super) fn check(
     rules: &[(usize, RuleSpec)],
+    tcp_listeners: &[(&'static str, SocketAddr)],
+    udp_listeners: &[(&'static str, SocketAddr)],
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    check_transport(
+        rules.iter().filter(|(_, rule)| rule.udp.is_none()),
+        tcp_listeners,
+        diagnostics,
+    );
+    check_transport(
+        rules.iter().filter(|(_, rule)| rule.udp.is_some()),
+        udp_listeners,
+        diagnostics,
+    );
+    check_http3(rules, udp_listeners, diagnostics);
+}
+
+/// Reports the UDP ports of HTTP/3 that have another use. Two HTTP/3 rules also conflict on TCP,
+/// which has its own error.
+fn check_http3(
+    rules: &[(usize, RuleSpec)],
+    node_listeners: &[(&'static str, SocketAddr)],
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let mut udp_rules = ListenerIndex::default();
+    for (i, rule) in rules.iter().filter(|(_, rule)| rule.udp.is_some()) {
+        rule.listen.iter().for_each(|listen| udp_rules.add((*listen, format!("rules[{i}]"), rule)));
+    }
+    for (i, rule) in rules.iter().filter(|(_, rule)| rule.has_http3()) {
+        for &listen in &rule.listen {
+            let keys = node_listeners.iter().map(|(key, address)| (*address, format!("`{key}`")));
+            let others = udp_rules.conflict_candidates(listen);
+            let others =
+                others.map(|(address, _, other)| (*address, format!("rule `{}`", other.name)));
+            if let Some((address, owner)) =
+                keys.chain(others).find(|(address, _)| overlap(*address, listen))
+            {
+                let message = format!("{listen}/udp conflicts with {owner} ({address})");
+                let hint = "give one of them another port, or remove `http3`";
+                diagnostics.error(&format!("rules[{i}].http3"), message, hint);
+            }
+        }
+    }
+}
+
+/// Checks the listeners of either TCP or UDP, whose ports are independent.
+fn check_transport<'r>(
+    rules: impl Iterator<Item = &'r (usize, RuleSpec)>,
     node_listeners: &[(&'static str, SocketAddr)],
     diagnostics: &mut Diagnostics<'_>,
 ) {
@@ -109,7 +157,7 @@ fn check_overlap(
                     rule.name, owner.name
                 )
             };
-            diagnostics.error(field, message, "give one of them another address or port");
+            diagnostics.error(field, message, conflict_hint(rule, owner));
             return;
         }
         // One rule may listen on both families: `0.0.0.0` and `[::]`.
@@ -125,6 +173,22 @@ fn check_overlap(
     }
 }
 
+/// The fix for two listeners with the same address. nginx users write one rule per site, and want
+/// the sites to share the port.
+fn conflict_hint(rule: &RuleSpec, other: &RuleSpec) -> &'static str {
+    if std::ptr::eq(rule, other) {
+        "remove one of them"
+    } else if rule.udp.is_some() || other.udp.is_some() {
+        "give one of them another address or port"
+    } else if [rule, other].iter().all(|rule| rule.http.is_none() && rule.tls.is_some()) {
+        "to share the port, merge the rules and select backends by `server_name` in `tls.routes`; \
+         otherwise give one of them another address or port"
+    } else {
+        "to share the port between sites, write one rule with `protocol: http`, and one route per \
+         site with `match: { host: example.com }`; otherwise give one of them another address or port"
+    }
+}
+
 /// Whether a connection to `backend` would reach `listen`.
 pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
     let is_local = backend.ip().is_loopback() && ListenAddr(listen).covers(backend.ip());
@@ -133,7 +197,9 @@ pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
 
 /// Reports backends that would connect back to the rule's own listener.
 fn check_loop(listen: SocketAddr, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
-    for (backend_index, backend) in rule.pool.backends.iter().enumerate() {
+    // `upstream_uses` checks the backends of upstreams.
+    let Some(inline) = rule.pool_uses().find(|pool| pool.rule == rule.name) else { return };
+    for (backend_index, backend) in inline.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
             let message =

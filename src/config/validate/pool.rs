@@ -1,6 +1,7 @@
 //! Validation of pool settings: balancing, health checks, connections and limits.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::backends::DefaultTls;
@@ -71,8 +72,11 @@ pub(super) fn apply(
     diagnostics: &mut Diagnostics<'_>,
 ) {
     pool.policy = settings.balance.copied().map_or(pool.policy, policy);
+    pool.prefer_zone = settings.prefer_zone.copied().unwrap_or(pool.prefer_zone);
+    pool.local_zone = diagnostics.zone.clone().filter(|_| pool.prefer_zone);
     if let Some(config) = settings.health_check {
         pool.check = check::plan(config, &context.field("health_check"), diagnostics);
+        pool.datagram_check = check::datagram_check(config).map(Arc::new);
         pool.on_down = match config.on_down {
             file::OnDown::Keep => OnDown::Keep,
             file::OnDown::Reset => OnDown::Reset,

@@ -16,9 +16,15 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
         let hint = "move it to a route, where the limit counts requests, or use `backend_queue`";
         diagnostics.error(&context.field("connection_limit.queue"), message, hint);
     }
+    if context.rule.udp.is_some() && context.rule.protocol != Protocol::Udp {
+        let hint = "write `protocol: udp`, or remove it";
+        diagnostics.error(&context.field("udp"), "applies only to a UDP rule", hint);
+    }
     match context.rule.protocol {
         Protocol::Tcp => check_tcp(context.rule, context, diagnostics),
         Protocol::Http => check_http(context.rule, context, diagnostics),
+        // `udp::check` covers UDP rules together with their upstreams.
+        Protocol::Udp => {}
     }
 }
 
@@ -29,7 +35,7 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
         let has_overrides = !limit.overrides.is_empty() || limit.overrides_file.is_some();
         let has_tcp_key =
             matches!(limit.key, LimitKey::Client | LimitKey::Rule | LimitKey::Identity);
-        limit.headers || has_overrides || !has_tcp_key
+        limit.headers || limit.plan.is_some() || has_overrides || !has_tcp_key
     };
     let limits = || rule.rate_limit.iter().flatten();
     let http_keys = file::Rule::KEYS.iter().filter(|key| key.http_only).map(|key| key.name);
@@ -41,6 +47,7 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
         "auth" => rule.auth.is_some(),
         "cache" => rule.cache.is_some(),
         "cors" => rule.cors.is_some(),
+        "http3" => rule.http3.is_some(),
         _ => true,
     });
     if limits().count() > 1 || limits().any(requires_http) {
@@ -85,6 +92,10 @@ fn check_http(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Dia
         };
         let message = format!("{} is not supported on an HTTP rule", quote(other));
         let field = context.field(&format!("tls.alpn[{i}]"));
-        diagnostics.error(&field, message, "write `alpn: [h2, http/1.1]`, or remove it");
+        let hint = match other {
+            "h3" => "remove it, and write `http3: true` in the rule",
+            _ => "write `alpn: [h2, http/1.1]`, or remove it",
+        };
+        diagnostics.error(&field, message, hint);
     }
 }

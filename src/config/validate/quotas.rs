@@ -2,20 +2,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::context::RuleContext;
+use super::plans::override_syntax;
 use super::{Diagnostics, limits};
 use crate::base::{LimitId, RuleName};
 use crate::config::error::{Problem, quote};
-use crate::config::file::{self, Items, LimitKey, LimitKind, RateLimit};
+use crate::config::file::{self, Items, LimitKey, RateLimit};
 use crate::config::overrides::{self, OverrideReader};
 use crate::config::schema_check::nearest;
 use crate::internal::proxy::http_plan::{QuotaSettings, RoutePlan, SharedLimit};
 use crate::traffic::Algorithm;
-use crate::traffic::request_limits::{
-    MAX_REQUEST_LIMITS, OverridePlan, OverrideSyntax, RequestLimitPlan,
-};
+use crate::traffic::request_limits::{MAX_REQUEST_LIMITS, OverridePlan, RequestLimitPlan};
 
 /// Builds the settings for a rule's own limits.
 pub(super) fn for_rule(
@@ -141,8 +139,10 @@ fn check_cost(
     if limits.is_empty() {
         let message = "has no effect, because no rate limit applies to the route";
         diagnostics.warn(field, message, "add `rate_limit:`, or remove `cost`");
+    } else if limits.iter().all(|plan| plan.charge.is_some()) {
+        diagnostics.warn(field, "has no effect on a limit with `charge`", "remove `cost`");
     }
-    for plan in limits {
+    for plan in limits.iter().filter(|plan| plan.charge.is_none()) {
         let size = match plan.limit.algorithm {
             Algorithm::TokenBucket(quota) => quota.burst,
             Algorithm::FixedWindow { limit, .. } => limit.get().into(),
@@ -195,12 +195,7 @@ fn limit_overrides(
         );
         return None;
     }
-    let syntax = OverrideSyntax {
-        is_fixed_window: limit.kind == Some(LimitKind::FixedWindow),
-        window: limit.window.as_ref().map_or(Duration::from_secs(1), |window| window.0),
-        is_address: limit.key.parts().iter().map(|part| *part == LimitKey::Client).collect(),
-        ipv6_prefix: limit.ipv6_prefix,
-    };
+    let syntax = override_syntax(limit);
     let (mut reader, mut inline, mut indexes) =
         (OverrideReader::new(&syntax), Vec::new(), HashMap::new());
     for (i, settings) in limit.overrides.iter().enumerate() {

@@ -6,15 +6,16 @@ use std::iter;
 use ipnet::IpNet;
 
 use super::context::RuleContext;
-use super::{Diagnostics, authorization, backends, http, limits, pool, protocol, rates, tls};
+use super::{
+    Diagnostics, authorization, backends, http, limits, pool, protocol, rates, tls, udp, upstreams,
+};
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, Items, Protocol, values};
 use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::HttpPlan;
-use crate::internal::upstream::{BackendPlan, BackendProtocol, PoolPlan};
+use crate::internal::upstream::{BackendProtocol, PoolPlan};
 use crate::net::TcpOptions;
-use crate::net::tls::TlsRoute;
 use crate::traffic::{AccessPlan, AuthorizationPlan};
 
 /// Builds the plan of each rule, paired with the rule's index in the file.
@@ -67,11 +68,14 @@ fn has_cluster_wide_limit(rule: &file::Rule) -> bool {
     [rule.connection_limit.scope, backends, bandwidth].contains(&Some(file::Scope::Cluster))
 }
 
-/// The explicit name, or else the address of the first listener.
+/// The explicit name, or else the address of the first listener. A UDP rule's address has a suffix,
+/// because a TCP rule may use the same address.
 fn rule_name(rule: &file::Rule, i: usize) -> RuleName {
+    let suffix = if rule.protocol == Protocol::Udp { "-udp" } else { "" };
     let name = rule.name.clone();
-    let name =
-        name.or_else(|| rule.listen.iter().flatten().next().map(|listen| listen.0.to_string()));
+    let name = name.or_else(|| {
+        rule.listen.iter().flatten().next().map(|listen| format!("{}{suffix}", listen.0))
+    });
     RuleName::from(name.unwrap_or_else(|| format!("rule-{i}")).as_str())
 }
 
@@ -97,7 +101,10 @@ fn plan(
     if http.is_some() {
         pool::check_grpc_protocol(&pool, context, diagnostics);
     }
-    http::apply_sticky_policy(http.as_ref().and(rule.sticky.as_ref()), &mut pool);
+    let sticky = http.as_ref().and(rule.sticky.as_ref());
+    http::apply_sticky_policy(sticky, &mut pool);
+    let (pool, tls_pools) =
+        upstreams::rule_pools(pool, sticky.is_some_and(http::uses_hashing), context, diagnostics);
     if let Some(http) = &http {
         check_auto_protocol(&pool, http, context, diagnostics);
     }
@@ -109,10 +116,7 @@ fn plan(
             limits.into_iter().next().map(|plan| plan.limit)
         }
     };
-    let mut all_backends = pool.backends.clone();
-    all_backends
-        .extend(http.iter().flat_map(HttpPlan::pools).flat_map(|pool| pool.backends.clone()));
-    RuleSpec {
+    let spec = RuleSpec {
         name: context.name.clone(),
         listen: values(&rule.listen),
         idle_timeout: rule.idle_timeout.0,
@@ -124,11 +128,14 @@ fn plan(
         bandwidth,
         access: AccessPlan { allow: values(&rule.access.allow), deny: values(&rule.access.deny) },
         proxy_from: proxy_protocol_sources(rule, trusted, context.path, diagnostics),
-        authorization: authorization(&all_backends, routes, context, diagnostics),
+        authorization: None,
         pool,
+        tls_pools,
+        udp: udp::plan(rule),
         tls,
         http,
-    }
+    };
+    RuleSpec { authorization: authorization(&spec, context, diagnostics), ..spec }
 }
 
 /// Warns if the backend protocol is `auto` but no backend uses TLS, which ALPN requires.
@@ -159,8 +166,7 @@ fn check_auto_protocol(
 /// Builds the rule's authorization plan, or returns `None` if it has no `authorization:`
 /// section.
 fn authorization(
-    backends: &[BackendPlan],
-    routes: &[TlsRoute],
+    rule: &RuleSpec,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<AuthorizationPlan> {
@@ -168,7 +174,14 @@ fn authorization(
     authorization::require_identity(context, "authorization", diagnostics);
     authorization::check_default(config, context, diagnostics);
     let field = context.field("authorization");
-    Some(authorization::plan(config, backends, routes, &field, diagnostics))
+    let backends: Vec<_> = rule.pools().flat_map(|pool| pool.backends.clone()).collect();
+    let mut routes = rule.tls.as_ref().map_or_else(Vec::new, |tls| tls.routes.clone());
+    for (route, pool) in routes.iter_mut().zip(&rule.tls_pools) {
+        if let Some(pool) = pool.as_ref().filter(|pool| pool.upstream.is_some()) {
+            route.backends = pool.backends.iter().map(|backend| backend.address.clone()).collect();
+        }
+    }
+    Some(authorization::plan(config, &backends, &routes, &field, diagnostics))
 }
 
 /// Reports rule names that collide with the full name of a route.

@@ -4,6 +4,11 @@ use std::path::PathBuf;
 
 use super::{Diagnostics, resolve};
 use crate::config::file::File;
+use crate::traffic::Algorithm;
+use crate::traffic::request_limits::RequestLimitPlan;
+
+/// The longest period of a quota whose usage a restart may clear without a warning.
+const MAX_UNSAVED_SECONDS: f64 = 3600.0;
 
 /// Resolves the state directory, and reports an error if the two keys differ.
 pub(super) fn plan(file: &File, diagnostics: &mut Diagnostics<'_>) -> Option<PathBuf> {
@@ -25,4 +30,26 @@ pub(super) fn is_set(file: &File, diagnostics: &Diagnostics<'_>) -> bool {
     file.state_dir.is_some()
         || has("state_dir")
         || file.cluster.is_some() && has("cluster.state_dir")
+}
+
+/// Warns if a restart would clear a long-term quota of a limit with `charge` or `plans`.
+pub(super) fn check_usage_is_saved(
+    limit: &RequestLimitPlan,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    if diagnostics.saves_usage || limit.charge.is_none() && limit.plans.is_none() {
+        return;
+    }
+    let plans = limit.plans.iter().flat_map(|plans| &plans.quotas);
+    let algorithms = plans.filter_map(|(_, quota)| Some(quota.as_ref()?.algorithm));
+    let mut periods = algorithms.chain([limit.limit.algorithm]).map(|algorithm| match algorithm {
+        Algorithm::TokenBucket(quota) => (quota.burst / quota.rate).round(),
+        Algorithm::FixedWindow { window, .. } => window.as_secs_f64(),
+    });
+    if periods.any(|seconds| seconds > MAX_UNSAVED_SECONDS) {
+        let message = "usage is not saved, so restarting all nodes restores every key's full quota";
+        let hint = "add `state_dir: /var/lib/tidegate` at the top level";
+        diagnostics.warn(field, message, hint);
+    }
 }

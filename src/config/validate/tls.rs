@@ -266,7 +266,7 @@ fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) 
     let mut index_by_match: HashMap<(Option<&str>, Option<&str>), usize> = HashMap::new();
     let mut routes = Vec::with_capacity(tls.routes.len());
     for (i, route) in tls.routes.iter().enumerate() {
-        let Some(file::TlsRoute { server_name, alpn, backends }) = route else { continue };
+        let Some(file::TlsRoute { server_name, alpn, backends, .. }) = route else { continue };
         let field = format!("{field_path}.routes[{i}]");
         let name = server_name.as_ref().map(|name| &*name.0);
         let protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();

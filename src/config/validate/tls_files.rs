@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Diagnostics;
+use super::secret_files::permissions_hint;
 use crate::base::time;
 use crate::cluster::transport::keyring::file::is_accessible_to_others;
 use crate::config::error::Problem;
@@ -99,11 +100,7 @@ impl Diagnostics<'_> {
         }
         if self.warned_files.insert(key.clone()) && is_accessible_to_others(key) {
             let message = format!("{} is readable by other users", key.display());
-            self.warn(
-                &format!("{field_path}.key"),
-                message,
-                format!("chmod 600 {}", key.display()),
-            );
+            self.warn(&format!("{field_path}.key"), message, permissions_hint(key));
         }
         Some(certificate)
     }

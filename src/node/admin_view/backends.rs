@@ -1,7 +1,6 @@
 //! The backends of every rule and route, with each node's health check results.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Instant;
 
 use super::requests;
@@ -9,33 +8,23 @@ use crate::admin::api_types;
 use crate::admin::humanize::natural_order;
 use crate::base::time;
 use crate::health::HealthReport;
-use crate::internal::upstream::{BackendState, BackendStatus, CircuitStatus, Pool};
+use crate::internal::upstream::{BackendState, BackendStatus, CircuitStatus};
 use crate::node::instance::Node;
+use crate::node::listed_pools::{ListedPool, listed_pools};
 
 /// Builds the response to `GET /api/v1/backends`, which includes the backends of auth services.
 pub(super) fn view(node: &Node) -> api_types::Backends {
     let snapshot = node.snapshot.current();
-    let pool_backends = |(pool, is_http): (&Arc<Pool>, bool)| {
-        // A route's pool is named `rule/route`.
-        let name = pool.plan().rule.to_string();
-        let backends = pool.snapshot().backends.into_iter();
-        let to_api = move |status| api_backend(node, (&name, is_http), status);
-        backends.map(to_api).collect::<Vec<_>>()
-    };
-    let pools = snapshot.rules.iter().flat_map(|rule| {
-        let pools = rule.pools().chain(rule.authorities());
-        pools.map(|pool| (pool, rule.http.is_some()))
+    let backends = listed_pools(&snapshot).into_iter().flat_map(|listed| {
+        let statuses = listed.pool.snapshot().backends.into_iter();
+        statuses.map(move |status| api_backend(node, listed, status))
     });
-    api_types::Backends { backends: pools.flat_map(pool_backends).collect() }
+    api_types::Backends { backends: backends.collect(), services: node.services.discovery.view() }
 }
 
 /// Converts a backend's status to its API form. The health check results of this node and of its
 /// peers are listed by node name: briefly in `votes`, and with details in `opinions`.
-fn api_backend(
-    node: &Node,
-    (rule, is_http): (&str, bool),
-    backend: BackendStatus,
-) -> api_types::Backend {
+fn api_backend(node: &Node, listed: ListedPool<'_>, backend: BackendStatus) -> api_types::Backend {
     let now = time::now();
     let mut check_results = BTreeMap::new();
     for vote in &backend.votes {
@@ -60,7 +49,9 @@ fn api_backend(
     let votes = verdicts.collect();
     let name = backend.name.to_string();
     api_types::Backend {
-        rule: rule.to_owned(),
+        rule: listed.pool.plan().rule.to_string(),
+        upstream: listed.pool.plan().upstream.as_deref().map(str::to_owned),
+        label: backend.label.as_deref().map(str::to_owned),
         address: backend
             .address
             .as_ref()
@@ -68,13 +59,14 @@ fn api_backend(
         name,
         state: state_label(backend.state).to_owned(),
         weight: backend.weight,
+        zone: backend.zone.as_deref().map(str::to_owned),
         backup: backend.backup,
         active: backend.active.into(),
         cluster_active: u64::from(backend.active) + u64::from(backend.elsewhere),
         limit: backend.limit,
         connections: backend.connections,
         connect_failures: backend.connect_failures,
-        requests: is_http.then(|| requests::view(&backend.requests)),
+        requests: listed.serves_http.then(|| requests::view(&backend.requests)),
         last_check,
         votes,
         opinions: check_results,

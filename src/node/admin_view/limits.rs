@@ -20,7 +20,11 @@ fn rule_limits(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
         rule.limiter.iter().map(|limiter| api_limit(&name, "connections", limiter, rates));
     let request_limits = rule.http.iter().flat_map(|http| http.limits());
     let request_limits = request_limits.map(|request_limit| {
-        api_limit(request_limit.name(), "requests", request_limit.limiter(), rates)
+        let is_metered = request_limit.plan().charge.is_some();
+        api_types::Limit {
+            charged: is_metered.then(|| request_limit.charge_counters().tokens()),
+            ..api_limit(request_limit.name(), "requests", request_limit.limiter(), rates)
+        }
     });
     connection_limits.chain(request_limits).collect()
 }
@@ -50,6 +54,7 @@ fn api_limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) ->
         burst,
         admitted: counts.admitted,
         refused: counts.refused,
+        charged: None,
         keys: counts.keys,
         max_keys: plan.max_keys.into(),
         untracked: counts.untracked,

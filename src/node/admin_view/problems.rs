@@ -1,6 +1,8 @@
 //! The list of this node's problems that `status`, `doctor`, `top` and the dashboard show.
 
-use crate::admin::api_types::ProblemKind::{Certificates, Config, Disk, Gossip, Keys, LimitTable};
+use crate::admin::api_types::ProblemKind::{
+    Certificates, Config, Disk, Gossip, Keys, LimitTable, Other,
+};
 use crate::admin::api_types::StatusProblem;
 use crate::base::time;
 use crate::cluster::Cluster;
@@ -15,6 +17,7 @@ pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
     let cluster = |error: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(error);
     let (join, isolation) = (cluster(Cluster::join_error), cluster(Cluster::isolation_reason));
     let (id, state) = (cluster(Cluster::duplicate_id_error), cluster(Cluster::state_write_error));
+    let usage = node.usage_writes().and_then(|writes| writes.last_error());
     let mut causes = vec![
         (Config, "the configuration file was rejected", config, "TidegateConfigRefused"),
         (Certificates, "the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
@@ -29,6 +32,7 @@ pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
         ),
         (Keys, "the key file was rejected", keys, "TidegateGossipDropped"),
         (Disk, "cannot write the cluster state", state, "TidegateStateNotWritten"),
+        (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
         (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
     ];
     causes.extend(node.services.all().iter().flat_map(|service| service.problems()));

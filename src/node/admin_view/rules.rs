@@ -1,30 +1,33 @@
 //! Rules, with their connections and requests.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{cache_stats, requests};
 use crate::admin::api_types;
 use crate::balance::Policy;
 use crate::internal::proxy::http_plan::RoutePlan;
 use crate::internal::proxy::{RequestCounts, Rule};
+use crate::internal::upstream::{Pool, PoolMemo, PoolStatus};
 use crate::node::instance::Node;
 
 /// Builds the response to `GET /api/v1/rules`.
 pub(super) fn view(node: &Node) -> api_types::Rules {
     let snapshot = node.snapshot.current();
+    let mut pools = PoolMemo::default();
     api_types::Rules {
         node: node.name.to_string(),
-        rules: snapshot.rules.iter().map(|running_rule| rule(running_rule)).collect(),
+        rules: snapshot.rules.iter().map(|running_rule| rule(running_rule, &mut pools)).collect(),
     }
 }
 
 /// Converts a running rule to its API form. Backend and request counts include all of its routes.
-fn rule(rule: &Rule) -> api_types::Rule {
-    let pool = rule.pool.snapshot();
+fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
+    let pool = pools.totals(&rule.pool);
     let counts = rule.stats.counts();
     let (mut usable, mut total) = (pool.usable, pool.total);
     for pool in rule.pools().skip(1) {
-        let status = pool.snapshot();
+        let status = pools.totals(pool);
         (usable, total) = (usable + status.usable, total + status.total);
     }
     let routes: Vec<_> = rule.http.iter().flat_map(|http| http.counts()).collect();
@@ -36,18 +39,22 @@ fn rule(rule: &Rule) -> api_types::Rule {
     // The rule's own backends and `#none` follow the configured routes and have no groups.
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
     let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
+    let mut route_upstreams = route_upstreams(rule);
     api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
+        udp: rule.plan.udp.is_some(),
         balance: policy_name(rule.plan.pool.policy).to_owned(),
         active: counts.active,
         connections: counts.connections,
         http2: rule.http.as_ref().map(|_| rule.stats.http2()),
+        http3: rule.plan.has_http3().then(|| rule.stats.http3()),
         outcomes: counts.outcomes.iter().map(|(label, n)| ((*label).to_owned(), *n)).collect(),
         bytes_up: counts.bytes_up,
         bytes_down: counts.bytes_down,
         backends_up: usable,
         backends_total: total,
+        upstreams: rule.pools().filter_map(upstream_name).collect(),
         panic: pool.panic,
         requests,
         cache: cache_stats(rule),
@@ -57,6 +64,7 @@ fn rule(rule: &Rule) -> api_types::Rule {
             .map(|((name, counts), groups)| api_types::Route {
                 name: (*name).to_owned(),
                 requests: requests::view(counts),
+                upstreams: route_upstreams.remove(*name).unwrap_or_default(),
                 groups,
             })
             .collect(),
@@ -69,6 +77,19 @@ fn group_weights(route: &RoutePlan) -> BTreeMap<String, u32> {
         [_] => BTreeMap::new(),
         groups => groups.iter().map(|group| (group.pool.rule.to_string(), group.weight)).collect(),
     }
+}
+
+fn upstream_name(pool: &Arc<Pool>) -> Option<String> {
+    pool.plan().upstream.as_deref().map(str::to_owned)
+}
+
+/// The upstream of each group by route name, for the routes that use an upstream.
+fn route_upstreams(rule: &Rule) -> BTreeMap<&str, Vec<Option<String>>> {
+    let routes = rule.http.iter().flat_map(|http| http.routes());
+    routes
+        .filter(|route| route.parts.pools.iter().any(|pool| pool.plan().upstream.is_some()))
+        .map(|route| (&*route.name, route.parts.pools.iter().map(upstream_name).collect()))
+        .collect()
 }
 
 /// The name of the policy in the configuration.

@@ -7,12 +7,13 @@ use crate::admin::certificates::acme_status;
 use crate::base::time;
 use crate::cluster::overrides::OverrideValue;
 use crate::cluster::{Cluster, MemberState};
-use crate::internal::upstream::{BackendState, PoolStatus};
+use crate::internal::proxy::RuleSpec;
+use crate::internal::upstream::{BackendState, PoolMemo, PoolStatus};
 use crate::net::tls::Expiring;
 use crate::node::backend_overrides::OverrideEntry;
 use crate::node::changes::keys_requiring_restart;
 use crate::node::instance::Node;
-use crate::node::pool_group::PoolGroup;
+use crate::node::listed_pools::listed_groups;
 
 /// The warning for unauthenticated gossip.
 const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can join";
@@ -48,32 +49,47 @@ pub(in crate::node) fn view(node: &Node) -> api_types::Status {
         acme,
         connections: node.open_connections(),
         bans: node.ban_count(),
-        overlay: node.backend_overrides().into_iter().map(api_backend_override).collect(),
+        overlay: node
+            .backend_overrides()
+            .into_iter()
+            .map(api_backend_override)
+            .chain(node.split_overrides())
+            .collect(),
         workers: node.boot_plan.workers,
         pid: std::process::id(),
         tickets: ticket_status(node),
         unserved: unserved_rules(node),
         full_limit_tables: node.full_limit_tables(),
         floating_ip_problems: node.services.floating_ips.errors(),
+        udp_ports: listen_ports(node, |rule| rule.udp.is_some()),
+        http3_ports: listen_ports(node, RuleSpec::has_http3),
         old_processes: node.upgrade.old_processes.status(),
         gossip: node.cluster.as_ref().map(|cluster| gossip_status(node, cluster)),
     }
 }
 
+fn listen_ports(node: &Node, is_selected: fn(&RuleSpec) -> bool) -> Vec<u16> {
+    let snapshot = node.snapshot.current();
+    let rules = snapshot.rules.iter().filter(|rule| is_selected(&rule.plan));
+    let mut ports: Vec<_> =
+        rules.flat_map(|rule| &rule.plan.listen).map(|address| address.port()).collect();
+    ports.sort_unstable();
+    ports.dedup();
+    ports
+}
+
 /// Rules and routes that need a backend and have none available.
 fn unserved_rules(node: &Node) -> Vec<api_types::UnservedRule> {
     let snapshot = node.snapshot.current();
-    let groups = snapshot
-        .rules
-        .iter()
-        .flat_map(|rule| PoolGroup::for_rule(rule).map(move |group| (rule, group)));
-    let unserved = groups.filter(|(_, group)| !group.has_usable_backend(|_, _| true));
+    let groups = listed_groups(&snapshot).into_iter();
+    let (mut usable, mut states) = (PoolMemo::default(), PoolMemo::default());
+    let unserved = groups.filter(|(_, group)| !group.has_usable_backend(&mut usable, |_, _| true));
     let entries = unserved.filter_map(|(rule, group)| {
         let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
-        let pools: Vec<_> = pools.map(|(_, pool)| pool.snapshot()).collect();
+        let pools: Vec<_> = pools.map(|(_, pool)| states.get(pool, StateCounts::from)).collect();
         // An HTTP rule does not need backends of its own.
         let has_no_backends =
-            pools.iter().all(|pool| pool.backends.is_empty()) && rule.http.is_some();
+            pools.iter().all(|pool| pool.by_state.is_empty()) && rule.http.is_some();
         (!has_no_backends).then(|| api_types::UnservedRule {
             rule: group.name.to_string(),
             why: describe_outage(&pools),
@@ -82,16 +98,33 @@ fn unserved_rules(node: &Node) -> Vec<api_types::UnservedRule> {
     entries.collect()
 }
 
+/// The number of a pool's backends in each state.
+#[derive(Clone, Default)]
+struct StateCounts {
+    by_state: BTreeMap<&'static str, usize>,
+    panic: bool,
+}
+
+impl From<PoolStatus> for StateCounts {
+    fn from(pool: PoolStatus) -> Self {
+        let mut by_state = BTreeMap::new();
+        for backend in pool.backends {
+            let state = match backend.state {
+                _ if backend.weight == 0 => "with weight 0",
+                BackendState::Draining => "drained",
+                other => other.label(),
+            };
+            *by_state.entry(state).or_insert(0) += 1;
+        }
+        StateCounts { by_state, panic: pool.panic }
+    }
+}
+
 /// Summarizes the backend states of `pools` and the effect on clients.
-fn describe_outage(pools: &[PoolStatus]) -> String {
+fn describe_outage(pools: &[StateCounts]) -> String {
     let mut counts = BTreeMap::new();
-    for backend in pools.iter().flat_map(|pool| &pool.backends) {
-        let state = match backend.state {
-            _ if backend.weight == 0 => "with weight 0",
-            BackendState::Draining => "drained",
-            other => other.label(),
-        };
-        *counts.entry(state).or_insert(0) += 1;
+    for (state, count) in pools.iter().flat_map(|pool| &pool.by_state) {
+        *counts.entry(state).or_insert(0) += *count;
     }
     let counts: Vec<_> = counts.iter().map(|(state, n)| format!("{n} {state}")).collect();
     let counts = if counts.is_empty() {
@@ -186,6 +219,7 @@ fn api_backend_override(entry: OverrideEntry) -> api_types::BackendOverride {
     api_types::BackendOverride {
         rule: entry.target.rule.to_string(),
         backend: entry.target.backend.to_string(),
+        label: entry.label.as_deref().map(str::to_owned),
         act: kind.to_owned(),
         weight,
         by: entry.issued_by,

@@ -18,7 +18,7 @@ use crate::health::NoVotes;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::{Snapshot, Workers};
-use crate::internal::upstream::CheckSlots;
+use crate::internal::upstream::Checker;
 use crate::net::Resolver;
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
@@ -75,6 +75,7 @@ pub(super) async fn assemble(
     let owner = Box::pin(StateOwner::claim(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
     let services = Services::open(&plan, &name, &rule_deps)?;
+    rule_deps.discovery = Some(services.discovery.clone());
 
     let (digest, config_digest) = publish_and_view(plan.digest.clone());
     let (tls_stream_sender, tls_streams) = peer_channels::connection_queue();
@@ -120,6 +121,7 @@ pub(super) async fn assemble(
     let node = Arc::new(Node {
         name,
         started,
+        admin_address: control_listeners.0.address().unwrap_or(plan.admin.listen),
         is_successor: takeover.is_some(),
         reload_status: ReloadStatus::new(&plan.digest),
         events,
@@ -131,6 +133,8 @@ pub(super) async fn assemble(
         sockets,
         listeners: tokio::sync::Mutex::default(),
         workers,
+        quic_router: Arc::default(),
+        quic_secret: Default::default(),
         memory,
         cluster,
         state_owner: owner,
@@ -199,7 +203,7 @@ fn standalone_deps(
     Ok(RuleDeps {
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),
-        check_slots: CheckSlots::default(),
+        checker: Checker::default(),
         verdicts: Arc::default(),
         votes: Arc::new(NoVotes),
         limiters: Arc::default(),
@@ -210,7 +214,10 @@ fn standalone_deps(
         managed: Arc::default(),
         cookie_keys: Arc::new(CookieKeys::new(salt)),
         caches: Arc::default(),
+        jwt_keys: Arc::default(),
+        discovery: None,
         passwords: Arc::default(),
+        tokens: Arc::default(),
         loads: Arc::default(),
         circuits: Arc::default(),
         events,

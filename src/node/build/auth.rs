@@ -21,11 +21,12 @@ pub(super) struct Authenticators<'a> {
     deps: &'a RuleDeps,
 }
 
-/// An htpasswd file, or the pool of an auth service.
+/// An htpasswd file, the pool of an auth service, or any JWT issuer.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum UserSource {
     File(PathBuf),
     Service(RuleName),
+    Jwt,
 }
 
 impl<'a> Authenticators<'a> {
@@ -56,7 +57,8 @@ impl<'a> Authenticators<'a> {
             let start = || start_pool(plan, None, self.deps);
             existing.map_or_else(start, Arc::clone)
         };
-        let auth = Authenticator::new(Arc::clone(plan), &self.deps.passwords, related(), pool);
+        let jwt = (&self.deps.jwt_keys, &self.deps.tokens);
+        let auth = Authenticator::new(Arc::clone(plan), &self.deps.passwords, jwt, related(), pool);
         self.insert(&auth);
         Some(auth)
     }
@@ -76,6 +78,9 @@ impl<'a> Authenticators<'a> {
 fn key(plan: &AuthPlan) -> (UserSource, String) {
     match &plan.by {
         AuthMethod::Basic { realm, file } => (UserSource::File(file.path.clone()), realm.clone()),
+        AuthMethod::Jwt(plan) => {
+            (UserSource::Jwt, format!("{} {:?}", plan.realm, plan.required_claims))
+        }
         AuthMethod::Forward(plan) => {
             (UserSource::Service(plan.pool.rule.clone()), plan.target.clone())
         }

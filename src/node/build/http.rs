@@ -1,13 +1,12 @@
-//! Builds the routes of a rule, and reuses unchanged pools, limits and counters.
+//! Builds the routes of a rule, and reuses unchanged limits and counters.
 
 use std::collections::HashMap;
 use std::slice;
 use std::sync::Arc;
 
 use crate::internal::proxy::http::RuleCache;
-use crate::internal::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
+use crate::internal::proxy::http_plan::{HttpPlan, RoutePlan};
 use crate::internal::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
-use crate::internal::upstream::{Pool, PoolPlan};
 use crate::net::prefetch;
 use crate::net::tls::TlsMode;
 use crate::traffic::request_limits::{
@@ -16,19 +15,19 @@ use crate::traffic::request_limits::{
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 
 use super::auth::Authenticators;
-use super::{RuleDeps, clock_origin, ipv6_prefix, start_pool};
+use super::pools::Pools;
+use super::{RuleDeps, clock_origin, ipv6_prefix};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
     HttpRule::new(plan, None, vec![RouteParts::default(); plan.routes.len()], None).map(|_| ())
 }
 
-/// Builds the routes of `plan`. `pool` contains the rule's own backends. Cannot fail after
-/// [`validate`] has passed.
+/// Builds the routes of `plan`. Cannot fail after [`validate`] has passed.
 pub(super) fn build(
     plan: &RuleSpec,
     http: &HttpPlan,
-    pool: &Arc<Pool>,
+    pools: &Pools<'_>,
     old: Option<&Rule>,
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpPlanError> {
@@ -36,12 +35,8 @@ pub(super) fn build(
     let mut auth = Authenticators::new(previous.rule, deps);
     let (rule_limits, route_limits) = previous.all_limits(http, deps);
     let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
-        pools: match &route.action {
-            RouteAction::Forward(groups) => {
-                groups.iter().map(|group| previous.pool(&group.pool, deps)).collect()
-            }
-            _ => Vec::new(),
-        },
+        pools: route.action.groups().iter().map(|group| pools.get(&group.pool)).collect(),
+        full_name: Some(format!("{}/{}", plan.name, route.name).as_str().into()),
         limits,
         caps: previous.caps(route, ipv6_prefix(plan), deps),
         client_pacers: previous.client_pacers(route, ipv6_prefix(plan), deps),
@@ -51,7 +46,8 @@ pub(super) fn build(
     });
     let routes = routes.collect();
     let default_route = (!plan.pool.backends.is_empty()).then(|| RouteParts {
-        pools: vec![Arc::clone(pool)],
+        pools: vec![pools.get(&plan.pool)],
+        full_name: Some(plan.name.clone()),
         limits: rule_limits,
         caps: None,
         client_pacers: None,
@@ -82,7 +78,6 @@ type Limits = Vec<Arc<RequestLimit>>;
 
 /// The reusable parts of the previous version of a rule.
 struct PreviousRule<'a> {
-    pools: HashMap<&'a str, &'a Arc<Pool>>,
     routes: HashMap<&'a str, &'a Arc<Route>>,
     route_plans: HashMap<&'a str, &'a RoutePlan>,
     limits: PreviousLimits<'a>,
@@ -94,24 +89,14 @@ impl<'a> PreviousRule<'a> {
     fn new(old: Option<&'a Rule>) -> Self {
         let rule = old.and_then(|old| old.http.as_deref());
         let routes = || rule.into_iter().flat_map(|rule| rule.routes());
-        let pools = routes().flat_map(|route| &route.parts.pools);
         let plans = old.into_iter().flat_map(|old| &old.plan.http).flat_map(|http| &http.routes);
         let limits = rule.into_iter().flat_map(|rule| rule.limits());
         PreviousRule {
-            pools: pools.map(|pool| (&*pool.plan().rule.0, pool)).collect(),
             routes: routes().map(|route| (&*route.name, route)).collect(),
             route_plans: plans.map(|plan| (plan.name.as_str(), plan)).collect(),
             limits: limits.collect(),
             rule,
             plan: old.map(|old| &*old.plan),
-        }
-    }
-
-    /// Reuses the previous pool of the same name if its plan is unchanged, or starts a new one.
-    fn pool(&self, plan: &PoolPlan, deps: &RuleDeps) -> Arc<Pool> {
-        match self.pools.get(&*plan.rule.0) {
-            Some(old) if old.plan() == plan => Arc::clone(old),
-            old => start_pool(plan, old.map(|old| &***old), deps),
         }
     }
 

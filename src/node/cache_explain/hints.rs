@@ -33,7 +33,8 @@ pub(super) fn hint(response: &UncacheableResponse) -> &'static str {
             "make the backend send `Cache-Control: max-age=SECONDS`, or set `cache.default_ttl`"
         }
         Uncacheable::Cookie => {
-            "if all users get the same response, make the backend send `max-age` or `public`"
+            "if all users get the same response, make the backend send `max-age` or `public`, \
+             or set `cache.ignore_cookies`"
         }
         Uncacheable::EventStream => "nothing needs fixing; each client gets its own stream",
         Uncacheable::Trailers => "make the backend send these fields as headers",

@@ -46,7 +46,7 @@ pub(super) fn describe<'a>(
             Usability::AcceptedStale | Usability::Expired => VariantFreshness::Stale,
         },
         age_s: age.as_secs(),
-        ttl_s: entry.freshness.ttl_seconds(age),
+        ttl_s: entry.current_freshness().ttl_seconds(age),
         revalidation_failed: entry.has_failed(),
         body_bytes: content.length(),
         memory_bytes: stored.size() as u64,

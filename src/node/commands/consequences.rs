@@ -1,18 +1,20 @@
 //! Warnings about a command's side effects: a pool left without backends, or an override that a
 //! restart would lose.
 
+use std::collections::HashSet;
+
 use super::Node;
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;
-use crate::internal::upstream::{BackendStatus, Pool};
-use crate::node::pool_group::PoolGroup;
+use crate::internal::upstream::{BackendStatus, Pool, PoolMemo};
+use crate::node::listed_pools::listed_groups;
 
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve
     /// overrides across a restart.
-    pub(super) fn persistence_warning(&self) -> Option<String> {
+    pub(in crate::node) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
         let has_no_peers = match &self.cluster {
             Some(cluster) => !cluster.has_active_peer(),
@@ -49,13 +51,16 @@ impl Node {
     /// The rules and routes that would have no usable backend if `backend` left `pools`.
     fn pools_left_unserved(&self, pools: &[NamedPool<'_>], backend: &Endpoint) -> Vec<String> {
         let snapshot = self.snapshot.current();
-        let in_scope = |pool: &Pool| pools.iter().any(|p| p.plan.rule == pool.plan().rule);
+        let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+        let in_scope = |pool: &Pool| scope.contains(&pool.plan().rule);
         let remains = |pool: &Pool, status: &BackendStatus| {
             !in_scope(pool) || status.name != *backend && !has_address(status, backend)
         };
-        let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
+        let groups = listed_groups(&snapshot).into_iter().map(|(_, group)| group);
+        let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());
         let unserved = groups.filter(|group| {
-            group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains)
+            group.has_usable_backend(&mut before, |_, _| true)
+                && !group.has_usable_backend(&mut after, remains)
         });
         unserved.map(|group| group.name.to_string()).collect()
     }

@@ -1,4 +1,4 @@
-//! Resolves `--rule` and `--route` to the pools that a command applies to.
+//! Resolves `--rule`, `--route` and `--upstream` to the pools that a command applies to.
 //!
 //! | `--rule` | `--route` | Selects |
 //! | --- | --- | --- |
@@ -8,6 +8,9 @@
 //! | `web` | `api#2` | the second group of that route |
 //! | `web` | empty | the rule's own backends |
 //! | `web/api` | – | the same as `--rule web --route api`, in the form that `status` prints |
+//! | `upstream:app` | – or empty | the same as `--upstream app`, in the form that `status` prints |
+
+use std::collections::HashSet;
 
 use crate::admin::commands::{BackendSelector, CommandError};
 use crate::base::{Endpoint, RuleName};
@@ -21,7 +24,7 @@ use crate::node::backend_overrides;
 /// Maximum number of names listed in a message.
 const MAX_LISTED: usize = 20;
 
-/// A configured pool with its rule and route.
+/// A configured pool with its rule and route. For an upstream, these are one of its users.
 #[derive(Clone, Copy)]
 pub(super) struct NamedPool<'a> {
     pub(super) rule: &'a RuleSpec,
@@ -29,15 +32,18 @@ pub(super) struct NamedPool<'a> {
     route: Option<&'a RoutePlan>,
     /// The one-based index of the group within the route.
     group: usize,
+    /// Whether this is the upstream of a TLS route. `--route` cannot select such a route.
+    is_tls_upstream: bool,
     pub(super) plan: &'a PoolPlan,
 }
 
-/// The rule and route that a command selects.
+/// The rule and route, or the upstream, that a command selects.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     file_plan: &'a Plan,
     rule: Option<&'a str>,
     route: Option<&'a str>,
+    upstream: Option<&'a str>,
 }
 
 impl<'a> NamedPool<'a> {
@@ -52,6 +58,9 @@ impl<'a> NamedPool<'a> {
 
     /// The command-line options that select this pool.
     pub(super) fn cli_options(&self) -> String {
+        if let Some(upstream) = &self.plan.upstream {
+            return format!("--upstream {upstream}");
+        }
         match self.route_option() {
             Some(route) => format!("--rule {} --route {route}", self.rule.name),
             None => format!("--rule {}", self.rule.name),
@@ -67,6 +76,14 @@ impl<'a> NamedPool<'a> {
         })
     }
 
+    /// The rule or `rule/route` that uses the pool.
+    fn user_name(&self) -> String {
+        match self.route {
+            Some(route) => format!("{}/{}", self.rule.name, route.name),
+            None => self.rule.name.to_string(),
+        }
+    }
+
     fn route_name(&self) -> &'a str {
         self.route.map_or("", |route| route.name.as_str())
     }
@@ -75,20 +92,28 @@ impl<'a> NamedPool<'a> {
 impl<'a> Scope<'a> {
     /// Reads `--rule` and `--route` from `selector`. `--rule web/api` is split into a rule and a
     /// route, unless a route is given or a rule has that exact name.
-    pub(super) fn from_selector(selector: &'a BackendSelector, file_plan: &'a Plan) -> Self {
+    pub(super) fn from_selector<B>(selector: &'a BackendSelector<B>, file_plan: &'a Plan) -> Self {
         let (rule, route) = (selector.rule.as_deref(), selector.route.as_deref());
         let is_rule_name = |name: &str| file_plan.rules.iter().any(|rule| *rule.name.0 == *name);
+        let pool_name = rule.filter(|rule| route.is_none_or(str::is_empty) && !is_rule_name(rule));
+        let upstream =
+            selector.upstream.as_deref().or_else(|| pool_name?.strip_prefix("upstream:"));
+        if upstream.is_some() {
+            return Scope { file_plan, rule: None, route: None, upstream };
+        }
         let combined_name = rule.filter(|rule| route.is_none() && !is_rule_name(rule));
         match combined_name.and_then(|combined_name| combined_name.rsplit_once('/')) {
-            Some((rule, route)) => Scope { file_plan, rule: Some(rule), route: Some(route) },
-            None => Scope { file_plan, rule, route },
+            Some((rule, route)) => {
+                Scope { file_plan, rule: Some(rule), route: Some(route), upstream }
+            }
+            None => Scope { file_plan, rule, route, upstream },
         }
     }
 
-    /// The configured pools in this scope.
+    /// The configured pools in this scope. An upstream appears once.
     ///
     /// # Errors
-    /// There is no such rule or route.
+    /// There is no such rule, route or upstream.
     pub(super) fn pools(&self) -> Result<Vec<NamedPool<'a>>, CommandError> {
         let rule_pools: Vec<_> =
             all_pools(self.file_plan).filter(|pool| self.matches_rule(&pool.rule.name.0)).collect();
@@ -98,8 +123,11 @@ impl<'a> Scope<'a> {
             let problem = format!("unknown rule `{name}`; available: {available}");
             return Err(CommandError::NotFound(problem));
         }
-        let in_scope = |pool: &&NamedPool<'_>| self.matches_route(pool.route_name(), pool.group);
-        let scope: Vec<_> = rule_pools.iter().filter(in_scope).copied().collect();
+        let scope = distinct(rule_pools.iter().copied().filter(|pool| self.selects(pool)));
+        if let (Some(name), true) = (self.upstream, scope.is_empty()) {
+            let hint = upstream_hint(rule_pools.into_iter());
+            return Err(CommandError::NotFound(format!("no rule uses an upstream `{name}`{hint}")));
+        }
         match self.route {
             Some(name) if scope.is_empty() => Err(self.unknown_route_error(name, &rule_pools)),
             _ => Ok(scope),
@@ -117,35 +145,82 @@ impl<'a> Scope<'a> {
         if rules.len() > 1 {
             let rules = join_truncated(rules.into_iter());
             let problem = format!("select a rule with `--rule`; available: {rules}");
+            let problem = problem + &upstream_hint(all_pools(self.file_plan));
             return Err(CommandError::Invalid(problem));
         }
         match &pools[..] {
+            // A rule's upstream can be followed by the inline backends of its TLS routes.
+            [pool, rest @ ..]
+                if pool.plan.upstream.is_some() && (rest.is_empty() || pool.route.is_none()) =>
+            {
+                self.check_covers_upstreams(&pools).map(|()| *pool)
+            }
             [pool] if self.route.is_none() && has_only_route_backends(pool.rule) => {
                 let rule_pools =
                     all_pools(self.file_plan).filter(|other| other.rule.name == pool.rule.name);
                 Err(CommandError::Invalid(format!(
-                    "{} has backends only in its routes; select one with `--route`: {}",
+                    "{} has backends only in its routes; select one with `--route`: {}{}",
                     pool.rule.name,
-                    list_routes(rule_pools)
+                    list_routes(rule_pools),
+                    upstream_hint(all_pools(self.file_plan))
                 )))
             }
             [pool] => Ok(*pool),
             groups => Err(CommandError::Invalid(format!(
-                "the route has several groups; select one with `--route`: {}",
-                list_routes(groups.iter().copied())
+                "the route has several groups; select one with `--route`: {}{}",
+                list_routes(groups.iter().copied()),
+                upstream_hint(groups.iter().copied())
             ))),
         }
     }
 
+    /// Checks that a change to `pools` affects only the selected rules and routes.
+    ///
+    /// # Errors
+    /// One of the pools is an upstream that is also used outside this scope.
+    pub(super) fn check_covers_upstreams(
+        &self,
+        pools: &[NamedPool<'_>],
+    ) -> Result<(), CommandError> {
+        let changed: HashSet<&RuleName> = pools.iter().map(|pool| &pool.plan.rule).collect();
+        let outside: Vec<_> = all_pools(self.file_plan)
+            .filter(|pool| pool.plan.upstream.is_some() && changed.contains(&pool.plan.rule))
+            .filter(|pool| !self.selects(pool))
+            .collect();
+        let Some(first) = outside.first() else { return Ok(()) };
+        let users = outside.iter().filter(|pool| pool.plan.rule == first.plan.rule);
+        Err(CommandError::Conflict(format!(
+            "{} is shared with {}, so nothing was changed; to change it everywhere, use `{}` \
+             instead of `--rule` and `--route`",
+            first.plan.rule,
+            join_truncated(users.map(NamedPool::user_name)),
+            first.cli_options()
+        )))
+    }
+
     /// Whether the pool called `name` is in this scope, even if it is no longer configured.
     pub(super) fn includes(&self, name: &RuleName) -> bool {
-        if let Some(pool) = all_pools(self.file_plan).find(|pool| pool.plan.rule == *name) {
-            return self.matches_rule(&pool.rule.name.0)
-                && self.matches_route(pool.route_name(), pool.group);
+        if let Some(upstream) = self.upstream {
+            return PoolPlan::upstream_key(upstream) == *name;
+        }
+        let mut uses = all_pools(self.file_plan).filter(|pool| pool.plan.rule == *name).peekable();
+        if uses.peek().is_some() {
+            return uses.any(|pool| self.selects(&pool));
         }
         let (rule, route) = name.0.rsplit_once('/').unwrap_or((&*name.0, ""));
         let (route, group) = route.split_once('#').unwrap_or((route, "1"));
         self.matches_rule(rule) && self.matches_route(route, group.parse().unwrap_or(1))
+    }
+
+    fn selects(&self, pool: &NamedPool<'_>) -> bool {
+        if self.upstream.is_some() {
+            return pool.plan.upstream.as_deref() == self.upstream;
+        }
+        let matches_route = match pool.is_tls_upstream {
+            true => self.route.is_none(),
+            false => self.matches_route(pool.route_name(), pool.group),
+        };
+        matches_route && self.matches_rule(&pool.rule.name.0)
     }
 
     fn matches_rule(&self, name: &str) -> bool {
@@ -175,10 +250,17 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// All pools of `file_plan`. Each rule's own pool precedes the pools of its routes.
-fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
+/// All pools of `file_plan`. Each rule's own pool precedes the pools of its routes. An upstream
+/// appears once for each use.
+pub(super) fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
     file_plan.rules.iter().flat_map(|rule| {
-        let rule_pool = NamedPool { rule, route: None, group: 1, plan: &rule.pool };
+        let rule_pool =
+            NamedPool { rule, route: None, group: 1, is_tls_upstream: false, plan: &rule.pool };
+        let tls_pools = rule.tls_pools.iter().flatten().map(move |plan| NamedPool {
+            is_tls_upstream: plan.upstream.is_some(),
+            plan,
+            ..rule_pool
+        });
         let routes = rule.http.iter().flat_map(|http| &http.routes);
         let route_pools = routes.flat_map(move |route| {
             let groups = route.action.groups().iter().zip(1..);
@@ -186,11 +268,28 @@ fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
                 rule,
                 route: Some(route),
                 group: number,
+                is_tls_upstream: false,
                 plan: &group.pool,
             })
         });
-        std::iter::once(rule_pool).chain(route_pools)
+        std::iter::once(rule_pool).chain(route_pools).chain(tls_pools)
     })
+}
+
+/// Keeps the first use of each pool.
+fn distinct<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> Vec<NamedPool<'a>> {
+    let mut seen = HashSet::new();
+    pools.filter(|pool| seen.insert(&pool.plan.rule)).collect()
+}
+
+/// The end of an error message, which lists the upstreams among `pools`. Empty if there are none.
+pub(super) fn upstream_hint<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
+    let pools = distinct(pools);
+    let names = pools.iter().filter_map(|pool| pool.plan.upstream.as_deref());
+    match &*join_truncated(names.map(str::to_owned)) {
+        "" => String::new(),
+        names => format!("; available for `--upstream`: {names}"),
+    }
 }
 
 /// Whether the rule has no backends of its own, so that unrouted requests get a 404.
@@ -241,7 +340,12 @@ rules:
 
     fn selector(rule: Option<&str>, route: Option<&str>) -> BackendSelector {
         let backend = "10.0.0.1:80".parse().unwrap();
-        BackendSelector { rule: rule.map(str::to_owned), route: route.map(str::to_owned), backend }
+        BackendSelector {
+            rule: rule.map(str::to_owned),
+            route: route.map(str::to_owned),
+            upstream: None,
+            backend,
+        }
     }
 
     #[test]

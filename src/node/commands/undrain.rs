@@ -94,6 +94,7 @@ mod tests {
             };
             OverrideEntry {
                 target,
+                label: None,
                 value,
                 issued_by: String::new(),
                 since_ms: 0,

@@ -7,10 +7,21 @@ use super::cursor::DeliveredEvent;
 use super::{Cursor, MERGE_WINDOW_MS, NodeEvent, NodeEvents};
 use crate::admin::api_types::{Event, Events, NodeResponses};
 use crate::base::{stable_hash, time};
+use crate::internal::events::EventKind;
+
+/// The kinds that report a failure, each with the kind that reports the recovery.
+const FAILURE_KINDS: [[EventKind; 2]; 4] = [
+    [EventKind::BackendDown, EventKind::BackendUp],
+    [EventKind::BackendEjected, EventKind::BackendReadmitted],
+    [EventKind::CircuitOpened, EventKind::CircuitClosed],
+    [EventKind::NodeFailed, EventKind::NodeJoined],
+];
 
 /// One event and the nodes that observed it.
 struct EventGroup<'a> {
     first: &'a NodeEvent,
+    /// The first report that names the cause of the failure.
+    with_cause: Option<&'a NodeEvent>,
     ring: u64,
     seen_by: Vec<&'a str>,
     /// The follower has already received it from one of the nodes.
@@ -36,6 +47,8 @@ pub(in crate::node) fn merge(
 
     let mut groups: Vec<EventGroup<'_>> = Vec::new();
     let mut by_subject: HashMap<(&str, &str), Vec<usize>> = HashMap::new();
+    // The group of the latest failure or recovery, by kind of failure, subject and node.
+    let mut latest: HashMap<(EventKind, &str, &str), usize> = HashMap::new();
     for (node, response, event) in all_events {
         let (already_delivered, released) =
             (event.number <= response.known, event.number <= response.last);
@@ -43,13 +56,26 @@ pub(in crate::node) fn merge(
         // A repeat from the same node is a separate event.
         let gap_ms = |index: usize| event.unix_ms - groups[index].first.unix_ms;
         let window_start = candidates.partition_point(|index| gap_ms(*index) > MERGE_WINDOW_MS);
-        let duplicate_of = candidates[window_start..]
-            .iter()
-            .copied()
-            .find(|index| !groups[*index].seen_by.contains(&node));
+        let (failure, subject) = (failure_kind(event), event.subject.as_str());
+        let event_cause = cause(event);
+        let with_cause = event_cause.and(Some(event));
+        let duplicate_of = candidates[window_start..].iter().copied().find(|index| {
+            let group = &groups[*index];
+            // A failure has ended once all of its observers have seen the recovery.
+            let is_ongoing = |kind| {
+                group.seen_by.iter().any(|node| latest.get(&(kind, subject, *node)) == Some(index))
+            };
+            !group.seen_by.contains(&node)
+                && failure.is_none_or(is_ongoing)
+                && group.with_cause.and_then(cause).zip(event_cause).is_none_or(|(a, b)| a == b)
+        });
+        if let Some(kind) = failure {
+            latest.insert((kind, subject, node), duplicate_of.unwrap_or(groups.len()));
+        }
         match duplicate_of {
             Some(index) => {
                 groups[index].seen_by.push(node);
+                groups[index].with_cause = groups[index].with_cause.or(with_cause);
                 groups[index].already_delivered |= already_delivered;
                 groups[index].released |= released;
             }
@@ -58,6 +84,7 @@ pub(in crate::node) fn merge(
                 let (ring, seen_by) = (response.ring, vec![node]);
                 groups.push(EventGroup {
                     first: event,
+                    with_cause,
                     ring,
                     seen_by,
                     already_delivered,
@@ -87,6 +114,34 @@ pub(in crate::node) fn merge(
     }
 }
 
+/// The kind of the failure that `event` starts or ends.
+fn failure_kind(event: &NodeEvent) -> Option<EventKind> {
+    let has_event = |kinds: &[EventKind; 2]| kinds.iter().any(|kind| kind.name() == event.kind);
+    FAILURE_KINDS.into_iter().find(has_event).map(|[failure, _]| failure)
+}
+
+/// The cause of a failure that the node observed itself, such as `status 503`. It is read from the
+/// text, because released versions send no separate field.
+fn cause(event: &NodeEvent) -> Option<&str> {
+    let kinds = [
+        EventKind::BackendDown,
+        EventKind::BackendEjected,
+        EventKind::CircuitOpened,
+        EventKind::CertificateOrderFailed,
+    ];
+    let has_cause = kinds.iter().any(|kind| kind.name() == event.kind);
+    let (_, cause) = event.text.split_once(": ").filter(|_| has_cause)?;
+    // The number of failures in a row differs between nodes.
+    let counted = cause.strip_suffix(" in a row").and_then(|cause| cause.rsplit_once(", "));
+    let cause = counted.map_or(cause, |(cause, _)| cause);
+    // These texts repeat the verdict of peers, or count failures of any cause.
+    let is_unspecific = cause.starts_with("reported by")
+        || cause.starts_with("requests fail on")
+        || cause == "requests keep failing"
+        || (counted.is_none() && cause.ends_with(" requests failed"));
+    (!is_unspecific).then_some(cause)
+}
+
 /// Whether the client at `cursor` already received this event from a node that no longer responds.
 fn delivered_by_absent_node(
     group: &EventGroup<'_>,
@@ -109,7 +164,7 @@ fn event_hash(event: &NodeEvent) -> u64 {
 }
 
 fn api_event(group: EventGroup<'_>) -> Event {
-    let EventGroup { first, ring, mut seen_by, .. } = group;
+    let EventGroup { first, with_cause, ring, mut seen_by, .. } = group;
     let node = seen_by[0].to_owned();
     seen_by.sort_unstable();
     Event {
@@ -119,6 +174,6 @@ fn api_event(group: EventGroup<'_>) -> Event {
         seen_by: seen_by.into_iter().map(str::to_owned).collect(),
         kind: first.kind.clone(),
         subject: first.subject.clone(),
-        text: first.text.clone(),
+        text: with_cause.unwrap_or(first).text.clone(),
     }
 }

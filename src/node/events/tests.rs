@@ -31,9 +31,12 @@ impl TestCluster {
     }
 
     fn emit(&mut self, node: &str, kind: EventKind, subject: &str) {
+        self.emit_text(node, kind, subject, format!("{subject}, says {node}"));
+    }
+
+    fn emit_text(&mut self, node: &str, kind: EventKind, subject: &str, text: String) {
         let (now, unix_ms) = (self.now, self.unix_ms());
         let (_, ring) = self.rings.iter_mut().find(|(name, _)| *name == node).unwrap();
-        let text = format!("{subject}, says {node}");
         ring.add(now, unix_ms, Event { kind, subject: subject.to_owned(), text });
     }
 
@@ -131,6 +134,30 @@ fn event_from_a_stopped_node_is_not_repeated_by_others() {
     nodes.emit("n1", BackendDown, "web/b");
     nodes.advance_ms(600);
     assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_down web/b n1"]);
+}
+
+#[test]
+fn failure_is_not_merged_into_one_that_has_ended() {
+    let mut nodes = TestCluster::new(&["n1", "n2"]);
+    for (node, kind) in
+        [("n1", BackendDown), ("n1", BackendUp), ("n2", BackendDown), ("n1", BackendDown)]
+    {
+        nodes.emit(node, kind, "web/b");
+        nodes.advance_ms(600);
+    }
+    let expected = ["backend_down web/b n1", "backend_up web/b n1", "backend_down web/b n1+n2"];
+    assert_eq!(summaries(&nodes.read(&mut initial_cursor())), expected);
+}
+
+#[test]
+fn failures_with_different_causes_are_separate_events() {
+    let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
+    for (node, status) in [("n1", 404), ("n2", 503), ("n3", 503)] {
+        nodes.emit_text(node, BackendDown, "web/b", format!("b is down: status {status}"));
+        nodes.advance_ms(600);
+    }
+    let expected = ["backend_down web/b n1", "backend_down web/b n2+n3"];
+    assert_eq!(summaries(&nodes.read(&mut initial_cursor())), expected);
 }
 
 #[test]
@@ -243,4 +270,22 @@ fn cursor_is_short_and_url_safe() {
         assert!(invalid.parse::<Cursor>().is_err(), "{invalid}");
     }
     assert!(format!("1.1{}", "~1.1".repeat(1000)).parse::<Cursor>().is_err());
+}
+
+#[test]
+fn opened_circuits_are_grouped_by_cause() {
+    for (reasons, expected) in [
+        (["status 503, 5 in a row", "timeout, 5 in a row"], 2),
+        (["status 503, 5 in a row", "status 503, 6 in a row"], 1),
+        (["status 503, 5 in a row", "requests fail on 2 nodes, a majority of its users"], 1),
+        (["11 of 20 requests failed", "12 of 21 requests failed"], 1),
+    ] {
+        let mut nodes = TestCluster::new(&["n1", "n2"]);
+        for (node, reason) in ["n1", "n2"].into_iter().zip(reasons) {
+            let text = format!("b has an open circuit: {reason}");
+            nodes.emit_text(node, EventKind::CircuitOpened, "web/b", text);
+            nodes.advance_ms(600);
+        }
+        assert_eq!(summaries(&nodes.read(&mut initial_cursor())).len(), expected, "{reasons:?}");
+    }
 }

@@ -22,7 +22,8 @@ use crate::net::capabilities::drop_thread_capabilities;
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before a failed `acquire` hook runs again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A new holder offers the address to other nodes after this many failed `acquire` calls.
+/// A new holder offers the address to other nodes after this many failed `acquire` calls that are
+/// at least [`RETRY_DELAY`] apart.
 const MAX_ROUTE_ATTEMPTS: u32 = 3;
 /// Time for which other nodes are then preferred.
 const DEMOTION_PERIOD: Duration = Duration::from_secs(300);
@@ -64,6 +65,8 @@ pub(super) struct HookResults {
     /// The failed calls of a tenure in which none has succeeded. Later failures do not count,
     /// because the route probably still points here, and a move during an API outage would lose it.
     unrouted_attempts: Option<u32>,
+    /// When the latest of the `unrouted_attempts` failed.
+    counted_at: Option<Instant>,
     demoted_until: Option<Instant>,
 }
 
@@ -73,13 +76,23 @@ impl HookResults {
         self.demoted_until > Some(now)
     }
 
+    fn start_tenure(&mut self) {
+        (self.unrouted_attempts, self.counted_at) = (Some(0), None);
+    }
+
+    /// Failures within [`RETRY_DELAY`] count once, because an ordinary move can cause several
+    /// calls within milliseconds.
     fn record_acquire(&mut self, now: Instant, has_failed: bool) {
-        self.unrouted_attempts =
-            self.unrouted_attempts.filter(|_| has_failed).map(|count| count.saturating_add(1));
-        if self.unrouted_attempts >= Some(MAX_ROUTE_ATTEMPTS) {
-            self.demoted_until = Some(now + DEMOTION_PERIOD);
-        } else if !has_failed {
-            self.demoted_until = None;
+        if !has_failed {
+            (self.unrouted_attempts, self.demoted_until) = (None, None);
+        } else if let Some(attempts) = &mut self.unrouted_attempts
+            && self.counted_at.is_none_or(|at| now >= at + RETRY_DELAY)
+        {
+            *attempts = attempts.saturating_add(1);
+            self.counted_at = Some(now);
+            if *attempts >= MAX_ROUTE_ATTEMPTS {
+                self.demoted_until = Some(now + DEMOTION_PERIOD);
+            }
         }
     }
 }
@@ -145,7 +158,7 @@ impl Hooks {
 
     /// Queues the first `acquire` call of a tenure.
     pub(super) fn start_tenure(&self, plan: &FloatingIpPlan, interface: &str) {
-        self.queue.lock().results.entry(plan.address).or_default().unrouted_attempts = Some(0);
+        self.queue.lock().results.entry(plan.address).or_default().start_tenure();
         self.run(plan, Action::Acquire, interface);
     }
 

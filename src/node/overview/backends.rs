@@ -3,21 +3,17 @@
 use crate::admin::overview::aggregate::ReportResponse;
 use crate::admin::overview::history::TrafficCounters;
 use crate::admin::overview::history::backends::PoolCounters;
-use crate::internal::proxy::Rule;
 use crate::internal::upstream::BackendStatus;
+use crate::node::listed_pools::ListedPool;
 
-/// The counters of every backend of `rule`, by pool. Unused backends provide a zero baseline.
-pub(super) fn pool_counters(rule: &Rule) -> impl Iterator<Item = (String, PoolCounters)> {
-    let is_http = rule.http.is_some();
-    rule.pools().chain(rule.authorities()).map(move |pool| {
-        let backends = pool.snapshot().backends.into_iter();
-        let resolved = backends.filter_map(|backend| {
-            let totals = backend_counters(&backend, is_http);
-            let address = backend.address?;
-            Some((address.to_string(), totals))
-        });
-        (pool.plan().rule.to_string(), resolved.collect())
-    })
+/// A pool's name and the counters of its backends. Unused backends provide a zero baseline.
+pub(super) fn pool_counters(listed: ListedPool<'_>) -> (String, PoolCounters) {
+    let backends = listed.pool.snapshot().backends.into_iter();
+    let resolved = backends.filter_map(|backend| {
+        let totals = backend_counters(&backend, listed);
+        Some((backend.address?.to_string(), totals))
+    });
+    (listed.pool.plan().rule.to_string(), resolved.collect())
 }
 
 /// Moves the backend reports of the `previous` poll into `responses`, which were requested without
@@ -36,9 +32,10 @@ pub(super) fn carry_over_backend_reports(
 }
 
 /// The counters of one backend. A failed connection attempt counts as both an attempt and an error.
-fn backend_counters(backend: &BackendStatus, is_http: bool) -> TrafficCounters {
+/// An upstream of both TCP and HTTP rules counts its requests and all of its new connections.
+fn backend_counters(backend: &BackendStatus, listed: ListedPool<'_>) -> TrafficCounters {
     let requests = &backend.requests;
-    let sent = if is_http { requests.requests() } else { backend.connections };
+    let sent = requests.requests() + if listed.serves_tcp { backend.connections } else { 0 };
     TrafficCounters {
         count: sent + backend.connect_failures,
         errors: requests.errors() + backend.connect_failures,

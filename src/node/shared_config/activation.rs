@@ -57,11 +57,15 @@ impl<'a> Context<'a> {
     pub(super) async fn stage(self, payload: Bytes, mode: Extraction) -> Result<Staged, String> {
         let (files, base) = (self.shared.files.clone(), self.node.plan());
         self.shared.needs_cleanup.store(true, Relaxed);
+        let proposed = self.shared.proposed.lock().upgrade();
         let staged = run_blocking(move || {
             let bundle = Bundle::parse(&payload).map_err(|error| error.to_string())?;
             let rules = files.extract(bundle, mode);
             let rules =
                 Arc::new(rules.map_err(|error| format!("cannot extract the bundle: {error}"))?);
+            if let Some(staged) = proposed.filter(|staged| staged.is_current(&payload, &base)) {
+                return Ok(Staged::clone(&staged));
+            }
             let (plan, warnings) = base.with_shared_rules(&rules).map_err(|e| e.to_string())?;
             let warnings = warnings.iter().take(MAX_WARNINGS);
             let warnings = warnings.map(|warning| warning.format_with_file("")).collect();
@@ -119,6 +123,7 @@ impl<'a> Context<'a> {
             tracing::warn!(discarded = %loser.id, kept = %head.id, "revision lost a race");
             self.node.rule_deps.events.tell(EventKind::ConfigConflict, &loser, text);
         }
+        self.end_probation_if_decided().await;
         Ok(())
     }
 
@@ -140,7 +145,21 @@ impl<'a> Context<'a> {
             false => Box::pin(self.activate_desired()).await,
         };
         self.record_activation(&result);
+        self.end_probation_if_decided().await;
         result
+    }
+
+    /// Applies the running rules to open UDP flows, unless a rollback may still replace the rules.
+    async fn end_probation_if_decided(self) {
+        let workers = &self.node.workers;
+        if !workers.is_on_probation() || self.shared.is_on_probation() {
+            return;
+        }
+        let has_failed = self.shared.activation_error.lock().is_some();
+        if has_failed || self.is_converged() {
+            self.node.listeners.lock().await.udp.end_probation(&self.node.plan(), workers);
+            workers.settled().await;
+        }
     }
 
     /// Publishes the result of an activation, and reports a failure once.
@@ -205,7 +224,7 @@ impl<'a> Context<'a> {
         let replica = self.shared.replica.lock();
         let mut committed = replica.history().into_iter().flat_map(History::revisions);
         let is_committed = committed.any(|revision| revision.id == running);
-        (!is_committed).then(|| Carryover::clone(&probation.backends))
+        (!is_committed).then(|| probation.backends.clone())
     }
 
     /// Logs a change of the running rules. A revision on probation gets no event, because the
@@ -253,6 +272,7 @@ impl<'a> Context<'a> {
         if !self.is_converged() || !self.shared.needs_cleanup.swap(false, Relaxed) {
             return;
         }
+        *self.shared.probation.lock() = None;
         let (store, files) = (self.shared.store.clone(), self.shared.files.clone());
         let pruning = tokio::task::spawn_blocking(move || {
             store.prune(&digests);

@@ -35,6 +35,8 @@ pub(super) fn not_enabled() -> CommandError {
 
 serve! {
     ApplyConfig, RollBackConfig => |node, (change, options)| {
+        // This change must not restore a split that the previous change has ended.
+        node.end_obsolete_splits().await;
         change_shared_config(node, change, options).await
     };
 }
@@ -103,10 +105,12 @@ impl Context<'_> {
         let _ = self.converge(&guard).await;
         let staged = self.stage(payload.clone(), Extraction::Write).await;
         drop(guard);
-        let staged = staged.map_err(|errors| {
+        let staged = staged.map(Arc::new).map_err(|errors| {
             CommandError::Invalid(format!("the configuration is invalid:\n{errors}"))
         })?;
-        let changes = run_blocking(move || Ok(report::differences(&staged.base, &staged.plan)));
+        *self.shared.proposed.lock() = Arc::downgrade(&staged);
+        let (base, plan) = (Arc::clone(&staged.base), Arc::clone(&staged.plan));
+        let changes = run_blocking(move || Ok(report::differences(&base, &plan)));
         let changes = changes.await.map_err(CommandError::Conflict)?;
         // An unconfirmed node may know only a part of the members.
         let is_confirmed = self.shared.replica.lock().is_confirmed();

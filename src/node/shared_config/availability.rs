@@ -1,6 +1,10 @@
 //! Determines whether a route can serve clients, and if not, why.
 
-use crate::internal::upstream::{BackendState, BackendStatus};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::http::groups::any_group_available;
+use crate::internal::upstream::{BackendState, BackendStatus, Pool};
 use crate::node::pool_group::{PoolGroup, is_usable};
 
 /// Maximum number of backends that a cause describes.
@@ -17,37 +21,71 @@ pub(super) enum Availability {
     Down(String),
 }
 
-impl Availability {
+/// The pools of one snapshot that were already read. Many routes can share an upstream's pool.
+#[derive(Default)]
+pub(super) struct PoolSummaries(HashMap<*const Pool, Summary>);
+
+impl PoolSummaries {
     /// Evaluates the backends of `group`, and calls each a `role` in the cause. Returns
     /// `None` for a group without any backends, such as that of a rule that has only routes.
-    pub(super) fn of(group: &PoolGroup<'_>, role: &str) -> Option<Availability> {
-        // Read these first, so that a check that passes meanwhile is not mistaken for a failure.
-        let backends = group.pools.iter().flat_map(|(_, pool)| pool.snapshot().backends);
-        let backends: Vec<_> = backends.collect();
-        if group.has_usable_backend(|_, _| true) {
-            return Some(Availability::Serving);
+    pub(super) fn availability(
+        &mut self,
+        group: &PoolGroup<'_>,
+        role: &str,
+    ) -> Option<Availability> {
+        let mut total = Summary::default();
+        for &(weight, pool) in &group.pools {
+            let read = || Summary::new(&Vec::from_iter(&pool.snapshot().backends), role);
+            let summary = self.0.entry(Arc::as_ptr(pool.base())).or_insert_with(read);
+            if any_group_available([(weight, summary.usable)]) {
+                return Some(Availability::Serving);
+            }
+            total.count += summary.count;
+            total.has_unchecked |= summary.has_unchecked;
+            total.causes.extend_from_slice(&summary.causes);
         }
-        Availability::without_usable(&Vec::from_iter(&backends), role)
+        total.into_availability()
     }
+}
 
+impl Availability {
     /// Evaluates some `backends` from one snapshot of a pool. Returns `None` if there are none.
     pub(super) fn of_backends(backends: &[&BackendStatus]) -> Option<Availability> {
-        match backends.iter().copied().any(is_usable) {
-            true => Some(Availability::Serving),
-            false => Availability::without_usable(backends, "backend"),
+        Summary::new(backends, "backend").into_availability()
+    }
+}
+
+/// The state of a list of backends.
+#[derive(Default)]
+struct Summary {
+    count: usize,
+    usable: usize,
+    has_unchecked: bool,
+    /// Describes the first backends, in case none can be used.
+    causes: Vec<String>,
+}
+
+impl Summary {
+    fn new(backends: &[&BackendStatus], role: &str) -> Self {
+        let listed = backends.iter().take(MAX_LISTED_BACKENDS);
+        Summary {
+            count: backends.len(),
+            usable: backends.iter().filter(|backend| is_usable(backend)).count(),
+            has_unchecked: backends.iter().any(|backend| backend.state == BackendState::Unchecked),
+            causes: listed.map(|backend| describe(role, backend)).collect(),
         }
     }
 
-    fn without_usable(backends: &[&BackendStatus], role: &str) -> Option<Availability> {
-        if backends.is_empty() {
-            return None;
+    fn into_availability(self) -> Option<Availability> {
+        let Summary { count, usable, has_unchecked, mut causes } = self;
+        if usable > 0 {
+            return Some(Availability::Serving);
         }
-        let listed = backends.iter().take(MAX_LISTED_BACKENDS);
-        let mut causes: Vec<_> = listed.map(|backend| describe(role, backend)).collect();
-        if backends.len() > causes.len() {
-            causes.push(format!("and {} more cannot be used", backends.len() - causes.len()));
+        causes.truncate(MAX_LISTED_BACKENDS);
+        if count > causes.len() {
+            causes.push(format!("and {} more cannot be used", count - causes.len()));
         }
-        Some(match backends.iter().any(|backend| backend.state == BackendState::Unchecked) {
+        (count > 0).then(|| match has_unchecked {
             true => Availability::Unknown(causes.join(", ")),
             false => Availability::Down(causes.join(", ")),
         })

@@ -104,7 +104,10 @@ fn check_successor(
         ));
     }
     // A new process fetches a shared configuration only after it has taken over.
-    if prepared.listeners.is_empty() && !node.plan().rules.is_empty() {
+    if prepared.listeners.is_empty()
+        && prepared.udp_listeners.is_empty()
+        && !node.plan().rules.is_empty()
+    {
         return Err("the new process would have no rules; keep the rules in the file until the \
                     node has received the shared configuration"
             .to_owned());

@@ -14,13 +14,16 @@ use crate::cluster::replication::{History, Objection, PeerStatus, Request, Respo
 use crate::config::Plan;
 use crate::config::bundle::Extraction;
 use crate::node::instance::Node;
+use crate::node::jwt_keys::UnusableKeySource;
 
 /// How long a node must stay healthy with a new revision.
 const PROBATION: Duration = Duration::from_secs(2);
-/// The probation is extended up to this time while a first health check is pending.
+/// The probation is extended up to this time while a first health check or key fetch is pending.
 const MAX_PROBATION: Duration = Duration::from_secs(10);
-/// Interval between health evaluations during the probation.
+/// Minimum interval between health evaluations during the probation.
 const PROBATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval per service. Evaluations share a thread with the health checks that they wait for.
+const POLL_INTERVAL_PER_SERVICE: Duration = Duration::from_micros(50);
 
 /// Responds to one request from a peer. `request` is `None` if this version does not know it.
 pub(super) async fn respond(
@@ -106,8 +109,10 @@ impl Context<'_> {
         let _guard = self.lock().await?;
         let staged =
             self.stage(payload.clone(), Extraction::Write).await.map_err(Objection::Rejected)?;
+        self.node.check_new_services(&staged.plan).await.map_err(Objection::Rejected)?;
+        self.node.check_moves(&staged.plan).map_err(Objection::Rejected)?;
         self.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
-        let warnings = staged.warnings.clone();
+        let warnings = [self.node.split_warnings(&staged.plan), staged.warnings.clone()].concat();
         // Writing now finds a full disk before any node activates the revision, also in a dry run.
         self.write_store(move |store| store.prepare(&payload))
             .await
@@ -121,8 +126,7 @@ impl Context<'_> {
     /// Binds and releases the addresses that `plan` adds.
     async fn try_new_ports(self, plan: &Plan) -> Result<(), String> {
         let listeners = self.node.listeners.lock().await;
-        let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
-        let result = listeners.check_bindable(&self.node.sockets, addresses, &plan.tcp);
+        let result = listeners.check_bindable(&self.node.sockets, plan);
         result.map_err(|error| error.to_string())
     }
 
@@ -130,16 +134,23 @@ impl Context<'_> {
         let guard = self.lock().await?;
         let was_ready = self.node.check_ready().is_ok();
         let services = services(&self.node.snapshot.current());
-        let backends = Arc::new(self.node.export_backends());
+        let unusable_keys = self.unusable_keys().into_iter().map(|keys| keys.location).collect();
+        let backends = self.node.export_backends();
         self.shared.replica.lock().start_probation(time::now(), id)?;
+        self.node.workers.set_probation(true);
         if let Err(error) = self.converge(&guard).await {
             self.shared.replica.lock().abort(id);
             // The committed revision is normally still running, which clears the error.
             let _ = self.converge(&guard).await;
             return Err(Objection::Rejected(error));
         }
-        *self.shared.probation.lock() =
-            Some(Probation { started: time::now(), was_ready, services, backends });
+        *self.shared.probation.lock() = Some(Arc::new(Probation {
+            started: time::now(),
+            was_ready,
+            services,
+            unusable_keys,
+            backends,
+        }));
         Ok(())
     }
 
@@ -153,17 +164,26 @@ impl Context<'_> {
             if elapsed >= MAX_PROBATION {
                 fail_pending_checks(&mut services);
             }
-            if let Some(reason) = self.probation_failure(&probation, &services, force) {
+            let mut missing_keys = self.unusable_keys();
+            missing_keys.retain(|keys| !force && !probation.unusable_keys.contains(&keys.location));
+            let failure = self
+                .probation_failure(&probation, &services, force)
+                .or_else(|| missing_keys.iter().find_map(|keys| key_failure(keys, elapsed)));
+            if let Some(reason) = failure {
                 tracing::warn!(reason, "probation failed");
                 self.roll_back(id).await?;
                 return Err(Objection::Rejected(format!("failed its probation: {reason}")));
             }
             let is_undecided = !force && has_pending_checks(&services);
-            if elapsed >= PROBATION && !is_undecided {
+            if elapsed >= PROBATION && !is_undecided && missing_keys.is_empty() {
                 return Ok(());
             }
-            tokio::time::sleep(PROBATION_POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(services.len())).await;
         }
+    }
+
+    fn unusable_keys(self) -> Vec<UnusableKeySource> {
+        self.node.services.jwt_keys.unusable_sources(&self.node.plan())
     }
 
     /// Why the node is less healthy than before the activation, if it is.
@@ -211,6 +231,29 @@ impl Context<'_> {
     }
 }
 
+/// Why `keys` fails the probation, unless its first fetch can still succeed in time.
+fn key_failure(keys: &UnusableKeySource, elapsed: Duration) -> Option<String> {
+    let timeout =
+        || (elapsed >= MAX_PROBATION).then(|| format!("{}: no response", keys.location.label()));
+    let cause = keys.failure.clone().or_else(timeout)?;
+    Some(format!("no JWT keys from {cause}; fix the cause, or use `--force` if this is intended"))
+}
+
+fn poll_interval(service_count: usize) -> Duration {
+    (POLL_INTERVAL_PER_SERVICE * service_count as u32).clamp(PROBATION_POLL_INTERVAL, PROBATION / 4)
+}
+
 fn starting() -> Objection {
     Objection::Unavailable("is still starting".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_configuration_is_evaluated_less_often() {
+        let intervals = [1, 5000, 100_000].map(|count| poll_interval(count).as_millis());
+        assert_eq!(intervals, [100, 250, 500]);
+    }
 }

@@ -1,5 +1,9 @@
 //! Describes a change for the operator: its differences, each node's verdict, and its timing.
 
+#[cfg(test)]
+mod tests;
+mod values;
+
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
@@ -9,15 +13,15 @@ use crate::admin::humanize;
 use crate::admin::shared_config::{
     ApplyOutcome, ApplyReport, ApplyTimings, Difference, NodeResult, NodeVerdict,
 };
-use crate::base::NodeId;
+use crate::base::{NodeId, RuleName};
 use crate::cluster::MemberView;
 use crate::cluster::replication::{Coordinator, Failure, Objection, Phase, Progress};
 use crate::config::Plan;
-use crate::config::effective::{ShowOptions, show};
+use crate::config::effective::diff::{diff, first_key};
+use crate::config::effective::settings_at;
 use crate::node::changes::ConfigChanges;
+use values::{abbreviate, value_at};
 
-/// Maximum length of a value in a difference, in bytes.
-const MAX_VALUE_BYTES: usize = 300;
 /// Maximum number of rules that a revision's summary names.
 const MAX_SUMMARY_ITEMS: usize = 4;
 /// The verdicts of nodes that do not take part in a change.
@@ -209,29 +213,47 @@ pub(super) fn explain_lost_votes<'a>(
 /// The settings that differ between two plans. Values come from the effective configuration, in
 /// which secrets are hidden.
 pub(super) fn differences(old: &Plan, new: &Plan) -> Vec<Difference> {
-    let changes = ConfigChanges::between(old, new);
-    let options = ShowOptions { changed: true, rule: None };
+    let diff = diff(old, new);
+    let changes = ConfigChanges::from_diff(old, new, diff.clone());
+    // The path of an added or removed rule is empty.
+    let mut rule_paths = Vec::new();
+    for rule in &changes.rules {
+        // `rule.paths` is truncated for the log.
+        let paths = diff.rules.get(&RuleName::from(rule.rule.as_str())).unwrap_or(&rule.paths);
+        let whole_rule = paths.is_empty().then_some("");
+        let paths = paths.iter().map(String::as_str).chain(whole_rule);
+        rule_paths.extend(paths.map(|path| (rule, path)));
+    }
     let [before, after] = [old, new].map(|plan| {
-        let config = show(plan, &options, &[]).map(|config| config.to_json()).unwrap_or_default();
         let names = plan.rules.iter().map(|rule| rule.name.to_string());
-        (config, names.zip(0..).collect::<HashMap<String, usize>>())
+        let indexes: HashMap<String, usize> = names.zip(0..).collect();
+        let fields = rule_paths.iter().filter_map(|(rule, path)| {
+            let separator = if path.is_empty() { "" } else { "." };
+            Some(format!("rules[{}]{separator}{path}", indexes.get(&rule.rule)?))
+        });
+        let config = settings_at(plan, &Vec::from_iter(fields)).unwrap_or_default();
+        (config, indexes)
     });
     let difference = |change: &str, rule: Option<&String>, path: &str| {
-        let [old, new] = [&before, &after].map(|(config, indexes)| {
+        let values = [&before, &after].map(|(config, indexes)| {
             let section = match rule {
                 Some(rule) => config["rules"].get(indexes.get(rule)?)?,
                 None => config,
             };
             value_at(section, path)
         });
+        let [old, new] = abbreviate(values);
         let path = Some(path.to_owned()).filter(|path| !path.is_empty());
         Difference { change: change.to_owned(), rule: rule.cloned(), path, old, new }
     };
     let mut differences = Vec::new();
-    for rule in &changes.rules {
-        let whole_rule = rule.paths.is_empty().then_some("");
-        let paths = rule.paths.iter().map(String::as_str).chain(whole_rule);
-        differences.extend(paths.map(|path| difference(&rule.change, Some(&rule.rule), path)));
+    for path in diff.global.iter().filter(|path| first_key(path) == "upstreams") {
+        let mut item = difference("changed", None, path);
+        item.path = with_upstream_name(path, [&before.0, &after.0]).or(item.path);
+        differences.push(item);
+    }
+    for (rule, path) in rule_paths {
+        differences.push(difference(&rule.change, Some(&rule.rule), path));
     }
     // The node's own files, such as its gossip keys, are not part of the change.
     let keys =
@@ -240,21 +262,11 @@ pub(super) fn differences(old: &Plan, new: &Plan) -> Vec<Difference> {
     differences
 }
 
-/// The value at a path such as `routes[0].auth`, as JSON of limited length.
-fn value_at(section: &Value, path: &str) -> Option<String> {
-    let mut steps = path.split(['.', '[', ']']).filter(|step| !step.is_empty());
-    let value = steps.try_fold(section, |value, step| match (value, step.parse::<usize>()) {
-        (Value::Array(items), Ok(index)) => items.get(index),
-        // A value that is written in its short form stands for its first key or item.
-        (Value::String(_), _) if ["address", "0"].contains(&step) => Some(value),
-        _ => value.get(step),
-    });
-    let mut text = value?.to_string();
-    if text.len() > MAX_VALUE_BYTES {
-        text.truncate(text.floor_char_boundary(MAX_VALUE_BYTES));
-        text.push('…');
-    }
-    Some(text)
+/// Replaces the index in `upstreams[0].balance` with the name, if both `configs` agree on it.
+fn with_upstream_name(path: &str, configs: [&Value; 2]) -> Option<String> {
+    let (upstream, rest) = path.split_at(path.find(']')? + 1);
+    let [old, new] = configs.map(|config| value_at(config, upstream)?["name"].as_str());
+    new.filter(|_| old == new).map(|name| format!("upstreams[{name}]{rest}"))
 }
 
 /// One line for the history, which names rules but contains no values.

@@ -5,13 +5,12 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::net::SocketAddr;
 
-use super::availability::Availability;
+use super::availability::{Availability, PoolSummaries};
 use super::overlap_index::OverlapIndex;
 use super::request_scope::RequestScope;
 use crate::base::ListenAddr;
 use crate::internal::proxy::http_plan::PathMatch;
 use crate::internal::proxy::{Rule, Snapshot};
-use crate::internal::upstream::BackendStatus;
 use crate::net::tls::TlsRoute;
 use crate::node::pool_group::PoolGroup;
 
@@ -21,6 +20,8 @@ pub(super) struct Service {
     /// `web`, or `web/api`.
     name: String,
     listen: Vec<SocketAddr>,
+    /// A UDP service is unrelated to a TCP service on the same address.
+    is_udp: bool,
     scope: RequestScope,
     /// The position among all services. The earlier of two equally specific routes wins.
     position: usize,
@@ -31,7 +32,8 @@ pub(super) struct Service {
 
 /// The services of all running rules.
 pub(super) fn services(snapshot: &Snapshot) -> Vec<Service> {
-    numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule)))
+    let mut pools = PoolSummaries::default();
+    numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule, &mut pools)))
 }
 
 /// Whether a health check that could change the result of [`find_lost`] is pending.
@@ -63,9 +65,12 @@ pub(super) fn find_lost<'a: 'b, 'b>(
     let remaining = PortIndex::new(after.iter().filter(|new| new.failure().is_none()), |_| ());
     let (unserved, current) = (ScopeIndex::by_scope(unserved), ScopeIndex::by_scope(after));
     let mut by_address = HashMap::new();
-    let lost = down.find(|&new| {
+    // A service that was already down is the least likely cause, so it is reported last.
+    let (still_down, newly_down): (Vec<_>, Vec<_>) =
+        down.partition(|&new| unserved.find(new).is_some());
+    let lost = newly_down.into_iter().chain(still_down).find(|&new| {
         let Neighbors { routes, served, removed, remaining } = by_address
-            .entry(new.listen.clone())
+            .entry((new.is_udp, new.listen.clone()))
             .or_insert_with(|| Neighbors::new(new, &served, &remaining, &current));
         let loses_requests =
             |old: &Service| !old.is_error_page && new.scope.may_precede(&old.scope);
@@ -194,6 +199,7 @@ impl Service {
         Service {
             name,
             listen: rule.plan.listen.clone(),
+            is_udp: rule.plan.udp.is_some(),
             scope,
             position: 0,
             is_error_page: false,
@@ -222,17 +228,28 @@ impl Service {
 
     fn shares_address(&self, other: &Service) -> bool {
         let overlaps = |a: &SocketAddr, b: &SocketAddr| ListenAddr(*a).overlaps(ListenAddr(*b));
-        self.listen.iter().any(|a| other.listen.iter().any(|b| overlaps(a, b)))
+        self.is_udp == other.is_udp
+            && self.listen.iter().any(|a| other.listen.iter().any(|b| overlaps(a, b)))
     }
 }
 
-fn services_of(rule: &Rule) -> Vec<Service> {
-    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes);
+fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
+    let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes).enumerate();
     let backends = rule.pool.snapshot().backends;
     let by_name = group_by(&backends, |backend| &backend.name);
-    let tls_services = tls_routes.filter_map(|route| {
+    let tls_services = tls_routes.filter_map(|(index, route)| {
+        if let Some(Some(pool)) = rule.tls_pools.get(index) {
+            if pool.plan().upstream.is_some() {
+                let state = pools.availability(&PoolGroup::single(pool), "backend")?;
+                return Some(tls_service(rule, route, state));
+            }
+            let mut backends = pool.snapshot().backends;
+            backends.retain(|backend| route.backends.contains(&backend.name));
+            let state = Availability::of_backends(&Vec::from_iter(&backends))?;
+            return Some(tls_service(rule, route, state));
+        }
         let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
-        tls_service(rule, route, &Vec::from_iter(listed.copied()))
+        Some(tls_service(rule, route, Availability::of_backends(&Vec::from_iter(listed.copied()))?))
     });
     let mut services: Vec<_> = tls_services.collect();
     let routed = rule.plan.pool.backends.iter().filter(|backend| backend.routed);
@@ -246,7 +263,8 @@ fn services_of(rule: &Rule) -> Vec<Service> {
     };
     for (index, route) in http.routes().enumerate() {
         let auth = route.parts.auth.as_ref().and_then(|auth| auth.pool());
-        let auth = auth.and_then(|pool| Availability::of(&PoolGroup::single(pool), "auth service"));
+        let auth =
+            auth.and_then(|pool| pools.availability(&PoolGroup::single(pool), "auth service"));
         // The default backends come last, and have no plan.
         let Some(plan) = plan.routes.get(index) else {
             let state = default.max(auth);
@@ -255,8 +273,8 @@ fn services_of(rule: &Rule) -> Vec<Service> {
             );
             break;
         };
-        let backends = match PoolGroup::for_route(plan, &route.parts.pools) {
-            Some(group) => Availability::of(&group, "backend"),
+        let backends = match PoolGroup::for_route(plan, &route.parts) {
+            Some(group) => pools.availability(&group, "backend"),
             None => Some(Availability::Serving),
         };
         let conditions = plan.conditions.clone();
@@ -269,13 +287,12 @@ fn services_of(rule: &Rule) -> Vec<Service> {
     services
 }
 
-fn tls_service(rule: &Rule, route: &TlsRoute, backends: &[&BackendStatus]) -> Option<Service> {
-    let availability = Availability::of_backends(backends)?;
+fn tls_service(rule: &Rule, route: &TlsRoute, availability: Availability) -> Service {
     let mut scope = RequestScope { alpn: route.alpn.clone(), ..RequestScope::default() };
     scope.matches.hosts.extend(route.server_name.clone());
     let protocols = route.alpn.iter().map(|protocol| protocol.escape_ascii().to_string());
     let name = route.server_name.iter().cloned().chain(protocols).collect::<Vec<_>>().join(" ");
-    Some(Service::new(rule, Some(name.as_str()), scope, availability))
+    Service::new(rule, Some(name.as_str()), scope, availability)
 }
 
 #[cfg(test)]
@@ -298,6 +315,7 @@ mod tests {
             Service {
                 name: name.to_owned(),
                 listen,
+                is_udp: name.starts_with("udp"),
                 scope,
                 position: 0,
                 is_error_page: false,
@@ -326,7 +344,10 @@ mod tests {
             ("web/a:80+ web/a/:80-", "web/a/:80- web/a:80+", Some("web/a/")),
             ("web/a:80+ web/a/:80-", "web/a:80+ web/a/:80-", None),
             ("web/a:80+ web/a/b:80-", "web/a/b:80- web/a:80+", None),
+            ("web/a:80- web/b:80+", "web/a:80- web/b:80-", Some("web/b")),
             ("web:80+", "www:80?", None),
+            ("dns:53+", "dns:53+ udp:53-", None),
+            ("dns:53+ udp:53+", "dns:53+ udp2:53-", Some("udp2")),
             ("web:80-", "www:80-", None),
             ("web:80+ old:81+", "web:80+ new:82-", None),
             ("web:80+", "web:80+ web/:80-", Some("web/")),

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -19,6 +19,7 @@ use crate::cluster::replication::{
 };
 use crate::config::bundle::{FileDir, REPLICATION_PROTOCOL};
 use crate::config::{ConfigErrors, Plan, SharedRules};
+use crate::internal::proxy::jwt_keys::KeyLocation;
 use crate::internal::upstream::Carryover;
 
 /// The subdirectory of `state_dir`.
@@ -57,7 +58,9 @@ pub(in crate::node) struct SharedConfig {
     pub(super) active: Mutex<ActiveRules>,
     /// The plan of the node's own file, with its own rules.
     pub(super) file_plan: ArcSwap<Plan>,
-    pub(super) probation: Mutex<Option<Probation>>,
+    pub(super) probation: Mutex<Option<Arc<Probation>>>,
+    /// The bundle of the change that this node coordinates, so that it is loaded only once.
+    pub(super) proposed: Mutex<Weak<Staged>>,
     /// Why the newest revision cannot be activated.
     pub(super) activation_error: Mutex<Option<String>>,
     /// Why the newest revision cannot be read or written.
@@ -100,13 +103,14 @@ pub(super) struct Staged {
 }
 
 /// The node's health before it activated an uncommitted revision.
-#[derive(Clone)]
 pub(super) struct Probation {
     pub(super) started: Instant,
     pub(super) was_ready: bool,
     pub(super) services: Vec<Service>,
+    /// The JWT key sources that already had no keys.
+    pub(super) unusable_keys: Vec<KeyLocation>,
     /// A rollback restores this state, so that it depends neither on DNS nor on a single check.
-    pub(super) backends: Arc<Carryover>,
+    pub(super) backends: Carryover,
 }
 
 #[derive(Default)]
@@ -169,6 +173,7 @@ impl SharedConfig {
             active: Mutex::new(if has_revision { ActiveRules::Nothing } else { ActiveRules::File }),
             file_plan: ArcSwap::from_pointee(plan.clone()),
             probation: Mutex::default(),
+            proposed: Mutex::default(),
             activation_error: Mutex::default(),
             unstored: Mutex::default(),
             was_damaged: store_error.is_some(),
@@ -302,11 +307,48 @@ fn ids(histories: [Option<History>; 2]) -> BTreeSet<RevisionId> {
     histories.iter().flatten().flat_map(History::revisions).map(|revision| revision.id).collect()
 }
 
+impl Staged {
+    /// Whether loading `payload` on top of `base` would give this result again.
+    pub(super) fn is_current(&self, payload: &Bytes, base: &Arc<Plan>) -> bool {
+        self.payload == *payload
+            && Arc::ptr_eq(&self.base, base)
+            && matches!(self.plan.written.contents(), Ok(Some(_)))
+    }
+}
+
 impl ActiveRules {
     pub(super) fn revision(&self) -> Option<&Revision> {
         match self {
             ActiveRules::Revision(revision, _) => Some(revision),
             ActiveRules::File | ActiveRules::Nothing => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn staged_bundle_is_outdated_by_another_payload_plan_or_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let page = dir.path().join("a.html");
+        std::fs::write(&page, "old").unwrap();
+        let text = "rules: [{ listen: 8080, protocol: http, backends: ['b:1'], \
+                    error_pages: { 5xx: a.html } }]";
+        let load = || Arc::new(crate::config::parse(text, "lb.yaml", dir.path()).unwrap().plan);
+        let rules = r#"{"name": "", "texts": [], "variables": {}, "files": {}, "missing_dir": ""}"#;
+        let staged = Staged {
+            payload: Bytes::from("a"),
+            rules: serde_json::from_str(rules).unwrap(),
+            base: load(),
+            plan: load(),
+            warnings: Vec::new(),
+        };
+        assert!(staged.is_current(&staged.payload, &staged.base));
+        assert!(!staged.is_current(&Bytes::from("b"), &staged.base));
+        assert!(!staged.is_current(&staged.payload, &load()));
+        std::fs::write(&page, "changed").unwrap();
+        assert!(!staged.is_current(&staged.payload, &staged.base));
     }
 }

@@ -53,6 +53,17 @@ pub(super) async fn run(node: Weak<Node>) {
     }
 }
 
+/// Whether the running rules are neither on probation nor possibly outdated.
+pub(in crate::node) fn has_final_rules(node: &Node) -> bool {
+    let Some(context) = Context::of(node) else { return true };
+    let is_converged = context.is_converged();
+    let replica = context.shared.replica.lock();
+    is_converged
+        && replica.pending().is_none()
+        && replica.is_confirmed()
+        && !node.plan().rules.is_empty()
+}
+
 impl Context<'_> {
     /// One round: restores lost files, compares revisions, activates the result and deletes unused files.
     async fn maintain(self) {

@@ -44,7 +44,7 @@ impl ConnectionCounts {
         let rules = snapshot.rules.iter();
         let rules = rules.map(|rule| (rule.plan.name.to_string(), rule.stats.local_active()));
         let limits = local_limits(snapshot).map(|(name, caps)| (name, caps.local_usage()));
-        let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
+        let pools = snapshot.pools();
         let backends = pools.map(|pool| {
             (pool.plan().rule.to_string(), HashMap::from_iter(pool.local_connections()))
         });
@@ -101,7 +101,7 @@ impl ConnectionCounts {
         for (name, caps) in local_limits(snapshot) {
             caps.set_inherited(self.limits.remove(&name).unwrap_or_default(), recount);
         }
-        backends.update(snapshot.rules.iter().flat_map(|rule| rule.pools()), |pool, backend| {
+        backends.update(snapshot.pools(), |pool, backend| {
             let counts = self.backends.get(&*pool.plan().rule.0);
             counts.and_then(|counts| counts.get(&backend)).copied().unwrap_or(0)
         });

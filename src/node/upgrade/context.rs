@@ -5,10 +5,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::command_gate::CommandGate;
 use super::delegate::TokenDelegate;
+use super::link::Incoming;
 use super::old_processes::OldProcesses;
 use super::permit_requests::PermitRequests;
 use super::takeover::Takeover;
@@ -26,6 +27,8 @@ pub(in crate::node) struct UpgradeState {
     pub(super) in_progress: AtomicBool,
     pub(super) request: Mutex<Option<UpgradeRequest>>,
     pub(super) requested: Notify,
+    /// Passes the UDP flows of the previous process from its link to the startup task.
+    pub(super) flow_requests: Mutex<Option<mpsc::Sender<Incoming>>>,
     pub(super) gate: CommandGate,
     pub(super) delegate: Arc<TokenDelegate>,
     pub(super) permit_requests: Arc<Mutex<PermitRequests>>,

@@ -29,7 +29,9 @@ use crate::base::version::version as local_version;
 use crate::base::{Draining, time};
 use crate::cluster::{Cluster, SuspendedState};
 use crate::internal::events::EventKind;
+use crate::net::socket_registry::Transport;
 use crate::node::instance::Node;
+use crate::node::listeners::listen_addresses;
 use crate::node::services::{InheritedState, Upgrade, UpgradeCheck};
 use crate::node::{cache, service_manager};
 
@@ -168,6 +170,7 @@ impl Attempt<'_> {
             Err(error) => return Err(self.describe(error).await),
         };
         let node = self.node;
+        let quic_listeners = node.listeners.lock().await.quic.bound_addresses();
         let groups = node.sockets.export_groups();
         let groups = groups.map_err(|error| format!("cannot duplicate the sockets: {error}"))?;
         let identity = node.cluster.as_ref().map(Cluster::identity_for_successor);
@@ -182,6 +185,8 @@ impl Attempt<'_> {
             owner: node.state_owner.as_ref().map(|owner| owner.record()),
             lookups: Some(backends.lookups),
             health: Some(backends.health),
+            udp_listeners: listen_addresses(&node.plan(), Transport::Udp).collect(),
+            quic_listeners,
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();
@@ -232,13 +237,15 @@ impl Attempt<'_> {
         let mut data = state::export_buckets(&node.rule_deps.limiters);
         let buckets_length = data.len();
         data.extend(self.suspended.iter().flat_map(|suspended| &suspended.usage));
-        let (mut earlier, mut descriptors) = (Vec::new(), Vec::new());
+        let (mut earlier, mut descriptors) = (Vec::new(), Vec::<OwnedFd>::new());
         for process in node.upgrade.old_processes.list() {
             let (old_end, new_end) = UnixStream::pair()?;
             earlier.push(process.state());
             descriptors.push(new_end.into());
             self.links_to_switch.push((Arc::clone(&process.link), old_end.into()));
         }
+        let (quic, inboxes): (Vec<_>, Vec<_>) = node.quic_router.export()?.into_iter().unzip();
+        descriptors.extend(inboxes);
         let sender = ProcessState {
             pid: std::process::id(),
             version: local_version().to_owned(),
@@ -251,7 +258,13 @@ impl Attempt<'_> {
         let state = state::export_state(cluster_state.unwrap_or_default(), &node.overrides);
         let mut services = InheritedState::default();
         node.services.all().iter().for_each(|service| service.export(&mut services));
-        let handover = Handover { state, buckets_length, sender, earlier, services };
+        for pool in node.snapshot.current().pools() {
+            services
+                .zone_rates
+                .extend(pool.zone_rate().map(|rate| (pool.plan().rule.to_string(), rate)));
+        }
+        let pools = Some(node.pool_layout());
+        let handover = Handover { state, buckets_length, sender, earlier, quic, pools, services };
         Ok((handover, Attachments { data, descriptors }))
     }
 
@@ -267,8 +280,13 @@ impl Attempt<'_> {
                 Attachments { data: Vec::new(), descriptors: vec![descriptor] },
             );
         }
+        // This process cannot forward to the new one, so it must stop reading first.
+        let Prepared { quic_listeners, udp_listeners, .. } = prepared;
+        node.listeners.lock().await.quic.hand_over(quic_listeners, udp_listeners);
         link.notify(&Request::Commit, Attachments::default());
         node.services.upgrade(node, Upgrade::Stop).await;
+        // The transfer can take longer than a closing admin server waits for its last response.
+        node.send_flows(&link, &prepared.udp_listeners).await;
         node.admin_drain.advance(Draining::Over);
         node.listeners.lock().await.hand_over(&prepared.listeners, &node.workers).await;
         node.forget_old_processes();

@@ -11,9 +11,10 @@ use crate::base::metrics::{Labels, Sample, Sink};
 
 /// The gauges that are summed over processes. The other gauges describe the configuration or the
 /// current process, or already include old processes.
-const ADDITIVE_GAUGES: [&str; 3] = [
+const ADDITIVE_GAUGES: [&str; 4] = [
     "tidegate_live_connections",
     "tidegate_http2_connections_active",
+    "tidegate_http3_connections_active",
     "tidegate_queued_connections",
 ];
 

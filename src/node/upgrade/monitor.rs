@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::delegate::grant_token;
+use super::delegated::{apply_charge, grant_token};
 use super::launch::send_signal;
 use super::link::{Incoming, Link, Requests, Responder};
 use super::old_process::OldProcess;
@@ -41,22 +41,31 @@ impl OldProcess {
                 Some(incoming) => Some(incoming),
                 None => requests.recv().await,
             };
-            let (Some(Incoming { request, responder, .. }), Some(node)) =
+            let (Some(Incoming { request, responder, attachments }), Some(node)) =
                 (incoming, node.upgrade())
             else {
                 return;
             };
             match request {
                 Request::Token { limit, key, cost } => {
-                    let limiters = Arc::clone(&node.rule_deps.limiters);
-                    tokio::spawn(grant_token(limiters, (limit, key, cost.unwrap_or(1)), responder));
+                    tokio::spawn(grant_token(node, (limit, key, cost.unwrap_or(1)), responder));
                 }
+                Request::Charge(charge) => _ = tokio::spawn(apply_charge(node, charge, responder)),
                 Request::Permit { id, permit } => {
                     tokio::spawn(node.grant_permit(Arc::clone(self), (id, permit), responder));
                 }
                 Request::Commit => {
                     node.enforce_old_process_limit();
                     committed.notify_one();
+                }
+                Request::FlowsStart | Request::Flows(_) => {
+                    node.forward_flow_request(Incoming { request, attachments, responder }).await;
+                }
+                Request::FlowsEnd(report) => {
+                    // The buffered datagrams must not meet limits that count every flow twice.
+                    self.apply_report(&node, *report);
+                    node.stop_expecting_flows();
+                    responder.reply(()).await;
                 }
                 // The new process has only an earlier report, and must receive these metrics itself.
                 Request::Exit(_) if node.is_superseded() => {

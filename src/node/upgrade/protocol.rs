@@ -14,8 +14,10 @@ use super::permit_requests::PermitRequests;
 use crate::admin::connections::ConnectionOperation;
 use crate::base::{KeyHash, LimitId, NodeId};
 use crate::config::ExportedSource;
+use crate::internal::proxy::{FlowState, QuicRoute};
 use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
+use crate::node::moved_pools::PoolLayout;
 use crate::node::services::{InheritedState, LoadedState};
 use crate::node::state_owner::OwnerRecord;
 
@@ -31,10 +33,19 @@ pub(super) enum Request {
     /// sockets, followed by the lock of `state_dir`, if any.
     Prepare(Box<Offer>),
     /// To the new process: import the state and resume gossip. The reply is empty. The data is the local buckets followed by
-    /// the owner tables, and the descriptors are the links to the earlier processes.
+    /// the owner tables, and the descriptors are the links to the earlier processes, followed by the
+    /// inboxes of the QUIC endpoints.
     TakeOver(Box<Handover>),
     /// To the new process: start accepting.
     Commit,
+    /// To the new process, after `Commit`: confirm that it is ready for UDP flows. The reply is empty.
+    FlowsStart,
+    /// To the new process: continue these flows. The sender has stopped reading from their listening
+    /// socket. The reply is empty, and the descriptors are the backend sockets.
+    Flows(FlowBatch),
+    /// To the new process: all flows have been sent, and this report no longer counts them. The reply
+    /// is empty.
+    FlowsEnd(Box<Report>),
 
     /// To an old process: merge these overrides. Returns a [`Report`].
     Report { overrides: Option<String>, with_metrics: bool },
@@ -57,6 +68,8 @@ pub(super) enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cost: Option<u32>,
     },
+    /// From an old process: add the cost of a metered request. The reply is empty.
+    Charge(crate::traffic::cluster_api::DelegatedCharge),
     /// From an old process: acquire a permit of a cluster-wide connection limit. Returns whether
     /// it was granted.
     Permit { id: u64, permit: KeyPermits },
@@ -92,6 +105,22 @@ pub(super) struct Offer {
     /// The health of the backends. `None` from a version that does not pass it on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) health: Option<SavedHealth>,
+    /// The listen addresses of UDP rules. If there are any, their flows follow the commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) udp_listeners: Vec<SocketAddr>,
+    /// The addresses of the open and the draining HTTP/3 listeners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) quic_listeners: Vec<SocketAddr>,
+}
+
+/// Some of the flows of one listening socket.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FlowBatch {
+    pub(super) listener: SocketAddr,
+    /// The socket's position in its group.
+    pub(super) index: usize,
+    /// Each flow, with its number of backend sockets.
+    pub(super) flows: Vec<(FlowState, usize)>,
 }
 
 /// The TLS session ticket secrets.
@@ -108,8 +137,14 @@ pub(super) struct Tickets {
 pub(in crate::node) struct Prepared {
     /// `None` for a standalone node.
     pub(super) membership: Option<Membership>,
-    /// The listen addresses of its rules.
+    /// The listen addresses of its TCP and HTTP rules.
     pub(in crate::node) listeners: Vec<SocketAddr>,
+    /// The listen addresses of its UDP rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::node) udp_listeners: Vec<SocketAddr>,
+    /// The addresses on which it serves or drains HTTP/3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::node) quic_listeners: Vec<SocketAddr>,
     /// Whether it has used [`Offer::lookups`].
     #[serde(default)]
     pub(in crate::node) has_lookups: bool,
@@ -135,6 +170,12 @@ pub(super) struct Handover {
     pub(super) sender: ProcessState,
     /// The earlier processes, oldest first.
     pub(super) earlier: Vec<ProcessState>,
+    /// The QUIC endpoints of the sender and of the earlier processes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) quic: Vec<QuicRoute>,
+    /// The pools that the overrides refer to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pools: Option<PoolLayout>,
     #[serde(flatten)]
     pub(super) services: InheritedState,
 }

@@ -69,6 +69,8 @@ impl Retired {
                         // Bans and limits can no longer be enforced here.
                         tracing::warn!("the current process has exited; shutting down");
                         self.set_link(None);
+                        // No process forwards QUIC datagrams now, and a restart needs the ports.
+                        node.workers.abort_quic(&node.quic_router);
                         self.stop_within(plan.shutdown_timeout).await;
                     }
                 },
@@ -162,6 +164,14 @@ impl Retired {
 
     /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
     async fn send_final_metrics(&mut self) {
+        let delegate = Arc::clone(&self.node.upgrade.delegate);
+        loop {
+            tokio::select! {
+                () = delegate.charges_delivered() => break,
+                // A charge may be waiting for the link to the next process.
+                Some(incoming) = self.requests.recv() => self.handle(incoming).await,
+            }
+        }
         while let Some(link) = self.link.clone() {
             if link.call::<()>(&Request::Exit(self.node.metric_totals())).await.is_ok() {
                 return;

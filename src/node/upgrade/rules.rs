@@ -89,8 +89,13 @@ impl Node {
     async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
         let load = move || source.load().map_err(|errors| errors.to_string());
         let loaded = spawn_blocking(load).await.map_err(|error| error.to_string())??;
-        let node = NodeSettings { access_log: self.plan().access_log.clone(), ..loaded.node };
+        let node = NodeSettings {
+            access_log: self.plan().access_log.clone(),
+            access_log_options: self.plan().access_log_options.clone(),
+            ..loaded.node
+        };
         let plan = Plan { node, ..loaded };
+        self.services.discovery.configure(&plan.discovery);
         let _carryover = self.carry_over(Carryover::default());
         let previous = self.snapshot.current();
         let with_overrides = self.plan_for_build(&plan);

@@ -7,7 +7,7 @@ use crate::cluster::limits::usage_file::{self, UsageFile};
 use crate::cluster::overrides::Overrides;
 use crate::cluster::state::{SavedState, State};
 use crate::net::tls::{TicketKeys, TicketSecret, TicketSet};
-use crate::traffic::{LevelSink as _, LimiterRegistry};
+use crate::traffic::LimiterRegistry;
 
 /// Fills the ID field of the state format. The real ID is sent separately.
 const UNUSED_NODE_ID: NodeId = NodeId(1);
@@ -46,13 +46,7 @@ pub(super) fn export_buckets(limiters: &LimiterRegistry) -> Vec<u8> {
 }
 
 pub(super) fn import_buckets(bytes: &[u8], limiters: &LimiterRegistry) -> Result<(), String> {
-    let now = time::now();
-    let result = usage_file::read(bytes, time::unix_ms(), |_, records| {
-        if let Some(buckets) = usage_file::local_buckets(now, &records) {
-            limiters.restore_buckets(buckets);
-        }
-    });
-    result.map_err(|error| {
+    usage_file::restore_locally((time::now(), time::unix_ms()), bytes, limiters).map_err(|error| {
         format!("cannot read the rate limit usage of the running process: {error}")
     })
 }

@@ -15,7 +15,9 @@ use crate::base::version::version;
 use crate::cluster::{Cluster, StartupSync, SuspendedState};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
+use crate::net::socket_registry::Transport;
 use crate::node::instance::Node;
+use crate::node::listeners::{PendingListeners, listen_addresses};
 use crate::node::services::{LoadedState, Upgrade};
 use crate::node::startup_wait::wait_for_peers;
 
@@ -38,21 +40,33 @@ impl Node {
     /// Reports that this process is ready, imports the state of the running process and continues
     /// its gossip. Returns when the upgrade can no longer fail, and this process must start accepting.
     /// The caller holds the `listeners` lock.
-    pub(in crate::node) async fn take_over(self: &Arc<Self>) -> Result<(), String> {
+    pub(in crate::node) async fn take_over(
+        self: &Arc<Self>,
+        bound: &mut PendingListeners,
+    ) -> Result<(), String> {
         let Some(takeover) = self.upgrade.takeover.lock().clone() else { return Ok(()) };
+        let adopted = bound.quic.adopt(&self.sockets, &takeover.offer.quic_listeners);
+        adopted.map_err(|error| error.to_string())?;
         self.sockets.close_unused_inherited();
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
-        let listeners = self.plan().rules.iter().flat_map(|rule| rule.listen.clone()).collect();
+        let listeners = listen_addresses(&self.plan(), Transport::Tcp).collect();
+        let udp_listeners = listen_addresses(&self.plan(), Transport::Udp).collect();
         let mut services = LoadedState::default();
         self.services.all().iter().for_each(|service| service.report_loaded(self, &mut services));
-        let prepared =
-            Prepared { membership: self.membership(), listeners, has_lookups: true, services };
+        let prepared = Prepared {
+            membership: self.membership(),
+            listeners,
+            udp_listeners,
+            quic_listeners: bound.quic.bound_addresses(),
+            has_lookups: true,
+            services,
+        };
         responder.reply(prepared).await;
 
         // Token requests can arrive first, because the running process delegates before it exports.
         let mut early_requests = Vec::new();
-        let (handover, Attachments { mut data, descriptors }) = loop {
+        let (handover, Attachments { mut data, mut descriptors }) = loop {
             match requests.recv().await.ok_or(PREDECESSOR_GONE)? {
                 Incoming { request: Request::TakeOver(handover), attachments, responder } => {
                     *takeover.pending.lock() = Some(responder);
@@ -61,7 +75,7 @@ impl Node {
                 other => early_requests.push(other),
             }
         };
-        let Handover { state, buckets_length, sender, earlier, services } = *handover;
+        let Handover { state, buckets_length, sender, earlier, quic, pools, services } = *handover;
         if takeover.offer.lookups.is_none() {
             // That version does not restore the files that this process has just read.
             let needs_files =
@@ -76,6 +90,7 @@ impl Node {
             self.check_resolved_names(&sender.metrics)?;
         }
         let state = state::import_state(&state, &self.overrides)?;
+        self.inherit_overrides_at_upgrade(pools)?;
         let usage = data.split_off(buckets_length.min(data.len()));
         state::import_buckets(&data, &self.rule_deps.limiters)?;
         self.publish_bans();
@@ -84,6 +99,8 @@ impl Node {
         *self.rule_deps.carryover.lock() = Carryover::default();
 
         let mut processes = Vec::new();
+        let inboxes = descriptors.split_off(earlier.len().min(descriptors.len()));
+        self.quic_router.import(quic.into_iter().zip(inboxes));
         for (process, socket) in earlier.into_iter().zip(descriptors) {
             let (link, requests) = Link::open(socket).map_err(|error| error.to_string())?;
             processes.push((self.add_old_process(process, link), requests));
@@ -91,6 +108,11 @@ impl Node {
         takeover.previous_version.lock().clone_from(&sender.version);
         let previous = self.add_old_process(sender, Arc::clone(&takeover.link));
         self.apply_inherited_counts();
+        for pool in self.snapshot.current().pools() {
+            if let Some(rate) = services.zone_rates.get(&pool.plan().rule.to_string()) {
+                pool.inherit_zone_rate(*rate);
+            }
+        }
         self.services.upgrade(self, Upgrade::Import(&services)).await;
         let activated = self.sockets.activate_replacements();
         activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;

@@ -17,6 +17,8 @@ use crate::base::version::version;
 use crate::cluster::InheritedIdentity;
 use crate::cluster::overrides::Overrides;
 use crate::internal::upstream::{Carryover, SharedCarryover};
+use crate::net::datagram::socket_limit;
+use crate::net::descriptors::grow_descriptor_table;
 use crate::net::socket_registry::{SocketGroup, SocketRegistry};
 use crate::net::tls::TicketKeys;
 use crate::node::state_owner::OwnerRecord;
@@ -54,6 +56,10 @@ impl Takeover {
         else {
             return Err(PREDECESSOR_GONE.to_owned());
         };
+        if !offer.udp_listeners.is_empty() {
+            // Datagrams wait while the sockets of their flows arrive. A failure only prolongs that.
+            let _ = grow_descriptor_table(2 * socket_limit());
+        }
         let mut descriptors = attachments.descriptors.into_iter();
         let groups = offer.sockets.iter().map(|&(description, count)| SocketGroup {
             description,

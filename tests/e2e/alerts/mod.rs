@@ -62,6 +62,8 @@ scenarios! {
     node::silent_clients_fill_the_handshake_slots [] => [r#"TidegateAcceptPauses{cause="max_handshakes"}"#];
     node::stalled_responses_fill_the_memory [] => ["TidegateMemoryPressure"];
     node::configuration_becomes_invalid [] => ["TidegateConfigRefused"];
+    node::jwt_issuer_is_unreachable [] => ["TidegateJwksFetchFailed"];
+    node::discovery_api_is_unreachable [] => [r#"TidegateDiscoveryFails{source="consul:web"}"#];
     node::access_log_disk_is_full [] => ["TidegateAccessLogDropped"];
 
     certificates::certificate_is_not_renewed [] => [r#"TidegateCertificateExpires{kind="certificate"}"#];

@@ -88,6 +88,35 @@ pub(super) fn configuration_becomes_invalid() -> Replay {
     timeline.finish_steady(&[&node])
 }
 
+pub(super) fn jwt_issuer_is_unreachable() -> Replay {
+    let (mut node, listen) = start_responder("");
+    let timeline = Timeline::from_healthy(&[&node]);
+    let jwt = format!("issuer: 'http://{}', audience: api", free_loopback_addr());
+    node.replace_config(&format!(
+        "rules: [{{ listen: '{listen}', protocol: http, auth: {{ jwt: {{ {jwt} }} }}, \
+         routes: [{{ respond: 200 }}] }}]\n"
+    ));
+    let (fetches, failed) = ("tidegate_jwks_fetches_total", ["result=\"failed\""]);
+    wait_for_metric(&node, fetches, &failed, |count| count > 0.0);
+    timeline.finish_repeating(&[&node], || {
+        let before = node.metric(fetches, &failed).unwrap();
+        wait_for_metric(&node, fetches, &failed, |count| count > before);
+    })
+}
+
+pub(super) fn discovery_api_is_unreachable() -> Replay {
+    let (mut node, listen) = start_responder("");
+    let timeline = Timeline::from_healthy(&[&node]);
+    node.replace_config(&format!(
+        "workers: 1\ndiscovery: {{ consul: {{ address: 'http://{}' }} }}\n\
+         rules: [{{ listen: '{listen}', protocol: http, backends: [{{ consul: web }}] }}]",
+        free_loopback_addr()
+    ));
+    node.signal(libc::SIGHUP);
+    node.wait_for_log("cannot discover backends");
+    timeline.finish_steady(&[&node])
+}
+
 pub(super) fn access_log_disk_is_full() -> Replay {
     let (node, listen) = start_responder("access_log: { output: /dev/full }");
     Timeline::from_healthy(&[&node]).finish_repeating(&[&node], || {

@@ -44,12 +44,17 @@ pub(crate) struct Page(String);
 
 impl Browser {
     pub(crate) fn start() -> Browser {
-        let (address, directory) = (free_loopback_addr(), temp_dir());
-        let profile = format!("--user-data-dir={}", path_string(&directory.path().join("profile")));
         // Restrict the browser to this host.
         let host_ip = external_address();
         let resolver_rules =
             format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {host_ip}");
+        Browser::start_with(&[&resolver_rules])
+    }
+
+    /// Starts a browser with additional `flags`, which must restrict it to this host.
+    pub(crate) fn start_with(flags: &[&str]) -> Browser {
+        let (address, directory) = (free_loopback_addr(), temp_dir());
+        let profile = format!("--user-data-dir={}", path_string(&directory.path().join("profile")));
         // As root, Chromium would raise its priority and starve the other tests.
         let mut command = Command::new("setpriv");
         command.args(rustix::process::geteuid().is_root().then_some("--bounding-set=-sys_nice"));
@@ -70,8 +75,8 @@ impl Browser {
             "--hide-scrollbars",
             "--force-color-profile=srgb",
             "--window-size=1400,1000",
-            &resolver_rules,
         ];
+        let arguments = [&arguments[..], flags].concat();
         let capabilities = json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
             // An element may appear shortly after its container.
@@ -105,10 +110,10 @@ impl Browser {
     }
 
     /// Navigates the current page to `url`.
-    pub(super) fn navigate(&self, url: &str) {
+    pub(crate) fn navigate(&self, url: &str) {
         self.session_command("POST", "/url", &json!({ "url": url }));
         // Chromium aborts all requests when an address of the host changes, as it can shortly after
-        // a test with containers. A page does not recover from a lost script or style sheet.
+        // a test with containers. The page would reload itself, but in the middle of the test.
         let has_lost_file = "return performance.getEntriesByType('resource')\
             .some((entry) => /[.](js|css)$/.test(entry.name) && entry.responseStatus === 0)";
         for _ in 0..MAX_RELOADS {
@@ -122,7 +127,7 @@ impl Browser {
     }
 
     /// Runs a function body in the page and returns its result.
-    pub(super) fn run_script(&self, script: &str) -> Value {
+    pub(crate) fn run_script(&self, script: &str) -> Value {
         self.session_command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 

@@ -87,25 +87,23 @@ fn open_page_leaks_no_memory_in_browser_or_node() {
     // The first minutes fill the bounded event lists and charts. After that, only leaks keep
     // growing.
     simulate(0..3);
-    let overflow_notice = "return document.querySelector('#events p:not([hidden])')?.textContent";
-    assert_eq!(
-        browser.run_script(overflow_notice),
-        "150 more rows; use the filter to find them",
-        "a truncated list shows a notice"
-    );
+    let toggle_events = "document.querySelector('#events .more').click(); \
+                         return document.querySelectorAll('#events tbody tr').length";
+    assert_eq!(browser.run_script(toggle_events), 200, "all events appear immediately");
+    assert_eq!(browser.run_script(toggle_events), 6, "the collapsed list is short");
     let mut before = browser_memory(&browser);
-    let growth = (1..=3).map(|round| {
+    // V8 keeps compiled code on the heap, and takes a varying number of rounds to optimize the
+    // page. A leak grows in every round, so one round without growth rules it out.
+    let has_settled = (1..=12).any(|round| {
         simulate(round * 3..round * 3 + 3);
         let after = browser_memory(&browser);
-        let growth = [after[0] - before[0], after[1] - before[1]];
+        let (bytes, nodes) = (after[0] - before[0], after[1] - before[1]);
         before = after;
-        growth
+        report(&format!("dashboard: 300 seconds cost the page {bytes} bytes and {nodes} nodes"));
+        // Less than one string per second and one element per few seconds.
+        bytes < 15_000 && nodes < 20
     });
-    let growth: Vec<[i64; 2]> = growth.collect();
-    report(&format!("dashboard: 300 seconds cost the page {growth:?} bytes and nodes"));
-    // Growth must stay below one string per second and one element per few seconds.
-    let min_growth = |index: usize| growth.iter().map(|round| round[index]).min().unwrap();
-    assert!(min_growth(0) < 15_000 && min_growth(1) < 20, "the page leaks memory");
+    assert!(has_settled, "the page leaks memory");
     drop(browser);
 
     // Simulate a day of streams. Each ends with its connection after two minutes.

@@ -2,15 +2,16 @@
 //! reach every side of a partition.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::history::{Admission, Key, QuotaRequest};
-use super::rules::{FLOATING_IP, LIMITED_PORT, QUOTA};
+use super::rules::{API_PORT, FLOATING_IP, LIMITED_PORT, QUOTA, UDP_PORT};
 use super::testbed::{ADMIN_PORT, TOKEN, Testbed};
+use super::tokens::{SECRET, authorization};
 
 /// Longer than a request may wait for a limit or for an upgrade.
 const IO_TIMEOUT: Duration = Duration::from_secs(4);
@@ -47,24 +48,55 @@ pub(super) fn probe_floating_ip(bed: &Testbed) {
     bed.history.lock().probes.push((span, matches!(response, Some((200, _)))));
 }
 
+/// Returns the status of a request whose token is signed with `secret`.
+pub(super) fn token_status(secret: &str) -> Option<u16> {
+    let header = authorization(secret, "observer", "paid");
+    Some(exchange(connect_locally(API_PORT)?, "GET /private", &header, "")?.0)
+}
+
+pub(super) fn open_flow() -> UdpSocket {
+    let flow = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    flow.set_read_timeout(Some(PROBE_TIMEOUT / 2)).unwrap();
+    flow
+}
+
+/// Returns the source port that the backend sees. `id` distinguishes the echo from late ones.
+pub(super) fn flow_port(flow: &UdpSocket, id: [u8; 8]) -> Option<u16> {
+    flow.send_to(&id, (Ipv4Addr::LOCALHOST, UDP_PORT)).ok()?;
+    loop {
+        let mut echo = [0; 10];
+        flow.recv(&mut echo).ok()?;
+        if echo[2..] == id {
+            return Some(u16::from_be_bytes([echo[0], echo[1]]));
+        }
+    }
+}
+
 /// Sends a node's share of the quota traffic of a round.
 pub(super) fn use_quotas(bed: &Testbed, node: usize, round: usize) {
-    bed.machines[node].host.enter();
-    let count = QUOTA / 2 / bed.machines.len();
-    let end = bed.now() + QUOTA_PERIOD.as_secs_f64();
-    for _ in (0..count).take_while(|_| bed.now() < end) {
+    pace(bed, node, |_| {
         for key in [Key::Greedy, Key::Steady, Key::Greedy, Key::Overridden, Key::Greedy] {
             request_quota(bed, node, key, round);
         }
-        thread::sleep(QUOTA_PERIOD / count as u32);
-    }
+    });
+}
+
+/// Alternates between two plans. These requests can wait for the backend, so they need their own
+/// thread.
+pub(super) fn use_metered_quota(bed: &Testbed, node: usize, round: usize) {
+    pace(bed, node, |index| {
+        request_metered(bed, node, round, ["trial", "paid"][(node + index) % 2]);
+    });
 }
 
 /// Sends requests to the nodes in turn, until all of them reject the key.
 pub(super) fn exhaust_quota(bed: &Testbed, key: Key, round: usize) {
     for _ in 0..2 * QUOTA {
         let admits = |node: &usize| {
-            let request = || request_quota(bed, *node, key, round);
+            let request = || match key {
+                Key::Metered => request_metered(bed, *node, round, "paid"),
+                _ => request_quota(bed, *node, key, round),
+            };
             bed.machines[*node].host.run_inside(request) != Some(false)
         };
         let admissions = (0..bed.machines.len()).filter(admits).count();
@@ -99,9 +131,31 @@ pub(super) fn connection_pool(bed: &Testbed, node: usize) -> impl FnMut() + Send
     }
 }
 
+/// Calls `send` for a node's share of half a quota, spread over the quota period.
+fn pace(bed: &Testbed, node: usize, send: impl Fn(usize)) {
+    bed.machines[node].host.enter();
+    let count = QUOTA / 2 / bed.machines.len();
+    let end = bed.now() + QUOTA_PERIOD.as_secs_f64();
+    for index in (0..count).take_while(|_| bed.now() < end) {
+        send(index);
+        thread::sleep(QUOTA_PERIOD / count as u32);
+    }
+}
+
+/// A local error counts as a rejection, because it must return the reservation.
+fn request_metered(bed: &Testbed, node: usize, round: usize, plan: &str) -> Option<bool> {
+    let header = authorization(SECRET, &Key::Metered.name(round), plan);
+    // The short timeout keeps an unreachable backend from extending the round.
+    let stream = connect((Ipv4Addr::LOCALHOST, API_PORT).into(), PROBE_TIMEOUT)?;
+    record(bed, node, Key::Metered, exchange(stream, "GET /metered", &header, ""))
+}
+
 fn request_quota(bed: &Testbed, node: usize, key: Key, round: usize) -> Option<bool> {
     let header = format!("X-Api-Key: {}\r\n", key.name(round));
-    let response = exchange(connect_locally(80)?, "GET /quota", &header, "");
+    record(bed, node, key, exchange(connect_locally(80)?, "GET /quota", &header, ""))
+}
+
+fn record(bed: &Testbed, node: usize, key: Key, response: Response) -> Option<bool> {
     let is_admitted = response.map(|(status, _)| status == 200);
     bed.history.lock().requests.push(QuotaRequest { at: bed.now(), node, key, is_admitted });
     is_admitted

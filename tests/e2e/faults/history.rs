@@ -7,6 +7,7 @@ use super::step::Fault;
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) size: usize,
+    pub(super) skips_jwt_and_udp: bool,
     pub(super) start: f64,
     /// The state that all nodes had at the start.
     pub(super) initial: State,
@@ -89,6 +90,11 @@ pub(super) struct Observation {
     pub(super) state: State,
     /// The status of a request for the backend.
     pub(super) backend_status: Option<u16>,
+    pub(super) valid_token_status: Option<u16>,
+    /// The status of a request whose token is signed with another secret.
+    pub(super) invalid_token_status: Option<u16>,
+    /// The source port that the backend saw for the node's UDP flow.
+    pub(super) flow_port: Option<u16>,
     /// Whether a request from the client of `Register::Ban(0)` failed.
     pub(super) blocks_client: bool,
     /// The seconds until the first certificate expires, if all names have a valid one.
@@ -116,6 +122,8 @@ pub(super) enum Key {
     Greedy,
     /// The previous round's `Steady` key, which has no quota left unless it is reset.
     Spent,
+    /// Like `Steady`, but a JWT names the user and the plan, and the backend reports the cost.
+    Metered,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -155,6 +163,7 @@ impl History {
         });
         History {
             size: self.size,
+            skips_jwt_and_udp: self.skips_jwt_and_udp,
             start,
             initial: self.recovered.expect("the cluster has recovered").1,
             baseline: Some(baseline),
@@ -163,6 +172,11 @@ impl History {
             requests: steady.map(|request| QuotaRequest { key: Key::Spent, ..*request }).collect(),
             ..History::default()
         }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> + use<> {
+        let metered = (!self.skips_jwt_and_udp).then_some(Key::Metered);
+        [Key::Steady, Key::Overridden, Key::Greedy, Key::Spent].into_iter().chain(metered)
     }
 
     /// The faults without those of the previous round.
@@ -211,8 +225,6 @@ impl State {
 }
 
 impl Key {
-    pub(super) const ALL: [Key; 4] = [Key::Steady, Key::Overridden, Key::Greedy, Key::Spent];
-
     pub(super) fn name(self, round: usize) -> String {
         match self {
             Key::Spent => Key::Steady.name(round - 1),

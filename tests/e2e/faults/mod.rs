@@ -14,6 +14,7 @@ mod schedule;
 mod step;
 mod testbed;
 mod timeline;
+mod tokens;
 
 use std::thread;
 use std::time::Duration;

@@ -1,24 +1,25 @@
 //! Samples a node's behavior from its own host.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 
-use super::clients::{admin_view, client_address, get};
+use super::clients::{admin_view, client_address, flow_port, get, token_status};
 use super::history::{Observation, Resources, State};
-use super::rules::DOMAINS;
+use super::rules::{DOMAINS, skips_jwt_and_udp};
 use super::testbed::Testbed;
+use super::tokens::SECRET;
 use crate::acme::Connection;
 
 /// Records one observation. The calling thread must be in the node's network namespace.
-pub(super) fn observe(bed: &Testbed, node: usize) {
-    let (span, seen) = bed.timed(|| sample(bed, node).unwrap_or_default());
+pub(super) fn observe(bed: &Testbed, node: usize, flow: &UdpSocket) {
+    let (span, seen) = bed.timed(|| sample(bed, node, flow).unwrap_or_default());
     bed.history.lock().observations.push(Observation { span, node, ..seen });
 }
 
-fn sample(bed: &Testbed, node: usize) -> Option<Observation> {
+fn sample(bed: &Testbed, node: usize, flow: &UdpSocket) -> Option<Observation> {
     let status = admin_view("status")?;
     let (shared, gossip) = (&status["shared_config"], &status["gossip"]);
     let number = |path| {
@@ -47,8 +48,20 @@ fn sample(bed: &Testbed, node: usize) -> Option<Observation> {
         certificates_left: certificates_left(bed),
         resources: resources(&status)?,
         detail,
-        ..Observation::default()
+        ..sample_jwt_and_udp(bed, flow)
     })
+}
+
+fn sample_jwt_and_udp(bed: &Testbed, flow: &UdpSocket) -> Observation {
+    if skips_jwt_and_udp() {
+        return Observation::default();
+    }
+    Observation {
+        valid_token_status: token_status(SECRET),
+        invalid_token_status: token_status("another secret"),
+        flow_port: flow_port(flow, bed.now().to_be_bytes()),
+        ..Observation::default()
+    }
 }
 
 fn bans() -> Option<u128> {

@@ -60,7 +60,8 @@ impl Operator<'_> {
         let line = |round| format!("{} {quota}\n", Key::Overridden.name(round));
         let overrides: String = (0..=bed.round_count).map(line).collect();
         let overrides = bed.site.write(&format!("overrides-{version}"), &overrides);
-        let text = rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides);
+        let text =
+            rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides, &bed.secret_file);
         let file = bed.site.write(&format!("rules-{version}.yaml"), &text);
         let option = if bed.allows_missing { " --allow-missing" } else { "" };
         (version, self.cli(&format!("apply {file}{option}")))

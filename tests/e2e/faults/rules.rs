@@ -1,6 +1,8 @@
 //! The shared rules, and the numbers in them that clients and checkers need.
 
-use super::origin::{ECHO_PORT, HTTP_PORT};
+use super::origin::{COST, ECHO_PORT, HTTP_PORT};
+use super::setting;
+use super::tokens::ISSUER;
 
 pub(super) const FLOATING_IP: &str = "10.0.0.100";
 pub(super) const BACKEND_NAME: &str = "app.test";
@@ -11,14 +13,22 @@ pub(super) const CERTIFICATE_LIFETIME: u64 = 75;
 pub(super) const QUOTA: usize = 100;
 pub(super) const CONNECTION_LIMIT: usize = 6;
 pub(super) const LIMITED_PORT: u16 = 7000;
+pub(super) const API_PORT: u16 = 8000;
+pub(super) const UDP_PORT: u16 = 7001;
+
+/// Whether to omit the rules that older releases reject.
+pub(super) fn skips_jwt_and_udp() -> bool {
+    setting("FAULT_JWT_UDP") == Some(0)
+}
 
 /// The override in a version of the rules. The values repeat, so changes are also undone.
 pub(super) fn overridden_quota(version: u32) -> usize {
     QUOTA + 10 + 10 * (version as usize % 3)
 }
 
-pub(super) fn render(version: u32, acme: &str, overrides_file: &str) -> String {
+pub(super) fn render(version: u32, acme: &str, overrides_file: &str, secret_file: &str) -> String {
     let cache_scope = std::env::var("FAULT_CACHE_SCOPE").unwrap_or("cluster".into());
+    let jwt_and_udp = if skips_jwt_and_udp() { String::new() } else { jwt_and_udp(secret_file) };
     format!(
         "rules:
   - name: web
@@ -47,6 +57,35 @@ pub(super) fn render(version: u32, acme: &str, overrides_file: &str) -> String {
     backends: ['{BACKEND_NAME}:{ECHO_PORT}']
     health_check: {{ interval: 1s, fall: 2, rise: 1 }}
     connection_limit: {{ total: {CONNECTION_LIMIT}, scope: cluster }}
+{jwt_and_udp}"
+    )
+}
+
+/// The `paid` plan admits [`QUOTA`] requests. The `trial` plan is smaller, but outlasts the faults.
+fn jwt_and_udp(secret_file: &str) -> String {
+    let (trial, paid) = (QUOTA * COST * 3 / 4, QUOTA * COST);
+    format!(
+        "  - name: api
+    listen: 0.0.0.0:{API_PORT}
+    protocol: http
+    health_check: {{ interval: 1s, fall: 2, rise: 1 }}
+    auth: {{ jwt: {{ issuer: '{ISSUER}', audience: api, secret_file: {secret_file} }} }}
+    routes:
+      - {{ name: private, match: {{ path: /private }}, respond: {{ body: admitted }} }}
+      - name: metered
+        match: {{ path: /metered }}
+        backends: ['{BACKEND_NAME}:{HTTP_PORT}']
+        rate_limit:
+          key: user
+          limit: {COST}
+          window: 30d
+          plan: claim:plan
+          plans: {{ trial: {{ limit: {trial} }}, paid: {{ limit: {paid} }} }}
+          charge: {{ header: X-Cost, reserve: 1 }}
+  - name: flows
+    listen: 0.0.0.0:{UDP_PORT}
+    protocol: udp
+    backends: ['{BACKEND_NAME}:{ECHO_PORT}']
 "
     )
 }

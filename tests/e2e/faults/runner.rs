@@ -13,7 +13,7 @@ use super::history::{Key, Span};
 use super::inject::with_fault;
 use super::observe::observe;
 use super::operator::Operator;
-use super::rules::{CERTIFICATE_LIFETIME, FLOATING_IP};
+use super::rules::{CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
 use super::schedule::{ROUND, Round, Schedule};
 use super::step::{Action, Fault, Operation, Step};
 use super::testbed::Testbed;
@@ -92,7 +92,8 @@ fn start_traffic<'a>(scope: &'a Scope<'a, '_>, bed: &'a Testbed) -> Vec<Sender<(
         repeat(&Host::local(), TICK, Box::new(|| clients::probe_floating_ip(bed))),
     ];
     for (node, machine) in bed.machines.iter().enumerate() {
-        tasks.push(repeat(&machine.host, TICK * 4, Box::new(move || observe(bed, node))));
+        let flow = machine.host.run_inside(clients::open_flow);
+        tasks.push(repeat(&machine.host, TICK * 4, Box::new(move || observe(bed, node, &flow))));
         tasks.push(repeat(&machine.host, TICK, Box::new(clients::connection_pool(bed, node))));
     }
     tasks
@@ -146,6 +147,9 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
         }
         for node in (0..bed.machines.len()).filter(|_| !is_control) {
             scope.spawn(move || clients::use_quotas(bed, node, number));
+            if !skips_jwt_and_udp() {
+                scope.spawn(move || clients::use_metered_quota(bed, node, number));
+            }
         }
     });
     bed.history.lock().healed = Some(bed.now());
@@ -168,8 +172,9 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
             _ => {}
         }
     }
+    let keys = bed.history.lock().keys();
     thread::scope(|scope| {
-        for key in Key::ALL.into_iter().filter(|key| !is_control || *key != Key::Spent) {
+        for key in keys.filter(|key| !is_control || *key != Key::Spent) {
             scope.spawn(move || clients::exhaust_quota(bed, key, number));
         }
     });

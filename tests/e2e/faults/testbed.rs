@@ -14,8 +14,9 @@ use serde_json::json;
 use super::history::{History, Span, State};
 use super::machine::{Machine, mount_tmpfs};
 use super::origin::Origin;
-use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP};
+use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
 use super::schedule::Schedule;
+use super::tokens::SECRET;
 use crate::acme::{Ca, CaOptions, Site, TIMEOUT};
 use crate::harness::host::Host;
 use crate::harness::{binary, run};
@@ -30,6 +31,7 @@ pub(super) struct Testbed {
     pub(super) origin: Origin,
     pub(super) history: Mutex<History>,
     pub(super) token_file: String,
+    pub(super) secret_file: String,
     pub(super) round_count: usize,
     /// The number of applies so far.
     pub(super) applies: AtomicU32,
@@ -50,7 +52,9 @@ impl Testbed {
         site.change_dns("add-a", &json!({ "host": BACKEND_NAME, "addresses": [backend] }));
         let ca = Ca::start(&CaOptions { lifetime: CERTIFICATE_LIFETIME, ..CaOptions::default() });
         let token_file = site.write("token", TOKEN);
-        shell(&Host::local(), &format!("chmod 600 {token_file}; ip link add br1 up type bridge"));
+        let secret_file = site.write("jwt-secret", SECRET);
+        shell(&Host::local(), &format!("chmod 600 {token_file} {secret_file}"));
+        shell(&Host::local(), "ip link add br1 up type bridge");
         shell(&Host::local(), "ip link set br1 address 02:00:00:00:01:fe");
         shell(&Host::local(), "ip address add 10.0.1.254/24 dev br1");
         let switch = Path::new("/proc").join(std::fs::read_link("/proc/thread-self").unwrap());
@@ -74,9 +78,15 @@ impl Testbed {
             machines,
             site,
             ca,
-            origin: Origin::start(),
-            history: Mutex::new(History { size: schedule.size, initial, ..History::default() }),
+            origin: Origin::start(&backend),
+            history: Mutex::new(History {
+                size: schedule.size,
+                skips_jwt_and_udp: skips_jwt_and_udp(),
+                initial,
+                ..History::default()
+            }),
             token_file,
+            secret_file,
             round_count: schedule.rounds.len(),
             applies: AtomicU32::new(0),
             allows_missing: help.contains("--allow-missing"),

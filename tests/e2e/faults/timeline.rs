@@ -30,7 +30,7 @@ pub(super) fn render(history: &History, started_at: SystemTime) -> String {
     }
     if let Some(healed) = history.healed {
         lines.push((healed, "all faults and commands have ended".into()));
-        for key in Key::ALL {
+        for key in history.keys() {
             let counts: Vec<_> =
                 (0..history.size).map(|n| admitted(history, key, n, healed)).collect();
             lines.push((healed, format!("{key:?} key so far admitted by each node: {counts:?}")));
@@ -74,12 +74,13 @@ fn describe(seen: &Observation) -> String {
         return format!("n{node} does not respond");
     }
     let (bans, backend) = (state.bans.map(u128::count_ones), seen.backend_status.map(u32::from));
-    let [rules, weight, page, bans, backend] =
-        [state.rules, state.weight, state.page, bans, backend]
+    let [jwt, flow] = [seen.valid_token_status, seen.flow_port].map(|value| value.map(u32::from));
+    let [rules, weight, page, bans, backend, jwt, flow] =
+        [state.rules, state.weight, state.page, bans, backend, jwt, flow]
             .map(|value| value.map_or("-".into(), |value| value.to_string()));
     let tls = seen.certificates_left.is_some();
     format!(
         "n{node} ready={is_ready} rules={rules} weight={weight} page={page} bans={bans} \
-         backend={backend} tls={tls} {detail}"
+         backend={backend} jwt={jwt} flow={flow} tls={tls} {detail}"
     )
 }

@@ -6,6 +6,7 @@ mod failover;
 mod operations;
 mod partial_failures;
 pub(crate) mod site;
+mod udp;
 
 use self::site::{Site, V4, V6};
 use crate::harness::Requirement;
@@ -21,7 +22,9 @@ fn start_site(count: usize) -> Site {
     site.start(&format!("{{ address: {V4}, {nodes} }}, {{ address: '{V6}', {nodes} }}"));
     for address in [V4, V6] {
         // On a busy host, node 0 may have started too late for the first election.
-        site.wait("node 0 takes the address", || site.cli(0, &format!("ips move {address} n0")).0);
+        site.wait_with_holder(address, 0, "node 0 takes the address", || {
+            site.holders(address) == [0]
+        });
         site.wait_holder(address, |holder| holder == 0);
     }
     site.wait_settled();

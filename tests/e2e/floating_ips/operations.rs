@@ -15,7 +15,10 @@ use crate::harness::{acquire_permit, binary, run, signal};
 fn install_script(site: &Site, name: &str, script: &str) -> String {
     let (source, path) = (site.dir.path().join("source"), site.dir.path().join(name));
     fs::write(&source, format!("#!/bin/sh\n{script}\n")).unwrap();
-    run(Command::new("install").args([&source, &path]), TIMEOUT);
+    // A node may run the script at any time, so it is replaced atomically.
+    let staged = path.with_extension("new");
+    run(Command::new("install").args([&source, &staged]), TIMEOUT);
+    fs::rename(staged, &path).unwrap();
     path.display().to_string()
 }
 
@@ -45,7 +48,8 @@ impl Drop for Successor {
 #[test]
 #[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
 fn operator_moves_an_address_through_any_node_and_every_view_shows_it() {
-    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    // The first attempt must succeed, and the holder abandons a move after 1 s.
+    let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     let site = start_site(3);
     disable_neighbor_expiry(&site);
     let moved = site.cli(1, &format!("ips move {V4} n2"));
@@ -112,25 +116,30 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
     let mut site = Site::new(2);
     let old = start_with_hook(&mut site);
     let new = 1 - old;
-    site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{new}")).0);
     let call = |action, node| format!("{action} {V4} eth0 n{node} CapEff: 0000000000000000");
     let expected = [call("acquire", old), call("acquire", new), call("release", old)];
-    site.wait("both hooks have run", || {
+    site.wait_with_holder(V4, new, "both hooks have run", || {
         expected.iter().all(|call| hook_calls(&site).contains(call))
     });
 
     install_script(&site, "hook", "exit 3");
-    site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{old}")).0);
-    site.wait("the failure is reported", || site.cli(old, "ips").1.contains("exit status: 3"));
+    site.wait_with_holder(V4, old, "the failure is reported", || {
+        site.cli(old, "ips").1.contains("exit status: 3")
+    });
     assert!(site.nodes[old].metric("tidegate_floating_ip_hook_failures_total", &[]) >= Some(1.0));
-    install_script(&site, "hook", "exit 0");
-    site.wait("the retry succeeds", || !site.cli(old, "ips").1.contains("warning"));
+    install_script(&site, "hook", r#"echo "retried $1 $4" >>"$0.log""#);
+    site.wait_with_holder(V4, old, "the retry succeeds", || {
+        hook_calls(&site).contains(&format!("retried acquire n{old}"))
+            && !site.cli(old, "ips").1.contains("warning")
+    });
 
     let replacement =
         install_script(&site, "other", r#"echo "other $1" >> "$(dirname "$0")/hook.log""#);
     let config = site.config(old, &format!("{{ address: {V4}, on_change: {replacement} }}"));
     site.nodes[old].replace_config(&config);
-    site.wait("the new hook has run", || hook_calls(&site).contains(&"other acquire".to_owned()));
+    site.wait_with_holder(V4, old, "the new hook has run", || {
+        hook_calls(&site).contains(&"other acquire".to_owned())
+    });
 }
 
 #[test]
@@ -203,8 +212,7 @@ fn holder_repeats_its_hook_after_a_late_call_of_the_previous_holder() {
     install_script(&site, "hook", &script);
     let has_logged = |line: String| hook_calls(&site).contains(&line);
     for (node, line) in [(slow, "started"), (old, "routed")] {
-        site.wait("the address moves", || site.cli(0, &format!("ips move {V4} n{node}")).0);
-        site.wait(line, || has_logged(format!("{line} n{node}")));
+        site.wait_with_holder(V4, node, line, || has_logged(format!("{line} n{node}")));
     }
     fs::write(site.dir.path().join("hook.go"), "").unwrap();
     site.wait("the late call ends", || has_logged(format!("routed n{slow}")));

@@ -170,6 +170,20 @@ floating_ips: [{floating_ips}]
         wait_until_with_message(TIMEOUT, paced(|| condition().then_some(())), message);
     }
 
+    /// Moves `address` to `node`, and waits for `condition`. If a stall moves the address away in
+    /// the meantime, it is moved back.
+    #[track_caller]
+    pub(crate) fn wait_with_holder(
+        &self,
+        address: &str,
+        node: usize,
+        description: &str,
+        condition: impl Fn() -> bool,
+    ) {
+        let command = format!("ips move {address} n{node}");
+        self.wait(description, || self.cli(node, &command).0 && condition());
+    }
+
     /// Runs a `tidegate` command against a node. Returns whether it succeeded, and its output.
     pub(crate) fn cli(&self, index: usize, line: &str) -> (bool, String) {
         let (node, mut command) = (&self.nodes[index], Command::new(binary()));

@@ -79,7 +79,23 @@ impl Server {
     }
 
     /// Starts any command that listens on `address`, with its own directory.
-    pub(crate) fn launch(mut command: Command, address: SocketAddr, directory: TempDir) -> Server {
+    pub(crate) fn launch(command: Command, address: SocketAddr, directory: TempDir) -> Server {
+        Server::launch_until(command, address, directory, || TcpStream::connect(address).is_ok())
+    }
+
+    /// Like [`Server::launch`], for a UDP server on 127.0.0.1.
+    pub(crate) fn launch_udp(command: Command, address: SocketAddr, directory: TempDir) -> Server {
+        let entry = format!(": {:08X}:{:04X} ", u32::from_ne_bytes([127, 0, 0, 1]), address.port());
+        let is_bound = || fs::read_to_string("/proc/thread-self/net/udp").unwrap().contains(&entry);
+        Server::launch_until(command, address, directory, is_bound)
+    }
+
+    fn launch_until(
+        mut command: Command,
+        address: SocketAddr,
+        directory: TempDir,
+        is_ready: impl Fn() -> bool,
+    ) -> Server {
         let program = command.get_program().to_string_lossy().into_owned();
         let output_file = fs::File::create(directory.path().join("said")).unwrap();
         let child = command
@@ -92,7 +108,7 @@ impl Server {
         wait_until(&program, DEFAULT_TIMEOUT, || {
             let exit_status = server.child.try_wait().unwrap();
             assert!(exit_status.is_none(), "{program} exited: {}", server.output());
-            TcpStream::connect(address).ok()
+            is_ready().then_some(())
         });
         server
     }

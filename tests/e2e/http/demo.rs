@@ -54,6 +54,7 @@ fn every_command_printed_by_the_demo_works() {
         "on node n1\nrule cached, route pages: stored\n",
         "\nrouted/a ",
         "\nrouted/b ",
+        ") is drained in upstream:app, routed/b",
         "\ntidegate_build_info",
     ] {
         assert!(transcript.contains(expected), "no {expected:?} in:\n{transcript}");

@@ -70,7 +70,7 @@ fn adaptive_limit_tracks_backend_capacity() {
         .map(|_| {
             thread::sleep(Duration::from_millis(100));
             let backends = node.api_view("backends")["backends"].as_array().unwrap().clone();
-            let rule_backends = backends.iter().filter(|backend| backend["rule"] == "shop");
+            let rule_backends = backends.iter().filter(|backend| backend["upstream"] == "app");
             rule_backends.map(|backend| backend["active"].as_u64().unwrap()).sum()
         })
         .collect();

@@ -71,7 +71,7 @@ fn slow_clients_time_out_without_affecting_others() {
             .then_some(())
     });
     let (_, took) = wait_until("all slow clients are disconnected", DEFAULT_TIMEOUT, || {
-        (node.metric("tidegate_connections_active", &[]) <= Some(4.0)).then_some(())
+        (node.metric("tidegate_connections_active", &[])? <= 4.0).then_some(())
     });
     let stats = load.stop();
     report(&format!(

@@ -130,9 +130,7 @@ fn shutdown_completes_in_flight_requests_and_clients_fail_over() {
     let load = KeepAliveLoad::start(&[web, fallback_addr], 16, Duration::ZERO);
     let slow = format!("http://{web}/delay/1500");
     let slow = thread::spawn(move || crate::tls::curl(&[&slow]));
-    wait_until("all clients are connected", DEFAULT_TIMEOUT, || {
-        (stopping_node.metric("tidegate_connections_active", &[]) >= Some(17.0)).then_some(())
-    });
+    stopping_node.wait_for_connections(17);
     stopping_node.signal(libc::SIGTERM);
     let (status, took) = stopping_node.wait_exit(DEFAULT_TIMEOUT);
     assert_eq!(status.code(), Some(0));

@@ -3,6 +3,7 @@
 
 mod floating_ips;
 mod notify;
+mod reload;
 mod restrictions;
 mod unit;
 

@@ -7,6 +7,8 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
+use tidegate_test_support::udp::{FlowClient, PathReporter};
+
 use super::unit::Unit;
 use super::{IP, Process};
 use crate::harness::backend::Backend;
@@ -15,11 +17,12 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, fetch_api_view, http_get};
 use crate::harness::server::temp_dir;
 use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
+use crate::http3::{NGTCP2, download};
 use crate::namespace::isolated;
 
 /// The user `user` with the password `secret`.
 const HTPASSWD: &str = "user:$apr1$sandbox$h5BxWcuZ0V/.k4pgM1ohc0\n";
-/// The default admin address, which `ExecReload=` relies on. Each test has a private network.
+/// The default admin address. Each test has a private network.
 const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 
 /// Traces a node with strace, and checks that the systemd unit's sandbox allows every system call.
@@ -28,16 +31,23 @@ const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 fn node_does_nothing_that_the_unit_denies() {
     let tools = [("strace", "strace"), ("systemd-analyze", "systemd"), ("curl", "curl")];
     let tools = tools.map(|(tool, package)| Requirement::Tool(tool, package));
-    let Some(_permit) = acquire_permit(&[&tools[..], &[Requirement::Root, IP]].concat()) else {
+    let Some(_permit) = acquire_permit(&[&tools[..], &[Requirement::Root, IP, NGTCP2]].concat())
+    else {
         return;
     };
     let (root, certs) = (temp_dir(), Certs::generate());
     let unit = Unit::read(root.path());
     assert_eq!(unit.commands(), ["ExecStart", "ExecReload"], "trace every command of the unit");
     let trace = isolated(|| trace_commands(&unit, root.path(), &certs));
-    for expected in
-        ["splice(", "setpriority(", "last-good.json", "state.json", "htons(53)", "READY=1"]
-    {
+    for expected in [
+        "splice(",
+        "recvmmsg(",
+        "setpriority(",
+        "last-good.json",
+        "state.json",
+        "htons(53)",
+        "READY=1",
+    ] {
         assert!(trace.contains(expected), "the workload did not cause {expected}");
     }
     let violations = unit.violations(&trace);
@@ -56,7 +66,8 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
         "nameserver 127.0.0.1\nnameserver fe80::1%lo\noptions timeout:1 attempts:1\n",
     );
     let _backend = Backend::start(Host::local(), ([10, 0, 0, 1], 8081).into(), "b", &["--http"]);
-    let config = write_config(unit, root, certs);
+    let udp_backend = PathReporter::start("10.0.0.1");
+    let config = write_config(unit, root, certs, udp_backend.address().port());
     let notify = root.join("notify");
     let _manager = UnixDatagram::bind(&notify).unwrap();
 
@@ -68,7 +79,7 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
             .arg(root.join(key))
             .arg(binary())
             .args(unit.arguments(key));
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command.env_clear().envs(unit.environment()).env("PATH", std::env::var_os("PATH").unwrap());
         command.env("NOTIFY_SOCKET", &notify).env("WATCHDOG_USEC", "3000000").current_dir("/");
         command
     };
@@ -90,6 +101,8 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
         curl.args(["--silent", "--fail", "--insecure", "--compressed", "--noproxy", "*"]);
         run(curl.args(["--user", "user:secret", "--output", "/dev/null", url]), DEFAULT_TIMEOUT);
     }
+    assert_eq!(download(([127, 0, 0, 1], 444).into(), "bytes/10000", "").len(), 10_000);
+    FlowClient::new(([127, 0, 0, 1], 443).into()).query().unwrap();
     for path in ["/metrics", "/api/v1/status", "/api/v1/members", "/api/v1/events"] {
         assert_eq!(http_get(ADMIN.into(), path).unwrap().0, 200, "{path}");
     }
@@ -107,10 +120,10 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
 }
 
 /// Writes a configuration that uses every feature with its own threads, files or system calls.
-fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
+fn write_config(unit: &Unit, root: &Path, certs: &Certs, udp_port: u16) -> String {
     let etc = root.join("etc/tidegate");
     fs::create_dir_all(&etc).unwrap();
-    let [state, logs] =
+    let [state, logs, _] =
         unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
     tidegate::cli::keys::generate(&etc.join("cluster.keys")).unwrap();
@@ -120,6 +133,7 @@ fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
 access_log: {{ output: {logs}/access.log }}
 rules:
   - {{ name: tcp, listen: "0.0.0.0:80", backends: ["app.test:8081"] }}
+  - {{ name: udp, listen: "0.0.0.0:443", protocol: udp, backends: ["app.test:{udp_port}"] }}
   - name: https
     listen: "0.0.0.0:443"
     protocol: http
@@ -127,6 +141,12 @@ rules:
     auth: {{ basic: htpasswd }}
     compression: true
     rate_limit: {{ requests_per_second: 100 }}
+    backends: ["app.test:8081"]
+  - name: http3
+    listen: "0.0.0.0:444"
+    protocol: http
+    tls: {{ {certificate}, handshake_timeout: 60s }}
+    http3: true
     backends: ["app.test:8081"]
 cluster:
   bind_addr: "0.0.0.0:9090"

@@ -67,6 +67,12 @@ impl Unit {
         command.split_whitespace().map(relocate).collect()
     }
 
+    /// The variables of the `Environment=` settings, whose values are paths.
+    pub(super) fn environment(&self) -> impl Iterator<Item = (&str, String)> {
+        let variables = self.values("Environment").filter_map(|setting| setting.split_once('='));
+        variables.map(|(name, path)| (name, format!("{}{path}", self.root)))
+    }
+
     /// The names of the unit's `Exec…=` settings.
     pub(super) fn commands(&self) -> Vec<&str> {
         let keys = self.text.lines().filter_map(|line| Some(line.split_once('=')?.0));
@@ -74,10 +80,9 @@ impl Unit {
     }
 
     /// The only directories that are writable with `ProtectSystem=strict`.
-    pub(super) fn writable_dirs(&self) -> [String; 2] {
-        [("lib", "StateDirectory"), ("log", "LogsDirectory")].map(|(dir, key)| {
-            format!("{}/var/{dir}/{}", self.root, self.values(key).next().unwrap())
-        })
+    pub(super) fn writable_dirs(&self) -> [String; 3] {
+        [("var/lib", "StateDirectory"), ("var/log", "LogsDirectory"), ("run", "RuntimeDirectory")]
+            .map(|(dir, key)| format!("{}/{dir}/{}", self.root, self.values(key).next().unwrap()))
     }
 
     /// The lines of `strace -f` output that the unit would deny, each with the setting responsible.

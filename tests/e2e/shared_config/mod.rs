@@ -2,6 +2,7 @@
 
 mod failures;
 mod guards;
+mod jwt_keys;
 mod measurements;
 mod model;
 mod moves;
@@ -9,6 +10,8 @@ mod quorum;
 mod quotas;
 mod site;
 mod storage;
+mod udp;
+mod upstreams;
 
 use std::fs;
 use std::net::TcpListener;
@@ -56,7 +59,7 @@ fn apply_dry_run_history_and_rollback() {
         lb2.run("apply tls.yaml").expect(true, &["+ rule tls", "10.0.0.254:82", "revision 2"]);
     let client = TlsClient::new(&certs);
     drop(certs);
-    lb3.run("reload").expect(true, &["nothing has changed"]);
+    lb3.run("reload").expect(true, &["nothing has changed", "ignores any rules in its file"]);
     lb3.host().run_inside(|| client.open(([127, 0, 0, 1], 8443).into())).unwrap();
     site.wait_for_revision(2, "green");
     shown += &lb3.run("config show").expect(true, &["name: tls", "shared_config: true"]);

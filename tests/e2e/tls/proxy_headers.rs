@@ -163,10 +163,8 @@ fn uses_client_address_from_trusted_proxy_header() {
     let certs = Certs::generate();
     let server = start_nginx(&certs, false);
     // Each client is limited to two connections per day.
-    let settings = [
-        "proxy_protocol: { accept: true, send: v2 }",
-        "rate_limit: { type: fixed_window, limit: 2, window: 1d }",
-    ];
+    let settings =
+        ["proxy_protocol: { accept: true, send: v2 }", "rate_limit: { limit: 2, window: 1d }"];
     let fronts: [(&str, &dyn Fn(SocketAddr) -> Server); 4] = [
         ("haproxy, version 1", &|web| start_haproxy_in_front(web, "", "send-proxy")),
         ("haproxy, version 2", &|web| start_haproxy_in_front(web, "", "send-proxy-v2")),

@@ -2,13 +2,17 @@
 
 mod cluster;
 mod concurrent;
+mod discovery;
 mod dns;
 mod environment;
 mod failures;
+mod http3;
+mod jwt_keys;
 mod old_processes;
 mod revocations;
 mod state;
 mod traffic;
+mod udp;
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -161,8 +165,10 @@ impl Drop for UpgradableNode {
 #[track_caller]
 fn wait_for_exit(pid: u32) {
     wait_until(&format!("process {pid} exits"), TIMEOUT, || {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('Z')).then_some(())
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        // The main thread can be a zombie while other threads still keep sockets and locks open.
+        let has_exited = status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+        (status.is_empty() || has_exited).then_some(())
     });
 }
 

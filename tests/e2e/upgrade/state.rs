@@ -6,7 +6,7 @@ use crate::harness::certs::Certs;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::openssl::run_handshake;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{Requirement, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, binary};
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
@@ -93,20 +93,65 @@ fn one_result_changes_backend_health_only_if_the_check_has_changed() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (backend, mut checked) = (Backend::http("b"), Backend::http("checked"));
     let (web, address, port) = (free_loopback_addr(), backend.address(), checked.address().port());
-    let config = |path: &str| {
-        format!(
-            "rules: [{{ listen: '{web}', protocol: http, backends: ['{address}'], health_check: \
-             {{ type: http, path: {path}, port: {port}, interval: 10m, timeout: 30s, rise: 5, fall: 5 }} }}]"
-        )
-    };
-    let mut node = UpgradableNode::start("n", &config("/a"));
+    let config = format!(
+        "rules: [{{ listen: '{web}', protocol: http, backends: ['{address}'], health_check: \
+             {{ type: http, path: /a, port: {port}, interval: 10m, timeout: 30s, rise: 5, fall: 5 }} }}]"
+    );
+    let node = UpgradableNode::start("n", &config);
     checked.kill();
     node.upgrade();
     assert_eq!(get(web, "/"), 200);
-    node.replace_config(&config("/b"));
+    // The file changes during the upgrade, so that the old process cannot reload it first.
+    node.install_script(&format!(
+        "sed -i 's|path: /a|path: /b|' lb.yaml; exec {:?} \"$@\"",
+        binary()
+    ));
     node.upgrade();
     assert_eq!(get(web, "/"), 503);
     checked.restart();
     node.upgrade();
     assert_eq!(get(web, "/"), 503);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn overrides_follow_backends_that_an_upgrade_moves() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let [configured, added] = ["configured", "added"].map(Backend::echo);
+    for (before, after) in [(0, 1), (1, 0)] {
+        let (web, list) = (free_loopback_addr(), format!("backends: ['{}']", configured.address()));
+        let configs = [list.as_str(), "upstream: app"].map(|keys| {
+            format!("upstreams: [{{ name: app, {list} }}]\nrules: [{{ listen: '{web}', {keys} }}]")
+        });
+        let mut node = UpgradableNode::start("n", &configs[before]);
+        node.command(&format!("backend add {}", added.address())).unwrap();
+        node.command(&format!("drain {} --force", configured.address())).unwrap();
+        node.rewrite_config(&configs[after]);
+        node.upgrade();
+        for _ in 0..4 {
+            assert_eq!(EchoConnection::open(web).unwrap().backend, "added");
+        }
+    }
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn upgrade_cannot_restart_a_stopped_canary() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (backends, web) = (["stable", "canary"].map(Backend::http), free_loopback_addr());
+    let [stable, canary] = backends.each_ref().map(|b| format!("backends: ['{}']", b.address()));
+    let config = |keys: &str| {
+        format!(
+            "upstreams: [{{ name: next, {canary} }}]\nrules: [{{ name: web, listen: '{web}', \
+             protocol: http, routes: [{{ name: x, groups: [{{ {stable} }}, {{ {keys} }}] }}] }}]"
+        )
+    };
+    let mut node = UpgradableNode::start("n", &config(&canary));
+    node.command("split web/x 1=1 2=0").unwrap();
+    node.upgrade();
+    node.rewrite_config(&config("upstream: next"));
+    let error = node.command("upgrade").unwrap_err();
+    assert!(error.contains("would end its split"), "{error}");
+    node.rewrite_config(&config("upstream: next, weight: 0"));
+    node.upgrade();
 }

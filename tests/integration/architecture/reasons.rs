@@ -43,7 +43,8 @@ fn reason_literals(line: &str) -> impl Iterator<Item = &str> {
         let has_status = before
             .strip_suffix(", ")
             .is_some_and(|before| before.ends_with(|last: char| last.is_ascii_digit()));
-        (is_word && !text.is_empty() && (text.contains('_') || has_status)).then_some(text)
+        let has_letter = text.contains(char::is_alphabetic);
+        (is_word && has_letter && (text.contains('_') || has_status)).then_some(text)
     })
 }
 
@@ -52,5 +53,5 @@ fn distinguishes_reasons_from_other_literals() {
     let found = |line| reason_literals(line).collect::<Vec<_>>();
     assert_eq!(found(r#"(passes > 16).then_some((508, "loop"))"#), ["loop"]);
     assert_eq!(found(r#"Host = 400, "bad_host", "no host", "GET", "x-a""#), ["bad_host"]);
-    assert!(found(r#"field("vary", "")"#).is_empty());
+    assert!(found(r#"field("vary", "", "_")"#).is_empty());
 }

@@ -24,6 +24,8 @@ fn arguments_become_the_request_body() {
         assert!(request.starts_with("POST /api/v1/cache/purge "), "{request}");
         assert!(request.ends_with(body), "{request}");
     }
+    assert_eq!(text(&run("purge --soft --all", address).stdout), "marked 1 response as stale\n");
+    assert!(requests.recv().unwrap().ends_with(r#"{"all":true,"soft":true}"#));
     let invalid = run("purge ftp://example.com/a", address);
     assert_eq!(invalid.status.code(), Some(2));
     assert!(text(&invalid.stderr).contains("cannot purge `ftp://example.com/a`"));
@@ -65,4 +67,15 @@ fn node_without_a_cache_and_older_node_are_explained() {
     let output = run("purge /a", address);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("older version without a cache"));
+}
+
+#[test]
+fn wildcard_gets_a_hint() {
+    let response = json!({ "nodes": [confirmation("n1", 0, true)], "missing": [] });
+    let (address, _requests) = mock_admin_api("200 OK", response.to_string());
+    for (args, has_hint) in [("/a/*", true), ("--prefix /a/*", true), ("/a/", false)] {
+        let output = run(&format!("purge {args}"), address);
+        assert!(output.status.success(), "{args}");
+        assert_eq!(text(&output.stderr).contains("not a wildcard"), has_hint, "{args}");
+    }
 }

@@ -2,10 +2,12 @@
 
 mod access_log;
 mod admin_token;
+mod cdn;
 mod client;
 mod client_certificates;
 mod credential_files;
 mod forwarded_certificate;
+mod log_fields;
 mod networks;
 mod route_kinds;
 mod strict_sni;

@@ -181,6 +181,15 @@ async fn blocked_client_gets_the_http_token_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn http_token_needs_no_required_header() {
+    let keys = "protocol: http, require: { headers: { X-Cdn: a } }, routes: [{ respond: 204 }]";
+    let site = Site::start("", keys).await;
+    assert_is_key_authorization(&site.send(&request("GET", TOKEN_PATH)).await);
+    let other = site.send(&request("GET", "/.well-known/acme-challenge/other")).await;
+    assert!(other.starts_with("HTTP/1.1 403 "), "{other}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn http_token_is_served_at_the_connection_limit() {
     let keys = "protocol: http, connection_limit: { total: 1 }, routes: [{ respond: 204 }]";
     let site = Site::start("", keys).await;

@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod coalescing;
+mod ignored;
 mod origin;
 mod privacy;
 mod serving;
@@ -100,6 +101,11 @@ async fn waiting_requests(node: &TestNode) -> usize {
 async fn wait_for_waiting_requests(node: &TestNode, count: usize) {
     let description = format!("{count} requests are waiting");
     wait_until(&description, || async { waiting_requests(node).await == count }).await;
+}
+
+async fn wait_for_stored(node: &TestNode, count: u64) {
+    let description = format!("{count} responses are stored");
+    wait_until(&description, || async { metric(node, &["cache_responses"]).await == count }).await;
 }
 
 /// The sum of the series whose name and labels contain all `parts`.

@@ -1,6 +1,8 @@
 //! API quotas: overrides, further keys, shared limits, costs, and showing and resetting a key.
 
+mod charges;
 mod cluster;
+mod plans;
 mod spellings;
 
 use std::fmt::Write as _;

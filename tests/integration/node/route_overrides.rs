@@ -262,7 +262,7 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
 
     // One command changes both the rule and its routes.
     let message = run_command(&node, SetWeight, json!({ "backend": first, "weight": 3 })).await;
-    assert_eq!(message.unwrap(), format!("{first} has weight 3 in web, web/b, web/b#2"));
+    assert!(message.unwrap().starts_with(&format!("{first} has weight 3 in web, web/b, web/b#2;")));
     wait_until("all of them have it", || async {
         backend_state(&node, "web/b#2", &one).await == "up 3"
     })

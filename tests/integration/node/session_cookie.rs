@@ -122,23 +122,48 @@ async fn browse(
     backend_index(&response)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn applications_with_the_same_cookie_name_keep_their_own_backends() {
+/// Backends on which `/login?ATTRIBUTES` sets a session cookie with these attributes.
+async fn start_applications() -> Vec<Backend> {
     let mut backends = Vec::new();
     for index in 0..3 {
-        // The query of a login has the attributes of the session cookie.
         let respond = move |request: &str| {
             let login = request.split(' ').nth(1).and_then(|target| target.split_once("/login?"));
-            let cookie =
-                login.map(|(_, attribute)| format!("Set-Cookie: JSESSIONID=s; {attribute}\r\n"));
+            let cookie = login.map(|(path, attribute)| {
+                format!("Set-Cookie: JSESSIONID=s{path}; {attribute}\r\n")
+            });
             let cookie = cookie.unwrap_or_default();
             format!("HTTP/1.1 200 OK\r\nX-Backend: {index}\r\n{cookie}Content-Length: 0\r\n\r\n")
         };
         backends.push(http_backend(respond).await);
     }
+    backends
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sticky_cookie_of_an_expired_session_yields_to_the_live_session() {
+    let (backends, host) = (start_applications().await, unique_host());
+    let keys = format!("{RULE}, {}", backends_yaml(&Vec::from_iter(&backends)));
+    let node = TestNode::start(host, &web_rule(host, &keys)).await;
+    for user in 1..=20 {
+        let mut jar = BTreeMap::new();
+        let inner = browse(&node, user, "/app/login?Path=/app", &mut jar).await;
+        let outer = browse(&node, user + 100, "/login?Path=/", &mut jar).await;
+        for (expired, home) in [("/app", outer), ("/", inner)] {
+            let mut jar = jar.clone();
+            jar.remove(&(expired.to_owned(), "JSESSIONID".to_owned())).unwrap();
+            assert_eq!(browse(&node, user, "/app/page", &mut jar).await, home, "{expired}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applications_with_the_same_cookie_name_keep_their_own_backends() {
+    let backends = start_applications().await;
     let (all, host) = (backends_yaml(&Vec::from_iter(&backends)), unique_host());
     let keys = format!(
         "{RULE}, {all}, routes: [{{ match: {{ path_prefix: /shop/api }}, {all} }}, \
+         {{ match: {{ path_regex: '^/(mail|chat)/.*' }}, {all}, response_headers: {{ replace: \
+         [{{ name: Set-Cookie, regex: 'Path=/internal', with: 'Path=' }}] }} }}, \
          {{ match: {{ path_prefix: /blog }}, strip_prefix: /blog, rewrite_responses: true, {all} }}]"
     );
     let node = TestNode::start(host, &web_rule(host, &keys)).await;
@@ -146,6 +171,8 @@ async fn applications_with_the_same_cookie_name_keep_their_own_backends() {
         ("/shop/login?Path=/shop/", "/shop/api/cart"),
         ("/wiki/login?HttpOnly", "/wiki/page"),
         ("/blog/login?Path=/", "/blog/post"),
+        ("/mail/login?Path=/internal/mail", "/mail/inbox"),
+        ("/chat/login?Path=/internal/chat", "/chat/room"),
         ("/login?Path=/", "/home"),
     ];
     for user in 1..=5 {

@@ -1,6 +1,8 @@
 //! Helpers shared by the proxy and node tests: a standalone proxy, scripted backends and clients.
 
 pub(crate) mod backend;
+pub(crate) mod http3;
+pub(crate) mod http3_gateway;
 pub(crate) mod proxy;
 pub(crate) mod tls;
 

@@ -8,6 +8,7 @@ use tidegate::base::drain::DrainSignal;
 use tidegate::base::events::EventSink;
 use tidegate::base::{Draining, ListenAddr, Publisher, RuleName, drain_signal, publish_and_view};
 use tidegate::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
+use tidegate::net::socket_registry::SocketRegistry;
 use tidegate::net::tls::{TicketKeys, TicketSecret, TicketSet};
 use tidegate::net::{Resolver, TcpOptions, bind_listeners};
 use tidegate::proxy::http_plan::{HttpOptions, RouteAction};
@@ -20,6 +21,8 @@ use tidegate::traffic::{
 };
 use tidegate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
 use tokio::net::TcpStream;
+
+use super::http3_gateway;
 
 const WORKERS: usize = 2;
 
@@ -153,8 +156,16 @@ impl Proxy {
         tcp: TcpOptions,
         access_log: Option<Arc<AccessLog>>,
     ) -> Proxy {
-        let sockets = bind_listeners("127.0.0.1:0".parse().unwrap(), WORKERS, &tcp).unwrap();
-        let address = sockets[0].local_addr().unwrap();
+        http3_gateway::adapt_plan(&mut plan);
+        let http3 = http3_gateway::has_http3(&plan);
+        // The UDP port with the number of a free TCP port may be in use.
+        let bind = |_| {
+            let sockets = bind_listeners("127.0.0.1:0".parse().unwrap(), WORKERS, &tcp).unwrap();
+            let address = sockets[0].local_addr().unwrap();
+            let group = http3.then(|| SocketRegistry::default().bind_udp_group(address, WORKERS));
+            Some((address, sockets, group.transpose().ok()?.map(Arc::new)))
+        };
+        let (address, sockets, udp_group) = (0..100).find_map(bind).expect("no free UDP port");
         plan.listen = vec![address];
         let stats = Arc::new(RuleStats::default());
         let tickets = ticket_keys();
@@ -164,11 +175,14 @@ impl Proxy {
         let (drain, drain_watch) = drain_signal();
         let workers = Workers::start(WORKERS, view, drain_watch).unwrap();
         workers.listen(ListenAddr(address), sockets);
+        if let Some(group) = udp_group {
+            workers.internal().listen_quic(ListenAddr(address), &group, &Arc::default()).unwrap();
+        }
         Proxy { address, workers, snapshot, stats, tickets, drain }
     }
 
     pub(crate) async fn connect(&self) -> TcpStream {
-        TcpStream::connect(self.address).await.unwrap()
+        http3_gateway::connect(self.address).await
     }
 
     pub(crate) fn counts(&self) -> RuleCounts {
@@ -212,6 +226,7 @@ impl Proxy {
 
     /// Builds a rule from `plan`, waits for its first health checks, and passes it to the workers.
     async fn publish(&self, mut plan: RulePlan, stats: Arc<RuleStats>) {
+        http3_gateway::adapt_plan(&mut plan);
         plan.listen = vec![self.address];
         let rule = build_rule(plan, stats, &self.tickets);
         rule.pool.first_checks().await;

@@ -45,7 +45,7 @@ pub(crate) struct TestCert {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) serial: SerialNumber,
-    files: CertificateFiles,
+    pub(crate) files: CertificateFiles,
 }
 
 impl TestCa {

@@ -5,6 +5,7 @@ pub mod grpc;
 pub mod ocsp;
 pub mod pages;
 pub mod ports;
+pub mod udp;
 pub mod wait;
 
 use std::path::Path;

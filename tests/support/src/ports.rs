@@ -1,7 +1,10 @@
 //! Free ports for test configurations, which must name a port before it is bound.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// A port that is free on `ip` for TCP and UDP.
 pub fn free_port(ip: IpAddr) -> u16 {
@@ -17,9 +20,8 @@ pub fn free_port_on_all(ips: &[IpAddr]) -> u16 {
     const PORT_COUNT: u16 = 18_000;
     // Concurrent test runs start at different offsets.
     let offset = (std::process::id() % 180) as u16 * 100;
-    let is_free = |address: SocketAddr| {
-        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
-    };
+    let is_free =
+        |address: SocketAddr| probe_tcp(address).is_ok() && UdpSocket::bind(address).is_ok();
     for _ in 0..PORT_COUNT {
         let step = NEXT.fetch_add(1, Ordering::Relaxed) % PORT_COUNT;
         let port = FIRST_PORT + (offset + step) % PORT_COUNT;
@@ -28,4 +30,12 @@ pub fn free_port_on_all(ips: &[IpAddr]) -> u16 {
         }
     }
     panic!("no free port on {ips:?}");
+}
+
+/// Binds `address` without listening. A child process that another test is starting inherits the
+/// socket until it calls `exec`, and a listening socket would occupy the port for that long.
+fn probe_tcp(address: SocketAddr) -> io::Result<()> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
 }

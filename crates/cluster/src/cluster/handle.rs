@@ -162,6 +162,12 @@ impl Cluster {
         metrics
     }
 
+    /// The results of writing the usage file, if there is a `state_dir`.
+    #[doc(hidden)]
+    pub fn usage_writes(&self) -> Option<Arc<super::state::WriterStatus>> {
+        self.status.usage_writer.clone()
+    }
+
     /// Explains why the state currently cannot be written.
     pub fn state_write_error(&self) -> Option<String> {
         self.status.state_writer.as_ref().and_then(|writer| writer.last_error())

@@ -37,6 +37,7 @@ pub(super) struct AgentStatus {
     pub(super) restarts: AtomicU64,
     /// Status of state writes, if there is a state directory.
     pub(super) state_writer: Option<Arc<WriterStatus>>,
+    pub(super) usage_writer: Option<Arc<WriterStatus>>,
     /// When the agent last ran, in milliseconds after `started_at`.
     pub(super) last_run_ms: AtomicU64,
     pub(super) started_at: Instant,

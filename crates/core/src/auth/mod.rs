@@ -1,5 +1,5 @@
-//! HTTP Basic authentication, and the keys with which nodes authenticate each other. This module
-//! uses no sockets, threads or clocks.
+//! HTTP Basic authentication, JWTs, and the keys with which nodes authenticate each other. This
+//! module uses no sockets, threads or clocks.
 //!
 //! ```text
 //! Authorization: Basic … ─▶ credentials ─▶ cached? ── yes ─▶ accept
@@ -8,6 +8,8 @@
 
 pub mod cache;
 pub mod credentials;
+pub mod jwks;
+pub mod jwt;
 pub mod md5_crypt;
 pub mod password_hash;
 mod peer_keys;

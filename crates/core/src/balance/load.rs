@@ -14,7 +14,7 @@
 //! two choices and bounded loads need no damping and use the full count.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
@@ -74,7 +74,10 @@ impl BackendLoad {
 
 /// The loads of all backends of this node.
 #[derive(Debug, Default)]
-pub struct LoadTable(RwLock<BTreeMap<BackendKey, Vec<Weak<BackendLoad>>>>);
+pub struct LoadTable {
+    counters: RwLock<BTreeMap<BackendKey, Vec<Weak<BackendLoad>>>>,
+    added_since_prune: AtomicUsize,
+}
 
 /// One backend, as it is reported to peers.
 #[derive(Clone, Debug)]
@@ -92,7 +95,12 @@ impl LoadTable {
     /// Creates a load counter for `backend`, which is listed while a reference to it exists.
     pub fn add(&self, backend: &BackendKey) -> Arc<BackendLoad> {
         let load = Arc::new(BackendLoad::default());
-        self.0.write().entry(backend.clone()).or_default().push(Arc::downgrade(&load));
+        // A standalone node never calls `entries`, and its backends can come and go indefinitely.
+        let len = self.counters.read().len();
+        if self.added_since_prune.fetch_add(1, Ordering::Relaxed) > len / 2 {
+            self.prune();
+        }
+        self.counters.write().entry(backend.clone()).or_default().push(Arc::downgrade(&load));
         load
     }
 
@@ -100,7 +108,7 @@ impl LoadTable {
     pub fn entries(&self) -> Vec<LoadEntry> {
         let mut entries = Vec::new();
         let mut has_dropped = false;
-        for (key, counters) in &*self.0.read() {
+        for (key, counters) in &*self.counters.read() {
             let live: Vec<Arc<BackendLoad>> = counters.iter().filter_map(Weak::upgrade).collect();
             has_dropped |= live.len() < counters.len();
             if !live.is_empty() {
@@ -109,12 +117,17 @@ impl LoadTable {
             }
         }
         if has_dropped {
-            self.0.write().retain(|_, counters| {
-                counters.retain(|load| load.strong_count() > 0);
-                !counters.is_empty()
-            });
+            self.prune();
         }
         entries
+    }
+
+    fn prune(&self) {
+        self.added_since_prune.store(0, Ordering::Relaxed);
+        self.counters.write().retain(|_, counters| {
+            counters.retain(|load| load.strong_count() > 0);
+            !counters.is_empty()
+        });
     }
 }
 
@@ -170,6 +183,15 @@ mod tests {
         drop(first);
         assert_eq!(table.entries()[0].own, 3);
         drop(second);
-        assert!(table.entries().is_empty() && table.0.read().is_empty());
+        assert!(table.entries().is_empty() && table.counters.read().is_empty());
+    }
+
+    #[test]
+    fn table_that_is_never_read_stays_small() {
+        let table = LoadTable::default();
+        for port in 0..1000 {
+            table.add(&BackendKey { rule: "web".into(), address: ([10, 0, 0, 1], port).into() });
+        }
+        assert!(table.counters.read().len() < 10);
     }
 }

@@ -23,6 +23,7 @@ mod sampler;
 mod selector;
 mod smooth_wrr;
 mod tried;
+mod zones;
 
 pub use failures::FailureShare;
 pub use latency::PeakLatency;
@@ -32,6 +33,8 @@ pub use pick::PickSeed;
 pub use rendezvous::belongs_to;
 pub use selector::{Candidates, Loads, Selector};
 pub use smooth_wrr::MAX_SEQUENCE;
+#[doc(hidden)]
+pub use zones::{ZoneDemand, ZoneSplit};
 
 /// The load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

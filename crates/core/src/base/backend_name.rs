@@ -1,13 +1,14 @@
-//! Backends that are not a `host:port`: Unix sockets (`unix:/run/app.sock`) and SRV names
-//! (`srv:_web._tcp.example.com`).
+//! Backends that are not a `host:port`: Unix sockets (`unix:/run/app.sock`), SRV names
+//! (`srv:_web._tcp.example.com`) and services (`consul:web`).
 //!
-//! Both are an [`Endpoint`] with port 0 whose host name is the whole text, including the prefix. A
+//! Each is an [`Endpoint`] with port 0 whose host name is the whole text, including the prefix. A
 //! DNS name cannot contain a colon, and `Endpoint::from_str` never returns these forms, so they
 //! appear only where a backend is parsed with the functions here.
 
 use super::addr::{Endpoint, EndpointError, Host, is_dns_name};
 use super::backend_socket::BackendSocket;
 use super::hex;
+use super::service::{Service, ServiceError};
 
 const UNIX_PREFIX: &str = "unix:";
 const SRV_PREFIX: &str = "srv:";
@@ -15,10 +16,12 @@ const SRV_PREFIX: &str = "srv:";
 const MAX_PATH_LEN: usize = 107;
 /// The domain under which [`Endpoint::to_wire`] encodes a path. It never resolves (RFC 6761).
 const WIRE_DOMAIN: &str = ".unix.invalid";
+const KUBERNETES_WIRE_DOMAIN: &str = ".kubernetes.invalid";
+const CONSUL_WIRE_DOMAIN: &str = ".consul.invalid";
 /// The number of path bytes that fit into one DNS label as hex digits.
 const BYTES_PER_LABEL: usize = 31;
 
-/// An invalid socket path or SRV name.
+/// An invalid socket path, SRV name or service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendNameError {
     /// The path is relative, names a directory or is in the abstract namespace.
@@ -33,6 +36,9 @@ pub enum BackendNameError {
     /// The SRV name is not a DNS name.
     #[error("is not a valid SRV name")]
     BadSrvName,
+    /// A part of the service is invalid.
+    #[error(transparent)]
+    BadService(ServiceError),
 }
 
 impl BackendNameError {
@@ -41,6 +47,7 @@ impl BackendNameError {
         match self {
             Self::NotAbsolute => "write the socket's full path, for example `unix:/run/app.sock`",
             Self::TooLong | Self::BadCharacter => "move the socket, or use a symbolic link to it",
+            Self::BadService(error) => error.hint(),
             Self::BadSrvName => "write a DNS name without a port, such as _web._tcp.example.com",
         }
     }
@@ -72,9 +79,14 @@ impl Endpoint {
         }
     }
 
-    /// Parses `unix:PATH` or `srv:NAME`. Returns `None` for other text, which includes the hosts
-    /// `unix` and `srv` with a port.
+    /// Parses `unix:PATH`, `srv:NAME` or a service. Returns `None` for other text, which includes
+    /// the hosts `unix` and `srv` with a port.
     pub fn parse_prefixed(text: &str) -> Option<Result<Endpoint, BackendNameError>> {
+        if let Some(parsed) = Service::parse(text) {
+            return Some(
+                parsed.map(|service| service.endpoint()).map_err(BackendNameError::BadService),
+            );
+        }
         let is_port = |rest: &&str| rest.bytes().all(|byte| byte.is_ascii_digit());
         let after = |prefix: &str| text.strip_prefix(prefix).filter(|rest| !is_port(rest));
         after(UNIX_PREFIX).map(Endpoint::unix).or_else(|| after(SRV_PREFIX).map(Endpoint::srv))
@@ -100,6 +112,16 @@ impl Endpoint {
         self.prefixed_name()?.strip_prefix(SRV_PREFIX)
     }
 
+    /// The service, if this backend stands for the instances of a service.
+    pub fn service(&self) -> Option<Service> {
+        Service::parse(self.prefixed_name()?)?.ok()
+    }
+
+    /// Whether this is a `host:port`, and not a Unix socket, an SRV name or a service.
+    pub fn has_port(&self) -> bool {
+        self.prefixed_name().is_none()
+    }
+
     /// The address that identifies this backend if it needs no DNS lookup: its IP address and port,
     /// or its Unix socket.
     pub fn fixed_address(&self) -> Option<BackendSocket> {
@@ -109,17 +131,20 @@ impl Endpoint {
         }
     }
 
-    /// The host name that a Unix socket or an SRV name has in TLS and in health checks. For SRV it
+    /// The host name that a backend without a port has in TLS and in health checks. For SRV it
     /// is the service's domain, because an attacker who forges DNS replies chooses the targets.
-    pub fn implied_host(&self) -> Option<&str> {
+    pub fn implied_host(&self) -> Option<String> {
+        if let Some(service) = self.service() {
+            return Some(service.host_name());
+        }
         if self.unix_path().is_some() {
-            return Some("localhost");
+            return Some("localhost".to_owned());
         }
         let mut domain = self.srv_name()?.trim_end_matches('.');
         while let Some((_, rest)) = domain.split_once('.').filter(|_| domain.starts_with('_')) {
             domain = rest;
         }
-        Some(domain)
+        Some(domain.to_owned())
     }
 
     /// The text for gossip and the state file. Released versions reject a row whose backend is not
@@ -127,20 +152,25 @@ impl Endpoint {
     /// store and forward the row without applying it.
     pub fn to_wire(&self) -> String {
         if let Some(path) = self.unix_path() {
-            let labels: Vec<_> = path.as_bytes().chunks(BYTES_PER_LABEL).map(hex).collect();
-            return format!("{}{WIRE_DOMAIN}:0", labels.join("."));
+            return format!("{}{WIRE_DOMAIN}:0", encode_labels(path));
         }
-        self.srv_name().map_or_else(|| self.to_string(), |name| format!("{name}:0"))
+        match self.prefixed_name().and_then(|name| name.split_once(':')) {
+            Some(("kubernetes", rest)) => {
+                format!("{}{KUBERNETES_WIRE_DOMAIN}:0", rest.replace(['/', ':'], "."))
+            }
+            Some(("consul", rest)) => format!("{}{CONSUL_WIRE_DOMAIN}:0", encode_labels(rest)),
+            Some((_, srv_name)) => format!("{srv_name}:0"),
+            None => self.to_string(),
+        }
     }
 
     /// The inverse of [`Endpoint::to_wire`].
     pub fn from_wire(text: &str) -> Option<Endpoint> {
         let endpoint: Endpoint = text.parse().ok()?;
         let Endpoint { host: Host::Name(name), port: 0 } = &endpoint else { return Some(endpoint) };
-        let socket = name.strip_suffix(WIRE_DOMAIN).and_then(decode_path);
         // Only the canonical encoding counts, so that all versions compute the same checksums.
-        let socket = socket.filter(|socket| socket.to_wire() == endpoint.to_string());
-        socket.or_else(|| Endpoint::srv(name).ok())
+        let decoded = decode_name(name).filter(|decoded| decoded.to_wire() == endpoint.to_string());
+        decoded.or_else(|| Endpoint::srv(name).ok())
     }
 }
 
@@ -148,11 +178,28 @@ fn prefixed(prefix: &str, rest: &str) -> Endpoint {
     Endpoint { host: Host::Name(format!("{prefix}{rest}").into()), port: 0 }
 }
 
-fn decode_path(labels: &str) -> Option<Endpoint> {
+/// The Unix socket or the service that the DNS name `name` encodes.
+fn decode_name(name: &str) -> Option<Endpoint> {
+    let text = if let Some(labels) = name.strip_suffix(KUBERNETES_WIRE_DOMAIN) {
+        format!("kubernetes:{}", labels.replacen('.', "/", 1).replace('.', ":"))
+    } else if let Some(labels) = name.strip_suffix(CONSUL_WIRE_DOMAIN) {
+        format!("consul:{}", decode_labels(labels)?)
+    } else {
+        format!("{UNIX_PREFIX}{}", decode_labels(name.strip_suffix(WIRE_DOMAIN)?)?)
+    };
+    Endpoint::parse_prefixed(&text)?.ok()
+}
+
+fn encode_labels(text: &str) -> String {
+    let labels: Vec<_> = text.as_bytes().chunks(BYTES_PER_LABEL).map(hex).collect();
+    labels.join(".")
+}
+
+fn decode_labels(labels: &str) -> Option<String> {
     let digits = labels.replace('.', "");
     let byte_at = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte_at).collect();
-    Endpoint::unix(&String::from_utf8(bytes?).ok()?).ok()
+    String::from_utf8(bytes?).ok()
 }
 
 #[cfg(test)]
@@ -176,8 +223,8 @@ mod tests {
     }
 
     #[test]
-    fn hosts_called_unix_and_srv_keep_their_meaning() {
-        for text in ["unix:8080", "srv:8080"] {
+    fn hosts_named_like_prefixes_keep_their_meaning() {
+        for text in ["unix:8080", "srv:8080", "consul:8500", "kubernetes:443"] {
             assert_eq!(backend(text), text.parse().unwrap());
             assert_eq!(backend(text).implied_host(), None);
         }
@@ -204,12 +251,26 @@ mod tests {
 
     #[test]
     fn implied_host_is_the_domain_of_the_service() {
-        assert_eq!(backend("srv:_web._tcp.example.com.").implied_host(), Some("example.com"));
-        assert_eq!(backend("srv:web.service.consul").implied_host(), Some("web.service.consul"));
-        assert_eq!(backend("unix:/a").implied_host(), Some("localhost"));
+        for (text, host) in [
+            ("srv:_web._tcp.example.com.", "example.com"),
+            ("srv:web.service.consul", "web.service.consul"),
+            ("unix:/a", "localhost"),
+            ("kubernetes:shop/web:http", "web.shop.svc"),
+            ("consul:Web:v2", "web.service.consul"),
+        ] {
+            assert_eq!(backend(text).implied_host().as_deref(), Some(host));
+        }
     }
 
     proptest! {
+        #[test]
+        fn services_round_trip(
+            text in "kubernetes:[a-z0-9]{1,63}/[a-z]{1,63}(:[a-z]{1,63}|:80)?|consul:[a-zA-Z][a-z._-]{0,9}(:[#-Z]{1,99})?"
+        ) {
+            prop_assert_eq!(&backend(&text).service().unwrap().to_string(), &text);
+            prop_assert_eq!(Endpoint::from_wire(&backend(&text).to_wire()), Some(backend(&text)));
+        }
+
         /// Released versions parse the text with `from_str` and hash its `Display` form.
         #[test]
         fn released_versions_can_store_the_wire_form(

@@ -143,14 +143,37 @@ pub struct BackendKey {
 impl BackendKey {
     /// Returns a numeric ID that is the same on every node.
     pub fn id(&self) -> u64 {
-        let address = self.address.to_string();
-        stable_hash(stable_hash(0, self.rule.0.as_bytes()), address.as_bytes())
+        let salt = stable_hash(0, self.rule.0.as_bytes());
+        let SocketAddr::V4(address) = self.address else {
+            return stable_hash(salt, self.address.to_string().as_bytes());
+        };
+        // A cluster needs each ID many times per second, and `to_string` costs more than the hashes.
+        let (mut text, mut length) = ([0; "255.255.255.255:65535".len()], 0);
+        let mut push = |number: u16, suffix: &str| {
+            for byte in itoa::Buffer::new().format(number).bytes().chain(suffix.bytes()) {
+                text[length] = byte;
+                length += 1;
+            }
+        };
+        for (octet, suffix) in address.ip().octets().into_iter().zip([".", ".", ".", ":"]) {
+            push(octet.into(), suffix);
+        }
+        push(address.port(), "");
+        stable_hash(salt, &text[..length])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backend_id_is_the_hash_of_the_address_text() {
+        for text in ["0.0.0.0:0", "10.0.200.7:80", "255.255.255.255:65535", "[::1]:443"] {
+            let key = BackendKey { rule: "web".into(), address: text.parse().unwrap() };
+            assert_eq!(key.id(), stable_hash(stable_hash(0, b"web"), text.as_bytes()));
+        }
+    }
 
     #[test]
     fn stable_hash_depends_only_on_salt_and_input() {

@@ -20,6 +20,8 @@ pub mod identity;
 pub mod memory;
 #[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
+pub mod out_of_line;
 pub(crate) mod percent;
 pub mod ratio;
 #[doc(hidden)]
@@ -27,6 +29,7 @@ pub mod redact;
 mod released_unix_names;
 mod renamed;
 pub mod secrecy;
+mod service;
 #[doc(hidden)]
 pub mod source_path;
 pub mod tasks;
@@ -55,4 +58,6 @@ pub use identity::Identity;
 pub use ratio::Ratio;
 #[doc(hidden)]
 pub use renamed::*;
+#[doc(hidden)]
+pub use service::{Service, ServiceError};
 pub use tasks::spawn_supervised;

@@ -30,6 +30,7 @@ impl Timer {
     }
 
     /// Sets the deadline.
+    #[inline]
     pub fn set(&mut self, deadline: Instant) {
         self.deadline = deadline;
         if deadline < self.sleep.deadline().into_std() {
@@ -43,10 +44,17 @@ impl Timer {
     }
 
     /// Ready when the deadline has passed.
+    #[inline]
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if std::mem::replace(&mut self.armed, true) && !self.sleep.is_elapsed() {
             return Poll::Pending;
         }
+        self.poll_sleep(cx)
+    }
+
+    /// Registers the waker, and restarts a timer that fired before the deadline.
+    #[inline(never)]
+    fn poll_sleep(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             // With the task's cooperative budget spent, `Sleep` would not register the waker.
             ready!(pin!(unconstrained(self.sleep.as_mut())).poll(cx));

@@ -95,6 +95,8 @@ pub struct Entry {
     is_outdated: AtomicBool,
     /// See [`Entry::age_offset`]. It is in microseconds.
     age_offset: AtomicU64,
+    /// The age at which a soft purge ended the lifetime, in microseconds, or else `u64::MAX`.
+    purged_at_age: AtomicU64,
     charge: MemoryCharge,
 }
 
@@ -140,6 +142,7 @@ impl Entry {
             failing_until: AtomicU64::new(0),
             is_outdated: AtomicBool::new(false),
             age_offset: AtomicU64::new(0),
+            purged_at_age: AtomicU64::new(u64::MAX),
             charge: account.charge(size),
         }
     }
@@ -163,14 +166,36 @@ impl Entry {
         }
     }
 
+    /// How long the response may be reused, given the soft purges so far.
+    #[inline]
+    pub fn current_freshness(&self) -> Freshness {
+        let max_lifetime = Duration::from_micros(self.purged_at_age.load(Relaxed));
+        Freshness { lifetime: self.freshness.lifetime.min(max_lifetime), ..self.freshness }
+    }
+
+    /// Ends the lifetime at `at`, unless it has ended earlier. The `stale-*` periods follow.
+    pub(super) fn mark_stale(&self, at: Instant) {
+        self.mark_stale_at_age(self.age(at).as_micros() as u64);
+    }
+
+    /// Ends the lifetime at an age in microseconds, unless it has ended earlier.
+    pub fn mark_stale_at_age(&self, age_us: u64) {
+        self.purged_at_age.fetch_min(age_us, Relaxed);
+    }
+
+    /// The age of the response at its first soft purge, in microseconds.
+    pub fn purged_at_age_us(&self) -> Option<u64> {
+        Some(self.purged_at_age.load(Relaxed)).filter(|age| *age != u64::MAX)
+    }
+
     /// What the response can be used for at `now`. After a failed revalidation, `stale-if-error`
     /// behaves like `stale-while-revalidate`, so that clients do not wait for a failing backend.
     #[inline]
     pub fn usability(&self, now: Instant, request: &Directives) -> Usability {
-        let age = self.age(now);
-        let usability = match self.freshness.usability(age, request) {
+        let (age, freshness) = (self.age(now), self.current_freshness());
+        let usability = match freshness.usability(age, request) {
             Usability::WhileRevalidating if self.is_outdated.load(Relaxed) => {
-                Freshness { stale_while_revalidate: Duration::ZERO, ..self.freshness }
+                Freshness { stale_while_revalidate: Duration::ZERO, ..freshness }
                     .usability(age, request)
             }
             usability => usability,
@@ -235,7 +260,8 @@ impl Entry {
 
     /// When the response starts to give way to live ones, depending on whether it `is_reused`.
     pub(super) fn expires_at(&self, is_reused: bool) -> Instant {
-        let Freshness { lifetime, stale_while_revalidate, stale_if_error, .. } = self.freshness;
+        let Freshness { lifetime, stale_while_revalidate, stale_if_error, .. } =
+            self.current_freshness();
         let grace = self.head.validators().next().map_or(Duration::ZERO, |_| REVALIDATION_GRACE);
         // A response without a lifetime was stored only to be used while it is stale.
         let max_age = match is_reused || lifetime.is_zero() {

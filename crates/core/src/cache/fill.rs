@@ -98,6 +98,13 @@ impl Handle {
         }
     }
 
+    fn stop_sharing(&self, store: &Store) {
+        let mut index = store.index.lock();
+        if self.unregister(&mut index) {
+            index.fills.insert(self.unshared_slot(), Arc::clone(&self.outcome));
+        }
+    }
+
     fn unshared_slot(&self) -> (Arc<str>, FillId) {
         (Arc::clone(&self.slot.0), unshared_id(&self.outcome))
     }
@@ -138,8 +145,11 @@ impl Fill {
 
     /// Releases the waiters. Unless the response is shared, later requests start another fill.
     pub fn publish(&self, outcome: FillOutcome) {
-        if !matches!(outcome, FillOutcome::Shared(..)) {
-            self.handle.unregister(&mut self.store.index.lock());
+        match outcome {
+            FillOutcome::Shared(..) => {}
+            // The response can still be stored once it is complete.
+            FillOutcome::Unresumable => self.handle.stop_sharing(&self.store),
+            _ => _ = self.handle.unregister(&mut self.store.index.lock()),
         }
         self.handle.outcome.send_replace(Some(outcome));
     }
@@ -148,7 +158,7 @@ impl Fill {
     pub fn commit(&self, stored: Stored, request: &Fields<'_>) {
         let (url, _) = &self.handle.slot;
         let mut index = self.store.index.lock();
-        if self.handle.unregister(&mut index) && !self.store.has_purged_tag(&stored.entry) {
+        if self.handle.unregister(&mut index) && !self.store.has_outdated_tag(&stored.entry) {
             self.store.insert(&mut index, url, stored, request);
             drop(index);
             self.store.uncacheable.forget(url);
@@ -158,11 +168,19 @@ impl Fill {
     /// Records that the response is not stored. If other clients would get such a response too, it
     /// supersedes the stored one.
     pub fn reject(&self, key: &CacheKey, request: &Fields<'_>, response: UncacheableResponse) {
-        let (url, _) = &self.handle.slot;
         self.store.uncacheable.record(key, response);
+        if response.supersedes_stored() {
+            self.remove_stored(key, request);
+        } else {
+            self.handle.unregister(&mut self.store.index.lock());
+        }
+    }
+
+    /// Gives up the right to store a response, and removes the response that it would have replaced.
+    pub fn remove_stored(&self, key: &CacheKey, request: &Fields<'_>) {
+        let (url, _) = &self.handle.slot;
         let mut index = self.store.index.lock();
         if self.handle.unregister(&mut index)
-            && response.supersedes_stored()
             && let Some(resource) = self.store.peek(url)
         {
             let others = Resource::new(resource.without(&key.context, request));
@@ -229,9 +247,6 @@ impl FillWaiter {
 
     /// Keeps later requests from joining the fill. It can still store its response.
     pub fn stop_sharing(self, store: &Store) {
-        let mut index = store.index.lock();
-        if self.handle.unregister(&mut index) {
-            index.fills.insert(self.handle.unshared_slot(), self.handle.outcome);
-        }
+        self.handle.stop_sharing(store);
     }
 }

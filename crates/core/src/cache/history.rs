@@ -5,12 +5,15 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use parking_lot::RwLock;
 
 use super::key::HOST_SEPARATOR;
 use super::purge::{Purge, UrlRange, hash_tag};
+use crate::http::cache::tags::tags;
+use crate::http::header_list::Fields;
 
 /// At least this many URLs are remembered, and as many tags.
 const MIN_REMEMBERED: usize = 28_000;
@@ -21,6 +24,8 @@ const MAX_PREFIXES: usize = 1024;
 pub struct PurgeHistory {
     hasher: RandomState,
     times: RwLock<Times>,
+    /// Soft purges are kept separately, because a revalidation satisfies them.
+    soft: OnceLock<Box<PurgeHistory>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +56,19 @@ impl PurgeHistory {
                 }
             }
             Purge::All => times.all = times.all.max(Some(at)),
+            Purge::Soft(purge) => self.soft.get_or_init(Box::default).record(purge, at),
         }
+    }
+
+    /// The history of soft purges, if there were any. The other methods disregard them.
+    pub(super) fn soft(&self) -> Option<&PurgeHistory> {
+        self.soft.get().map(Box::as_ref)
+    }
+
+    /// Whether the `response` for `url` may have been purged or invalidated since `start`.
+    pub(super) fn is_purged_since(&self, url: &str, response: Fields<'_>, start: Instant) -> bool {
+        let tags = Vec::from_iter(tags(response).map(hash_tag));
+        self.is_tag_purged_since(&tags, start) || self.is_url_purged_since(url, start)
     }
 
     /// Records that a request changed the resource at `url`.

@@ -33,6 +33,8 @@ pub struct KeyPrefix<'a> {
     /// Whether the route has `rewrite_responses`, which changes the stored headers. It is not part of
     /// the digest, because nodes of different versions must agree on that.
     pub rewrites_responses: bool,
+    /// The ID of the route's `ignore_query` list, or nothing. Purges select responses by it.
+    pub ignored_query: &'a str,
 }
 
 impl<'a> KeyPrefix<'a> {
@@ -47,6 +49,10 @@ impl<'a> KeyPrefix<'a> {
         }
         if self.rewrites_responses {
             context.push(b'r');
+        }
+        if !self.ignored_query.is_empty() {
+            context.push(b' ');
+            context.extend_from_slice(self.ignored_query.as_bytes());
         }
         context.push(b'\n');
         context
@@ -70,6 +76,7 @@ impl<'a> KeyPrefix<'a> {
                 raw_path,
                 port,
                 rewrites_responses,
+                ignored_query: parts.next().unwrap_or_default(),
             },
             &headers[1..],
         ))
@@ -106,8 +113,8 @@ pub(super) fn write_target(out: &mut String, raw_path: &str, query: Option<&str>
 /// Appends the host of a valid `authority` in lowercase, without its port or a trailing dot.
 pub(super) fn write_host(out: &mut String, authority: &str) {
     // The colons in an IPv6 address are followed by a bracket.
-    let host = authority.trim_end_matches(|character: char| character.is_ascii_digit());
-    let host = host.strip_suffix(':').unwrap_or(authority);
+    let digits = authority.bytes().rev().take_while(u8::is_ascii_digit).count();
+    let host = authority[..authority.len() - digits].strip_suffix(':').unwrap_or(authority);
     let start = out.len();
     out.push_str(host.strip_suffix('.').unwrap_or(host));
     out[start..].make_ascii_lowercase();

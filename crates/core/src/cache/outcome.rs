@@ -22,6 +22,12 @@ pub enum FillOutcome {
     /// The response is only for the request that fetched it, or the fetch failed or was cancelled.
     /// Even a timeout may be specific to one client's request.
     NotShared,
+    /// Another node was fetching the response, but the node is gone or the response was purged. The
+    /// waiters share a new fetch.
+    Lost,
+    /// Another node is receiving a slow body that no backend could resume. The waiters share one new
+    /// fetch per node.
+    Unresumable,
 }
 
 /// The body of a shared response.

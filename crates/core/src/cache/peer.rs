@@ -35,12 +35,10 @@ pub struct Peers {
 pub struct PeerTimeouts {
     /// How long the owner may take to accept a request, including the connection and its handshake.
     pub accept: Duration,
-    /// How long the owner may be silent. It sends a heartbeat every 250 ms.
+    /// How long the other node may be silent. It sends a heartbeat every 250 ms.
     pub silence: Duration,
-    /// An uncacheable body of unknown length counts as a stream if it takes longer than this.
-    pub short_body: Duration,
-    /// How long a backend may take to respond to the second request for a stream.
-    pub reopen: Duration,
+    /// How long requests wait for the end of a body that has no strong validator.
+    pub hold: Duration,
 }
 
 impl Default for PeerTimeouts {
@@ -48,8 +46,7 @@ impl Default for PeerTimeouts {
         PeerTimeouts {
             accept: Duration::from_millis(250),
             silence: Duration::from_secs(1),
-            short_body: Duration::from_millis(200),
-            reopen: Duration::from_secs(1),
+            hold: Duration::from_secs(1),
         }
     }
 }
@@ -57,7 +54,7 @@ impl Default for PeerTimeouts {
 /// How a fetch through an owner ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerResult {
-    /// The owner responded, if only with a timeout of its backend.
+    /// The owner sent a response, granted a lease, or reported a timeout of its backend.
     Ok,
     /// The owner had no usable response, so the request went to a backend.
     Declined,

@@ -5,6 +5,7 @@ use std::fmt;
 use super::key::{HOST_SEPARATOR, write_host, write_target};
 use crate::base::stable_hash;
 use crate::http::authority::Authority;
+use crate::http::cache::ignored::IgnoredNames;
 use crate::http::cache::tags::is_separator;
 use crate::http::path::{self, PathError};
 
@@ -19,6 +20,8 @@ pub enum Purge {
     Tag(String),
     /// Everything.
     All,
+    /// Marks the responses that the inner purge selects as stale, instead of removing them.
+    Soft(Box<Purge>),
 }
 
 /// The variant of a [`Purge`].
@@ -77,7 +80,49 @@ impl Purge {
             Purge::Prefix(_) => PurgeKind::Prefix,
             Purge::Tag(_) => PurgeKind::Tag,
             Purge::All => PurgeKind::All,
+            Purge::Soft(purge) => purge.kind(),
         }
+    }
+
+    /// Makes the purge soft if `is_soft` is set.
+    #[must_use]
+    pub fn soft_if(self, is_soft: bool) -> Purge {
+        if is_soft { Purge::Soft(Box::new(self)) } else { self }
+    }
+
+    /// Whether the purge keeps the responses as stale ones.
+    pub fn is_soft(&self) -> bool {
+        matches!(self, Purge::Soft(_))
+    }
+
+    /// The additional purges that cover the same requests on a route with `ignored` parameters.
+    pub(super) fn without_parameters(&self, ignored: &IgnoredNames) -> Vec<Purge> {
+        let (url, is_prefix) = match self {
+            Purge::Url(url) => (url, false),
+            Purge::Prefix(url) => (url, true),
+            Purge::Tag(_) | Purge::All => return Vec::new(),
+            Purge::Soft(purge) => {
+                let purges = purge.without_parameters(ignored).into_iter();
+                return purges.map(|purge| purge.soft_if(true)).collect();
+            }
+        };
+        let Some((path, query)) = url.target.split_once('?') else { return Vec::new() };
+        let with_query = |query: Option<&str>| UrlPattern {
+            host: url.host.clone(),
+            target: query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}")),
+        };
+        let kept = if is_prefix {
+            ignored.filter_query_prefix(query)
+        } else {
+            ignored.filter_query(query)
+        };
+        let mut purges = match kept.as_deref() {
+            kept if !is_prefix => vec![Purge::Url(with_query(kept))],
+            None => vec![Purge::Url(with_query(None)), Purge::Prefix(with_query(Some("")))],
+            kept => vec![Purge::Prefix(with_query(kept))],
+        };
+        purges.retain(|purge| purge != self);
+        purges
     }
 }
 
@@ -88,6 +133,7 @@ impl fmt::Display for Purge {
             Purge::Url(url) | Purge::Prefix(url) => url.fmt(f),
             Purge::Tag(tag) => f.write_str(tag),
             Purge::All => f.write_str("*"),
+            Purge::Soft(purge) => purge.fmt(f),
         }
     }
 }

@@ -40,13 +40,13 @@ impl Caches {
         self.stores.lock().iter().any(|store| store.strong_count() > 0)
     }
 
-    /// Applies `purge` to every store, and returns the number of responses that it removed. From now
+    /// Applies `purge` to every store, and returns the number of responses that it covered. From now
     /// on, no matching response that was fetched before `issued_at` is accepted from a peer.
     ///
     /// This blocks for about a microsecond per removed URL, so the gossip thread must not call it.
     pub fn purge(&self, purge: &Purge, issued_at: Instant) -> u64 {
         self.history.record(purge, issued_at);
         let stores = Vec::from_iter(self.stores.lock().iter().filter_map(Weak::upgrade));
-        stores.iter().map(|store| store.purge(purge)).sum()
+        stores.iter().map(|store| store.purge(purge, issued_at)).sum()
     }
 }

@@ -18,13 +18,12 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use super::entry::{Entry, Stored};
 use super::history::PurgeHistory;
 use super::key::CacheKey;
-use super::purge::hash_tag;
 use super::resource::Resource;
 use super::stats::{RouteCounters, StoreUsage};
 use super::uncacheable::{RequestProfile, UncacheableResponse, UncacheableUrls};
 use crate::base::memory::MemoryAccount;
 use crate::base::time;
-use crate::http::cache::tags::tags;
+use crate::http::cache::ignored::IgnoredNames;
 use crate::http::header_list::Fields;
 pub use downloads::Pressure;
 pub(super) use index::{FillId, Index};
@@ -58,6 +57,8 @@ pub struct Store {
     background_fetches: Arc<Semaphore>,
     abandoned_fetches: Arc<Semaphore>,
     counters: Mutex<HashMap<String, Weak<RouteCounters>>>,
+    /// The `ignore_query` lists that routes are using, by ID.
+    ignored_queries: Mutex<HashMap<String, Weak<IgnoredNames>>>,
 }
 
 impl Store {
@@ -90,6 +91,7 @@ impl Store {
             background_fetches: Arc::new(Semaphore::new(MAX_BACKGROUND_FETCHES)),
             abandoned_fetches: Arc::new(Semaphore::new(MAX_ABANDONED_FETCHES)),
             counters: Mutex::default(),
+            ignored_queries: Mutex::default(),
         };
         store.set_max_size(max_size);
         store
@@ -136,9 +138,20 @@ impl Store {
     /// Whether a peer's `response` for `url` may have been purged or invalidated on this node since
     /// the peer fetched it.
     pub fn is_purged(&self, url: &str, response: Fields<'_>, fetched_at: Instant) -> bool {
-        let tags = Vec::from_iter(tags(response).map(hash_tag));
-        self.history.is_tag_purged_since(&tags, fetched_at)
-            || self.history.is_url_purged_since(url, fetched_at)
+        self.history.is_purged_since(url, response, fetched_at)
+    }
+
+    /// Like [`Store::is_purged`], for soft purges since the response was last fetched or revalidated.
+    pub fn is_soft_purged(&self, url: &str, response: Fields<'_>, validated_at: Instant) -> bool {
+        self.history.soft().is_some_and(|soft| soft.is_purged_since(url, response, validated_at))
+    }
+
+    /// Like [`Store::has_purged_tag`], but soft purges count too, unless one has marked the entry.
+    pub fn has_outdated_tag(&self, entry: &Entry) -> bool {
+        let is_purged =
+            |soft: &PurgeHistory| soft.is_tag_purged_since(&entry.tags, entry.fetched_at);
+        self.has_purged_tag(entry)
+            || entry.purged_at_age_us().is_none() && self.history.soft().is_some_and(is_purged)
     }
 
     /// Evicts responses to make up for the memory that was just charged for a body of `length` bytes.

@@ -18,6 +18,7 @@ mod breaker;
 mod check_sharing;
 mod circuit;
 mod circuit_table;
+mod datagram;
 mod dialogue;
 mod ejection;
 mod error_rate;
@@ -36,6 +37,8 @@ pub use breaker::{AnswerFault, BreakerPlan};
 pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
 pub use circuit::{Circuit, CircuitState, Stance};
 pub use circuit_table::{CircuitTable, SharedCircuit};
+#[doc(hidden)]
+pub use datagram::DatagramCheck;
 pub use dialogue::{
     Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
 };

@@ -23,7 +23,7 @@ pub struct CheckPlan {
 }
 
 /// How a backend is checked.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CheckKind {
     /// The backend must accept a TCP connection.
     Tcp,
@@ -74,7 +74,7 @@ pub enum CheckKind {
 }
 
 /// A password that is redacted in `Debug` output.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Password(String);
 
 impl Password {

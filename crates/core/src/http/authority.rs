@@ -18,25 +18,15 @@ impl<'b> Authority<'b> {
     /// literals are rejected, because they cannot identify a server.
     pub fn parse(value: &'b [u8]) -> Option<Self> {
         let text = std::str::from_utf8(value).ok()?;
-        let end = match text.strip_prefix('[') {
-            Some(address) => address.find(']')? + 2,
-            None => value.iter().position(|byte| *byte == b':').unwrap_or(text.len()),
+        let host_len =
+            if text.starts_with('[') { ip_literal_len(text)? } else { reg_name_len(value) };
+        let (host, rest) = text.split_at_checked(host_len)?;
+        let port = match rest.as_bytes() {
+            [] | [b':'] => None,
+            [b':', digits @ ..] => Some(parse_port(digits)?),
+            _ => return None,
         };
-        let (host, port) = text.split_at(end);
-        let valid = match host.strip_prefix('[') {
-            Some(address) => address.strip_suffix(']')?.parse::<Ipv6Addr>().is_ok(),
-            None => is_reg_name(host.as_bytes()),
-        };
-        let port = match port.strip_prefix(':') {
-            None if port.is_empty() => None,
-            None => return None,
-            Some("") => None,
-            Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Some(digits.parse().ok()?)
-            }
-            Some(_) => return None,
-        };
-        valid.then_some(Self { text, host, port })
+        (!host.is_empty()).then_some(Self { text, host, port })
     }
 
     /// Whether both name the same host and port. A missing port means `default_port`.
@@ -46,15 +36,35 @@ impl<'b> Authority<'b> {
     }
 }
 
-/// Whether `name` is a non-empty `reg-name` (RFC 3986, section 3.2.2). IPv4 addresses qualify.
-fn is_reg_name(name: &[u8]) -> bool {
-    let is_plain = |part: &[u8]| part.iter().all(|byte| NAME_BYTES[usize::from(*byte)]);
-    let is_escaped = |rest: &[u8]| {
-        rest.len() >= 2 && rest[..2].iter().all(u8::is_ascii_hexdigit) && is_plain(&rest[2..])
-    };
-    let mut parts = name.split(|byte| *byte == b'%');
-    !name.is_empty()
-        && (is_plain(name) || parts.next().is_some_and(is_plain) && parts.all(is_escaped))
+/// The length of the `reg-name` (RFC 3986, section 3.2.2) at the start of `text`. IPv4 addresses
+/// qualify.
+fn reg_name_len(text: &[u8]) -> usize {
+    let mut rest = text;
+    loop {
+        let plain_len = rest.iter().position(|byte| !NAME_BYTES[usize::from(*byte)]);
+        match &rest[plain_len.unwrap_or(rest.len())..] {
+            [b'%', high, low, after @ ..]
+                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
+                rest = after
+            }
+            after => return text.len() - after.len(),
+        }
+    }
+}
+
+/// The length of the bracketed IPv6 address at the start of `text`, if it is valid.
+#[cold]
+fn ip_literal_len(text: &str) -> Option<usize> {
+    let (address, _) = text.strip_prefix('[')?.split_once(']')?;
+    address.parse::<Ipv6Addr>().is_ok().then_some(address.len() + 2)
+}
+
+/// Unlike `str::parse`, this rejects a leading `+`.
+fn parse_port(digits: &[u8]) -> Option<u16> {
+    digits.iter().try_fold(0, |port: u16, byte| {
+        u16::try_from(u32::from(port) * 10 + char::from(*byte).to_digit(10)?).ok()
+    })
 }
 
 /// The bytes allowed unescaped in a host name. This is a lookup table because it is used for every
@@ -92,6 +102,9 @@ const fn is_name_byte(byte: u8) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     #[test]
@@ -163,5 +176,32 @@ mod tests {
         assert!(equivalent("a:8080", "a:8080"));
         assert!(!equivalent("a:8080", "a"));
         assert!(!equivalent("a", "b"));
+    }
+
+    #[test]
+    fn parser_agrees_with_the_grammar() {
+        const SEED: u64 = 1;
+        const PIECES: [&str; 20] = [
+            "a", "F", "z", "0", "6553", "5", "6", ":", ":", "%", "%2f", "[", "]", "::1", "[::1]",
+            "+", ".", "@", " ", "ä",
+        ];
+        let name = "(?:[-A-Za-z0-9._~!$&'()*+,;=]|%[0-9A-Fa-f]{2})+";
+        let grammar = regex::Regex::new(&format!(r"^({name}|\[(.*)\])(?::([0-9]+)?)?$")).unwrap();
+        let reference = |text: &str| {
+            let groups = grammar.captures(text)?;
+            groups.get(2).map(|address| address.as_str().parse::<Ipv6Addr>()).transpose().ok()?;
+            let port = groups.get(3).map(|port| port.as_str().parse::<u16>()).transpose().ok()?;
+            Some((groups[1].to_owned(), port))
+        };
+        let mut rng = StdRng::seed_from_u64(SEED);
+        let edge_cases = ["a:65535", "a:65536", "a:0000000000080"].map(String::from);
+        let random = (0..20_000).map(|index| {
+            String::from_iter((0..=index % 6).map(|_| PIECES[rng.random_range(0..PIECES.len())]))
+        });
+        for text in random.chain(edge_cases) {
+            let parsed = Authority::parse(text.as_bytes());
+            let parsed = parsed.map(|authority| (authority.host.to_owned(), authority.port));
+            assert_eq!(parsed, reference(&text), "{text:?}, seed {SEED}");
+        }
     }
 }

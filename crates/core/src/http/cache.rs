@@ -12,6 +12,7 @@ pub mod conditional;
 pub mod date;
 pub mod directives;
 pub mod freshness;
+pub mod ignored;
 pub mod range;
 pub mod request;
 pub mod status;

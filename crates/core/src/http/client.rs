@@ -76,6 +76,8 @@ pub struct Origin<'b> {
     pub trusted: bool,
     /// The client address.
     pub client: IpAddr,
+    /// `client` comes from `client_ip_header`, which overrides the lists of forwarded addresses.
+    pub is_client_from_cdn: bool,
     /// The scheme that the client used.
     pub scheme: Scheme,
     /// The host that the client requested, if a trusted peer reports it in a forwarding header.
@@ -87,14 +89,27 @@ pub struct Origin<'b> {
 impl<'b> Origin<'b> {
     /// Determines the origin of `head`. Forwarding headers are ignored unless the peer is in
     /// `trusted`.
+    #[inline]
     pub fn new(connection: Connection, head: &RequestHead<'b>, trusted: &[IpNet]) -> Self {
         let peer = connection.peer.to_canonical();
         let connection = Connection { peer, ..connection };
         let Connection { scheme, port, .. } = connection;
-        let direct = Self { connection, trusted: false, client: peer, scheme, host: None, port };
-        if !contains(trusted, peer) {
-            return direct;
-        }
+        let direct = Self {
+            connection,
+            trusted: false,
+            client: peer,
+            is_client_from_cdn: false,
+            scheme,
+            host: None,
+            port,
+        };
+        if contains(trusted, peer) { Self::behind_proxy(direct, head, trusted) } else { direct }
+    }
+
+    /// Applies the forwarding headers of a trusted peer to the `direct` origin.
+    #[inline(never)]
+    fn behind_proxy(direct: Self, head: &RequestHead<'b>, trusted: &[IpNet]) -> Self {
+        let peer = direct.connection.peer;
         // Never combine the two headers: a proxy that sets one may pass the other on from the
         // client.
         let has_x_forwarded_for =
@@ -130,15 +145,15 @@ impl<'b> Origin<'b> {
 impl Origin<'_> {
     /// The same origin with another forwarded host.
     pub fn with_host<'h>(&self, host: Option<&'h str>) -> Origin<'h> {
-        let Self { connection, trusted, client, scheme, port, .. } = *self;
-        Origin { connection, trusted, client, scheme, host, port }
+        let Self { connection, trusted, client, is_client_from_cdn, scheme, port, .. } = *self;
+        Origin { connection, trusted, client, is_client_from_cdn, scheme, host, port }
     }
 
     /// Returns this origin as an auth service sees it: without the forwarded host, and with a port
     /// that does not come from that host. Many front proxies pass on a client's `X-Forwarded-Host`,
     /// so the auth service must evaluate only the `Host` that `head` was routed by.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
-        let Self { connection, trusted, client, scheme, .. } = *self;
+        let Self { trusted, scheme, .. } = *self;
         let has_forwarded_port =
             elements_from_right(head.fields, Role::ForwardedPort).next().is_some();
         let port = match port_of(head.host) {
@@ -148,13 +163,13 @@ impl Origin<'_> {
             }
             _ => self.port,
         };
-        Origin { connection, trusted, client, scheme, host: None, port }
+        Origin { port, ..self.with_host(None) }
     }
 
     /// The part of `X-Forwarded-For` that trusted proxies wrote: the client and the hops after it.
     pub(super) fn verified_hops<'f>(&self, fields: &[Field<'f>]) -> Vec<&'f str> {
         let mut hops = Vec::new();
-        if self.client == self.connection.peer {
+        if self.client == self.connection.peer || self.is_client_from_cdn {
             return hops;
         }
         for hop in elements_from_right(fields, Role::ForwardedFor) {
@@ -232,7 +247,7 @@ fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, index: usize) -> Option<
 }
 
 /// Parses an address with optional port, brackets and zone.
-fn parse_address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     let address = if let Some(rest) = text.strip_prefix('[') {
         let (address, port) = rest.split_once(']')?;
         if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {
@@ -261,6 +276,7 @@ fn is_port(text: &str) -> bool {
     text.parse::<u16>().is_ok() || text.strip_prefix('_').is_some_and(is_name)
 }
 
+#[inline]
 fn contains(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
 }

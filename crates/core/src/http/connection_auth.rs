@@ -4,6 +4,7 @@
 //! Matching is deliberately broad. A false match only keeps a connection out of the shared pool,
 //! while a missed one gives a user's session to other clients.
 
+use super::field_name::equals_lowercase;
 use super::message::Field;
 
 /// Prefixes of scheme names, in lower case. `nego` covers Negotiate and the variants that IIS offers
@@ -12,6 +13,7 @@ const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 
 /// Whether a list of credentials or challenges names a scheme that authenticates the connection
 /// rather than the request: NTLM, Negotiate or Kerberos.
+#[inline(never)]
 pub fn has_connection_bound_scheme(value: &[u8]) -> bool {
     value.split(|byte| *byte == b',').any(|element| {
         SCHEMES.iter().any(|scheme| starts_with_ignore_case(element.trim_ascii_start(), scheme))
@@ -19,9 +21,10 @@ pub fn has_connection_bound_scheme(value: &[u8]) -> bool {
 }
 
 /// Whether a response header is an NTLM or Negotiate challenge, or the final token of such a login.
+#[inline]
 pub fn is_challenge(field: &Field<'_>) -> bool {
-    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("www-authenticate") || has_name("proxy-authenticate"))
+    (equals_lowercase(field.name, b"www-authenticate")
+        || equals_lowercase(field.name, b"proxy-authenticate"))
         && has_connection_bound_scheme(field.value)
 }
 
@@ -29,15 +32,16 @@ pub fn is_challenge(field: &Field<'_>) -> bool {
 /// Although hop-by-hop, it is forwarded, because the login is meant for a proxy behind this one
 /// (RFC 9110, section 11.7).
 pub fn is_proxy_login(field: &Field<'_>) -> bool {
-    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("proxy-authorization") || has_name("proxy-authenticate"))
+    (equals_lowercase(field.name, b"proxy-authorization")
+        || equals_lowercase(field.name, b"proxy-authenticate"))
         && has_connection_bound_scheme(field.value)
 }
 
 /// Whether a request header carries NTLM or Negotiate credentials, which log in the connection.
+#[inline]
 pub fn is_login(field: &Field<'_>) -> bool {
-    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("authorization") || has_name("proxy-authorization"))
+    (equals_lowercase(field.name, b"authorization")
+        || equals_lowercase(field.name, b"proxy-authorization"))
         && has_connection_bound_scheme(field.value)
 }
 

@@ -140,12 +140,18 @@ impl Edits {
     /// Whether incoming fields called `name` are removed.
     #[inline]
     pub fn replaces(&self, name: &str) -> bool {
-        self.name_filter != 0
-            && self.name_filter & name_bit(name) != 0
+        self.name_filter != 0 && self.search_replaced(name)
+    }
+
+    // The encoders call `replaces` in many places, and inlining this would bloat them.
+    #[inline(never)]
+    fn search_replaced(&self, name: &str) -> bool {
+        self.name_filter & name_bit(name) != 0
             && self.replaced.iter().any(|replaced| is_alias(replaced, name))
     }
 
     /// Writes the `set` and `add` fields, except `Host`. Fields with an empty value are omitted.
+    #[inline]
     pub fn write(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) {
         for (index, name) in self.written.iter().enumerate() {
             if self.host != Some(index) && !name.is_empty() {
@@ -155,6 +161,7 @@ impl Edits {
     }
 
     /// Writes `Host` if an edit sets it. Returns whether it was written.
+    #[inline]
     pub fn write_host(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) -> bool {
         self.host.is_some_and(|index| write_edited_header(out, "Host", index, values))
     }
@@ -181,6 +188,7 @@ pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
 
 /// Writes the header `name` with the value of the edit at `index`. Returns whether it was written,
 /// which it is not if the value is blank.
+#[inline(never)]
 fn write_edited_header(
     out: &mut impl FieldSink,
     name: &str,

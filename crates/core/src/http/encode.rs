@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::field_name::is_token;
 
 /// Writes an HTTP/1 header line.
+#[inline]
 pub fn field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b": ");
@@ -14,6 +15,7 @@ pub fn field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// Writes a request target in origin form.
+#[inline]
 pub fn target(out: &mut Vec<u8>, path: &str, query: Option<&str>) {
     out.extend_from_slice(path.as_bytes());
     if let Some(query) = query {
@@ -28,7 +30,7 @@ pub fn number(out: &mut Vec<u8>, number: u64) {
 }
 
 /// For each octet, its decimal digits followed by a dot, and their total length.
-static OCTETS: [([u8; 4], usize); 256] = {
+static OCTETS: [([u8; 4], u8); 256] = {
     let (mut octets, mut byte) = ([([0; 4], 0); 256], 0);
     while byte < 256 {
         let [hundreds, tens, ones] = [byte / 100, byte / 10 % 10, byte % 10];
@@ -52,7 +54,7 @@ pub fn address(out: &mut Vec<u8>, address: IpAddr) {
             for byte in address.octets() {
                 let (digits, end) = OCTETS[usize::from(byte)];
                 text[length..length + 4].copy_from_slice(&digits);
-                length += end;
+                length += usize::from(end);
             }
             out.extend_from_slice(&text[..length - 1]);
         }

@@ -83,11 +83,13 @@ impl Role {
             4 if equals_lowercase(name, b"date") => Self::Date,
             10 if equals_lowercase(name, b"connection") => Self::Connection,
             14 if equals_lowercase(name, b"content-length") => Self::ContentLength,
-            _ => Self::search(name),
+            _ if may_be_known(name) => Self::search(name),
+            _ => Self::EndToEnd,
         }
     }
 
     /// Looks `name` up among all known headers and their aliases.
+    #[inline(never)]
     fn search(name: &str) -> Self {
         let role = Self::of_any_alias(name);
         if role == Self::EndToEnd {
@@ -107,7 +109,22 @@ impl Role {
 
     /// Classifies `name`, ignoring case and treating all punctuation as `-`.
     fn of_any_alias(name: &str) -> Self {
-        let candidates: &[(&str, Self)] = match name.len() {
+        // Comparing the first letter rules out most names cheaply.
+        let first = name.as_bytes().first().map_or(0, |byte| fold(*byte));
+        for (known, role) in Self::known_names(name.len()) {
+            if known.as_bytes()[0] == first && is_alias(name, known) {
+                return *role;
+            }
+        }
+        match first == b'x' && starts_with_alias(name, "x-forwarded-") {
+            true => Self::ForwardedOther,
+            false => Self::EndToEnd,
+        }
+    }
+
+    /// The known names of this `length`, except for the arbitrary `X-Forwarded-*` names.
+    const fn known_names(length: usize) -> &'static [(&'static str, Self)] {
+        match length {
             2 => &[("te", Self::Te)],
             3 => &[("via", Self::Via)],
             4 => &[("host", Self::Host), ("date", Self::Date)],
@@ -136,17 +153,6 @@ impl Role {
             19 => &[("proxy-authorization", Self::HopByHop)],
             25 => &[("proxy-authentication-info", Self::HopByHop)],
             _ => &[],
-        };
-        // Comparing the first letter rules out most names cheaply.
-        let first = name.as_bytes().first().map_or(0, |byte| fold(*byte));
-        for (known, role) in candidates {
-            if known.as_bytes()[0] == first && is_alias(name, known) {
-                return *role;
-            }
-        }
-        match first == b'x' && starts_with_alias(name, "x-forwarded-") {
-            true => Self::ForwardedOther,
-            false => Self::EndToEnd,
         }
     }
 
@@ -174,6 +180,26 @@ impl Role {
                 | Self::HopByHop
         )
     }
+}
+
+/// Rules out most end-to-end headers by their length and first letter.
+#[inline]
+fn may_be_known(name: &str) -> bool {
+    /// For each length, a bit set of first letters. The low five bits of a letter ignore its case.
+    static FIRST_LETTERS: [u32; 32] = {
+        // `X-Forwarded-*` names have any length.
+        let (mut sets, mut length) = ([1 << (b'x' % 32); 32], 0);
+        while length < 256 {
+            let mut names = Role::known_names(length);
+            while let [(name, _), rest @ ..] = names {
+                sets[length % 32] |= 1 << (name.as_bytes()[0] % 32);
+                names = rest;
+            }
+            length += 1;
+        }
+        sets
+    };
+    name.bytes().next().is_some_and(|first| FIRST_LETTERS[name.len() % 32] >> (first % 32) & 1 == 1)
 }
 
 /// Whether a field is kept even if `Connection` lists it. Otherwise, a client could strip
@@ -227,13 +253,27 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
     TABLE[usize::from(byte)]
 }
 
-/// Whether `name` is the lowercase literal `known`, ignoring case. For a literal, this compiles to
-/// a few instructions without a loop.
+/// Whether `name` is `known`, ignoring case. `known` consists of lowercase letters, digits and `-`.
+/// For a literal, this compiles to a few instructions without a loop.
 #[inline(always)]
 pub(super) fn equals_lowercase<const N: usize>(name: &str, known: &[u8; N]) -> bool {
     let Ok(name) = <&[u8; N]>::try_from(name.as_bytes()) else { return false };
-    let case_bits = known.map(|byte| if byte.is_ascii_lowercase() { 0x20 } else { 0 });
-    std::array::from_fn(|index| name[index] | case_bits[index]) == *known
+    // The compiler does not merge byte comparisons, so this compares words. The last one may overlap.
+    let width = N.min(8);
+    let word_at = |bytes: &[u8; N], start: usize| {
+        let mut word = [0; 8];
+        word[..width].copy_from_slice(&bytes[start..start + width]);
+        u64::from_ne_bytes(word)
+    };
+    let mut difference = 0;
+    for index in 0..N.div_ceil(8) {
+        let start = (8 * index).min(N - width);
+        let expected = word_at(known, start);
+        // Unlike digits and `-`, letters have the bit 0x40. Their case is the bit 0x20.
+        let case_bits = (expected & u64::from_ne_bytes([0x40; 8])) >> 1;
+        difference |= (word_at(name, start) | case_bits) ^ expected;
+    }
+    difference == 0
 }
 
 /// Whether `name` matches `known`, which must already be folded.
@@ -279,8 +319,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn common_headers_have_the_same_role_on_the_fast_path() {
-        for known in ["host", "date", "connection", "content-length"] {
+    fn word_comparison_agrees_with_the_standard_library() {
+        fn check<const N: usize>(known: &[u8; N]) {
+            for (index, byte) in (0..N).flat_map(|index| (0..=127).map(move |byte| (index, byte))) {
+                let mut name = *known;
+                name[index] = byte;
+                let text = std::str::from_utf8(&name).unwrap();
+                assert_eq!(
+                    equals_lowercase(text, known),
+                    name.eq_ignore_ascii_case(known),
+                    "{text:?}"
+                );
+                assert!(!equals_lowercase(&text[1..], known));
+            }
+        }
+        check(b"via");
+        check(b"location");
+        check(b"http2-settings");
+        check(b"www-authenticate");
+        check(b"transfer-encoding");
+    }
+
+    #[test]
+    fn shortcuts_agree_with_the_full_search() {
+        let names = (0..256).flat_map(Role::known_names).map(|(name, _)| name.to_string());
+        let extensions = (0..32).map(|length| format!("x-forwarded-{}", "a".repeat(length)));
+        for known in names.chain(extensions) {
             for index in 0..known.len() {
                 for byte in 0..=127 {
                     let mut name = known.as_bytes().to_vec();

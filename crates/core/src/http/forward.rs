@@ -135,7 +135,7 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
         let is_forwarded = match Role::of(field.name) {
             Role::EndToEnd | Role::Date => !hop_by_hop.contains(index),
             Role::Trailer => {
-                head.body == Framing::Chunked || head.version == Version::Http2 && out.is_http2()
+                head.body == Framing::Chunked || head.version >= Version::Http2 && out.is_http2()
             }
             Role::ForwardedFor => origin.trusted && !forwarded_headers.forwarded_for,
             Role::ForwardedProto => origin.trusted && !forwarded_headers.forwarded_proto,
@@ -189,15 +189,7 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
         out.add("Expect", b"100-continue");
     }
     if let Some(first) = head.upgrade {
-        // Send only this option, because some backends compare the whole value.
-        out.add("Connection", b"Upgrade");
-        out.add_with("Upgrade", |out| {
-            out.extend_from_slice(first);
-            for other in offered(head.fields).skip(1) {
-                out.extend_from_slice(b", ");
-                out.extend_from_slice(other);
-            }
-        });
+        write_upgrade(out, first, head.fields);
     } else if accepts_trailers {
         out.add("Connection", if hop.keep_alive { b"TE" } else { b"TE, close" });
         out.add("TE", b"trailers");
@@ -210,7 +202,22 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
     out.end_head();
 }
 
+/// Offers the protocol `first`, followed by the other protocols in `fields`.
+#[cold]
+fn write_upgrade(out: &mut impl FieldSink, first: &[u8], fields: &[Field<'_>]) {
+    // Send only this option, because some backends compare the whole value.
+    out.add("Connection", b"Upgrade");
+    out.add_with("Upgrade", |out| {
+        out.extend_from_slice(first);
+        for other in offered(fields).skip(1) {
+            out.extend_from_slice(b", ");
+            out.extend_from_slice(other);
+        }
+    });
+}
+
 /// Writes a field unchanged, except that hidden cookies are removed.
+#[inline]
 fn write_field(
     out: &mut impl FieldSink,
     field: &Field<'_>,
@@ -225,6 +232,7 @@ fn write_field(
 /// Writes the enabled `X-Forwarded-*`, `X-Real-IP`, `Forwarded` and `Via` headers, and the request
 /// ID, except those that the route's edits replace. `has_real_ip` means that the peer sent
 /// `X-Real-IP`.
+#[inline]
 fn write_forwarded_headers(
     out: &mut impl FieldSink,
     head: &RequestHead<'_>,
@@ -233,13 +241,15 @@ fn write_forwarded_headers(
 ) {
     let RequestHop { origin, edits, forwarded_headers, .. } = hop;
     let peer = origin.connection.peer;
-    let received = if origin.trusted { head.fields } else { &[] };
+    let received = if origin.trusted && !origin.is_client_from_cdn { head.fields } else { &[] };
     let host = origin.host.unwrap_or(head.host);
 
     if forwarded_headers.forwarded_for && !edits.replaces("X-Forwarded-For") {
         out.add_with("X-Forwarded-For", |out| {
-            if !write_received_values(out, received, Role::ForwardedFor) && origin.client != peer {
-                // Earlier proxies reported the client only in `Forwarded`.
+            let has_received =
+                !received.is_empty() && write_received_values(out, received, Role::ForwardedFor);
+            if !has_received && origin.client != peer {
+                // Earlier proxies reported the client in another header.
                 encode::address(out, origin.client);
                 out.extend_from_slice(b", ");
             }
@@ -255,27 +265,13 @@ fn write_forwarded_headers(
     if forwarded_headers.forwarded_port && !edits.replaces("X-Forwarded-Port") {
         out.add_number("X-Forwarded-Port", origin.port.into());
     }
-    let real_ip = forwarded_headers.real_ip || (origin.trusted && has_real_ip);
+    let real_ip =
+        forwarded_headers.real_ip || (has_real_ip && (origin.trusted || origin.is_client_from_cdn));
     if real_ip && !edits.replaces("X-Real-IP") {
         out.add_with("X-Real-IP", |out| encode::address(out, origin.client));
     }
     if forwarded_headers.forwarded && !edits.replaces("Forwarded") {
-        out.add_with("Forwarded", |out| {
-            // Applications read the first element. If earlier proxies wrote elements, this one
-            // describes one more hop. Otherwise it describes the client.
-            let (node, scheme, host) = match write_received_values(out, received, Role::Forwarded) {
-                true => (peer, origin.connection.scheme, head.host),
-                false => (origin.client, origin.scheme, host),
-            };
-            out.extend_from_slice(b"for=");
-            encode::node(out, node);
-            if !host.is_empty() {
-                out.extend_from_slice(b";host=");
-                encode::token_or_quoted(out, host);
-            }
-            out.extend_from_slice(b";proto=");
-            out.extend_from_slice(scheme.as_str().as_bytes());
-        });
+        write_forwarded(out, head, origin, received);
     }
     if forwarded_headers.via && !edits.replaces("Via") {
         write_via(out, head.fields, head.version);
@@ -285,6 +281,33 @@ fn write_forwarded_headers(
     }
 }
 
+/// Writes a `Forwarded` header with the `received` elements, followed by this proxy's element.
+#[inline(never)]
+fn write_forwarded(
+    out: &mut impl FieldSink,
+    head: &RequestHead<'_>,
+    origin: &Origin<'_>,
+    received: &[Field<'_>],
+) {
+    out.add_with("Forwarded", |out| {
+        // Applications read the first element. If earlier proxies wrote elements, this one
+        // describes one more hop. Otherwise it describes the client.
+        let (node, scheme, host) = match write_received_values(out, received, Role::Forwarded) {
+            true => (origin.connection.peer, origin.connection.scheme, head.host),
+            false => (origin.client, origin.scheme, origin.host.unwrap_or(head.host)),
+        };
+        out.extend_from_slice(b"for=");
+        encode::node(out, node);
+        if !host.is_empty() {
+            out.extend_from_slice(b";host=");
+            encode::token_or_quoted(out, host);
+        }
+        out.extend_from_slice(b";proto=");
+        out.extend_from_slice(scheme.as_str().as_bytes());
+    });
+}
+
+#[inline]
 fn write_framing(out: &mut impl FieldSink, framing: Framing) {
     match framing {
         Framing::None | Framing::UntilClose => {}
@@ -294,6 +317,7 @@ fn write_framing(out: &mut impl FieldSink, framing: Framing) {
 }
 
 /// Writes a `Via` header with the `received` values, followed by this proxy's entry.
+#[inline(never)]
 fn write_via(out: &mut impl FieldSink, received: &[Field<'_>], version: Version) {
     out.add_with("Via", |out| {
         write_received_values(out, received, Role::Via);
@@ -333,10 +357,26 @@ impl ConnectionListed {
 
 /// Returns a bit set of the indexes of the fields that `Connection` lists as hop-by-hop. Usually
 /// there are none.
+#[inline]
 pub(super) fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
+    match fields.iter().any(may_list_fields) {
+        true => find_listed_fields(fields),
+        false => ConnectionListed::default(),
+    }
+}
+
+#[inline]
+fn may_list_fields(field: &Field<'_>) -> bool {
+    // The exact comparison is cheaper, and matches what most peers send.
+    equals_lowercase(field.name, b"connection")
+        && field.value != b"keep-alive"
+        && !is_control_option(field.value)
+}
+
+#[cold]
+fn find_listed_fields(fields: &[Field<'_>]) -> ConnectionListed {
     let mut hop_by_hop = ConnectionListed::default();
-    let connections = fields.iter().filter(|field| equals_lowercase(field.name, b"connection"));
-    let lists = connections.map(|field| field.value).filter(|value| !is_control_option(value));
+    let lists = fields.iter().filter(|field| may_list_fields(field)).map(|field| field.value);
     // A head cannot have more fields than this, so a longer list would only waste time.
     for option in lists.flat_map(list_tokens).take(MAX_FIELDS) {
         let Ok(name) = std::str::from_utf8(option) else { continue };
@@ -353,12 +393,11 @@ pub(super) fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
 }
 
 /// Whether a `Connection` option controls the connection instead of naming a header to remove.
+#[inline(never)]
 fn is_control_option(option: &[u8]) -> bool {
-    // The exact comparison is cheaper, and matches what most servers send.
-    option == b"keep-alive"
-        || [&b"keep-alive"[..], b"close", b"upgrade"]
-            .iter()
-            .any(|known| option.eq_ignore_ascii_case(known))
+    [&b"keep-alive"[..], b"close", b"upgrade"]
+        .iter()
+        .any(|known| option.eq_ignore_ascii_case(known))
 }
 
 /// The elements of a list, without whitespace and parameters.

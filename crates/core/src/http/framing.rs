@@ -10,6 +10,7 @@ use super::message::{Field, Framing, Version};
 ///
 /// # Errors
 /// The framing is invalid or ambiguous.
+#[inline]
 pub fn request_framing(version: Version, fields: &[Field<'_>]) -> Result<Framing, HeadError> {
     Ok(declared_framing(version, fields)?.unwrap_or(Framing::None))
 }
@@ -19,6 +20,7 @@ pub fn request_framing(version: Version, fields: &[Field<'_>]) -> Result<Framing
 ///
 /// # Errors
 /// The framing is invalid or ambiguous.
+#[inline]
 pub fn response_framing(
     version: Version,
     fields: &[Field<'_>],
@@ -46,6 +48,7 @@ pub fn response_framing(
 }
 
 /// The framing that the headers declare, if any.
+#[inline(always)]
 pub(super) fn declared_framing(
     version: Version,
     fields: &[Field<'_>],
@@ -72,11 +75,14 @@ pub(super) fn declared_framing(
             Ok(Some(length_framing(parse_content_length(value).ok_or(HeadError::ContentLength)?)))
         }
         (None, Some(_)) if version == Version::Http10 => Err(HeadError::CodingInHttp10),
-        (None, Some(value)) if coding_count == 1 && value.eq_ignore_ascii_case(b"chunked") => {
-            Ok(Some(Framing::Chunked))
-        }
+        (None, Some(value)) if coding_count == 1 && is_chunked(value) => Ok(Some(Framing::Chunked)),
         (None, Some(_)) => Err(transfer_encoding_error(fields)),
     }
+}
+
+#[inline(never)]
+fn is_chunked(coding: &[u8]) -> bool {
+    coding.eq_ignore_ascii_case(b"chunked")
 }
 
 fn length_framing(length: u64) -> Framing {
@@ -85,6 +91,7 @@ fn length_framing(length: u64) -> Framing {
 
 /// The length that all `Content-Length` headers and list elements state, if they are identical
 /// (RFC 9110, section 8.6).
+#[cold]
 fn repeated_length(fields: &[Field<'_>]) -> Option<u64> {
     let lengths = fields.iter().filter(|field| equals_lowercase(field.name, b"content-length"));
     let mut values = lengths.flat_map(|field| elements(field.value));
@@ -95,11 +102,12 @@ fn repeated_length(fields: &[Field<'_>]) -> Option<u64> {
 /// Whether every `Transfer-Encoding` header is exactly `chunked`. Many applications copy the header
 /// from an upstream response, and their server adds another. The body is chunked only once, and
 /// only one header is forwarded.
+#[cold]
 fn is_only_chunked(fields: &[Field<'_>]) -> bool {
     fields
         .iter()
         .filter(|field| field.name.eq_ignore_ascii_case("transfer-encoding"))
-        .all(|field| field.value.eq_ignore_ascii_case(b"chunked"))
+        .all(|field| is_chunked(field.value))
 }
 
 /// Parses digits only. The value must fit in an `i64`, which many backends use for it.
@@ -114,6 +122,7 @@ fn parse_content_length(value: &[u8]) -> Option<u64> {
 
 /// The error for unsupported transfer codings. If `chunked` is last, the framing is clear and the
 /// result is 501. Otherwise the framing is unknown, and the RFC requires 400.
+#[cold]
 fn transfer_encoding_error(fields: &[Field<'_>]) -> HeadError {
     let codings = fields
         .iter()
@@ -121,7 +130,7 @@ fn transfer_encoding_error(fields: &[Field<'_>]) -> HeadError {
         .flat_map(|field| elements(field.value));
     let (mut chunked_count, mut has_empty, mut ends_with_chunked) = (0, false, false);
     for coding in codings {
-        ends_with_chunked = coding.eq_ignore_ascii_case(b"chunked");
+        ends_with_chunked = is_chunked(coding);
         chunked_count += usize::from(ends_with_chunked);
         has_empty |= coding.is_empty();
     }

@@ -6,11 +6,11 @@
 //!            HEADERS ◀─ HeadBuilder ◀─ forward ─ ResponseHead ◀─ response::read ─ FieldBlock ─ HEADERS
 //! ```
 
-mod byte_queue;
+pub(super) mod byte_queue;
 pub mod connection;
 pub mod encode;
 pub mod field_block;
-mod flood;
+pub mod flood;
 pub mod frame;
 pub mod hpack;
 pub mod request;

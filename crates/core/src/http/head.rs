@@ -35,6 +35,7 @@ impl HeadLimits {
 
     /// The limit on the request target in bytes. If the limit on the head is raised above its
     /// default, the target may be as long as the head.
+    #[inline]
     pub(super) fn max_target(&self) -> usize {
         if self.head > Self::default().head { self.head.max(self.target) } else { self.target }
     }
@@ -46,10 +47,20 @@ impl HeadLimits {
 
     /// Checks a head of `length` bytes against the limits. The fields are examined only if the raw
     /// size or count is over the limit.
+    #[inline]
     pub(super) fn check(&self, length: usize, fields: &[Field<'_>]) -> Result<(), HeadError> {
         if length <= self.head && fields.len() <= MAX_FIELDS {
             return Ok(());
         }
+        self.check_without_proxy_fields(length, fields)
+    }
+
+    #[cold]
+    fn check_without_proxy_fields(
+        &self,
+        length: usize,
+        fields: &[Field<'_>],
+    ) -> Result<(), HeadError> {
         let (mut count, mut bytes) = (fields.len(), length);
         for Field { name, value } in fields {
             if Role::of(name).is_added_by_proxies() {
@@ -92,12 +103,15 @@ impl Default for FieldStorage<'_> {
 /// Parsing always restarts from the beginning, so a client that sends single bytes could force
 /// 32,768 parses of a 32 KiB head. Reparsing only after a line ends bounds that by the number of
 /// lines, which is about 128.
+#[inline]
 pub fn should_reparse(bytes: &[u8], seen: usize, limits: &HeadLimits) -> bool {
-    bytes.len() >= limits.max_read_len() || bytes.get(seen..).is_none_or(|new| new.contains(&b'\n'))
+    bytes.len() >= limits.max_read_len()
+        || bytes.get(seen..).is_none_or(|new| new.ends_with(b"\n") || new.contains(&b'\n'))
 }
 
 /// Whether all lines of a parsed head end with CRLF, since httparse also accepts a bare LF. Every
 /// line ends just before a field name or at the end of the head, so no scan is needed.
+#[inline]
 pub(super) fn lines_end_with_crlf(head: &[u8], fields: &[Field<'_>]) -> bool {
     let start = head.as_ptr().addr();
     head.ends_with(b"\r\n\r\n")
@@ -109,6 +123,7 @@ pub(super) fn lines_end_with_crlf(head: &[u8], fields: &[Field<'_>]) -> bool {
 
 /// Rewrites a later HTTP/1.x version to HTTP/1.1, the highest supported minor version (RFC 9110,
 /// section 6.2). Returns `true` if the head was changed and should be parsed again.
+#[cold]
 pub fn downgrade_minor_version(head: &mut [u8]) -> bool {
     // The version comes first in a response and third in a request.
     let mut spaces = head.iter().enumerate().filter(|(_, byte)| **byte == b' ');
@@ -163,12 +178,18 @@ pub(super) struct ConnectionOptions {
 
 impl ConnectionOptions {
     /// Adds the options of one header.
+    #[inline]
     pub(super) fn add(&mut self, value: &[u8]) {
         // Fast path for the most common value.
         if value == b"keep-alive" || value == b"Keep-Alive" {
             self.keep_alive = true;
-            return;
+        } else {
+            self.add_list(value);
         }
+    }
+
+    #[inline(never)]
+    fn add_list(&mut self, value: &[u8]) {
         for option in elements(value) {
             self.close |= option.eq_ignore_ascii_case(b"close");
             self.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");

@@ -69,10 +69,16 @@ impl FieldSink for HeaderList {
             return false;
         }
         let value_length = self.values.len() - start - ENTRY_PREFIX;
-        let lengths = (name.len() as u64) << 32 | value_length as u64;
-        self.values[start..start + ENTRY_PREFIX].copy_from_slice(&lengths.to_ne_bytes());
+        self.values[start..start + ENTRY_PREFIX].copy_from_slice(&entry_prefix(name, value_length));
         self.names.push_str(name);
         true
+    }
+
+    #[inline]
+    fn add(&mut self, name: &str, value: &[u8]) {
+        self.values.extend_from_slice(&entry_prefix(name, value.len()));
+        self.values.extend_from_slice(value);
+        self.names.push_str(name);
     }
 }
 
@@ -103,6 +109,11 @@ impl<'a> Iterator for Fields<'a> {
         (self.names, self.values) = (names, values);
         Some(Field { name, value })
     }
+}
+
+#[inline]
+fn entry_prefix(name: &str, value_length: usize) -> [u8; ENTRY_PREFIX] {
+    ((name.len() as u64) << 32 | value_length as u64).to_ne_bytes()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Limits how far a request is forwarded: `Max-Forwards`, and loop detection with `Via`.
 
+use super::field_name::equals_lowercase;
 use super::head::elements;
 use super::message::{Field, RequestHead};
 
@@ -20,13 +21,20 @@ pub enum LastHop {
 }
 
 /// The status and the reason if the request ends at this proxy, or `None` if it may be forwarded.
+#[inline]
 pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
+    let counts_hops = head.fields.iter().any(|field| is_via(field) || is_max_forwards(field));
+    if counts_hops { check_hop_counts(head) } else { None }
+}
+
+#[inline(never)]
+fn check_hop_counts(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
     if head.fields.iter().any(|field| parse_max_forwards(head.method, field) == Some(0)) {
         // This proxy is the final recipient. It does not reflect requests, so TRACE gets a 405.
         let status = if head.method == "TRACE" { 405 } else { 204 };
         return Some((status, LastHop::MaxForwards));
     }
-    let vias = head.fields.iter().filter(|field| has_name(field, "via"));
+    let vias = head.fields.iter().filter(|field| is_via(field));
     let hop_count =
         vias.flat_map(|via| elements(via.value)).filter(|proxy| is_tidegate(proxy)).count();
     (hop_count >= MAX_HOPS).then_some((508, LastHop::Loop))
@@ -35,7 +43,7 @@ pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
 /// The value of a `Max-Forwards` field, saturating on overflow. Returns `None` for a non-numeric
 /// value, and for methods other than OPTIONS and TRACE (RFC 9110, section 7.6.2).
 pub(super) fn parse_max_forwards(method: &str, field: &Field<'_>) -> Option<u64> {
-    if !matches!(method, "OPTIONS" | "TRACE") || !has_name(field, "max-forwards") {
+    if !matches!(method, "OPTIONS" | "TRACE") || !is_max_forwards(field) {
         return None;
     }
     let is_numeric = !field.value.is_empty() && field.value.iter().all(u8::is_ascii_digit);
@@ -49,8 +57,14 @@ fn is_tidegate(proxy: &[u8]) -> bool {
     words.nth(1) == Some(PSEUDONYM.as_bytes())
 }
 
-fn has_name(field: &Field<'_>, name: &str) -> bool {
-    field.name.eq_ignore_ascii_case(name)
+#[inline]
+fn is_via(field: &Field<'_>) -> bool {
+    equals_lowercase(field.name, b"via")
+}
+
+#[inline]
+fn is_max_forwards(field: &Field<'_>) -> bool {
+    equals_lowercase(field.name, b"max-forwards")
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@ use super::message::Field;
 use crate::base::percent::percent_decode;
 use crate::base::redact::MASK;
 
+/// Maximum number of layers of percent-encoding in which masking looks for a parameter.
+const MAX_URL_NESTING: usize = 4;
+
 /// The different values that a request has for one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyValues<'v> {
@@ -115,12 +118,28 @@ pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
     if names.is_empty() {
         return query.into();
     }
-    let is_secret = |part| names.iter().any(|name| parameter_value(part, name).is_some());
     let mask = |part: &'q str| match part.split_once('=') {
-        Some((name, _)) if part.split(';').any(is_secret) => Cow::Owned(format!("{name}={MASK}")),
+        Some((name, _)) if has_parameter(part.as_bytes(), names, MAX_URL_NESTING) => {
+            Cow::Owned(format!("{name}={MASK}"))
+        }
         _ => Cow::Borrowed(part),
     };
     query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
+}
+
+/// Whether `text` sets one of `names`, also as `user[name]` or in a URL that is encoded up to
+/// `depth` times.
+fn has_parameter(text: &[u8], names: &[Box<str>], depth: usize) -> bool {
+    let is_listed = |key: &[u8]| names.iter().any(|name| is_spelling(key, name));
+    let is_found = text.split(|byte| b"&;?#".contains(byte)).any(|parameter| {
+        let key = parameter.split(|byte| *byte == b'=').next().unwrap_or_default();
+        is_listed(key)
+            || key.contains(&b'[') && key.split(|byte| b"[]".contains(byte)).any(is_listed)
+    });
+    is_found
+        || depth > 0
+            && text.contains(&b'%')
+            && has_parameter(&percent_decode(text), names, depth - 1)
 }
 
 /// Whether `Basic` credentials continue after a `=`. Some base64 decoders stop there, and others
@@ -253,5 +272,17 @@ mod tests {
     fn every_occurrence_of_a_parameter_is_masked() {
         let masked = mask_query("key=a&b=c&k%65y=d=e&key&x=1;KEY=f", &["key".into()]);
         assert_eq!(masked, format!("key={MASK}&b=c&k%65y={MASK}&key&x={MASK}"));
+    }
+
+    #[test]
+    fn nested_parameters_are_masked() {
+        for (query, expected) in [
+            ("next=%2Fx%3Fkey%3Da&b=c", "next=***&b=c"),
+            ("next=%252Fx%253Fb%253Dc%2526key%253Da", "next=***"),
+            ("user[key]=a&user%5Bkey%5D=a&key[b]=a", "user[key]=***&user%5Bkey%5D=***&key[b]=***"),
+            ("next=%2Fkey%3Fmonkey%3Da&b=[key]", "next=%2Fkey%3Fmonkey%3Da&b=[key]"),
+        ] {
+            assert_eq!(mask_query(query, &["key".into()]), expected);
+        }
     }
 }

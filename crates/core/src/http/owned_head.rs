@@ -1,11 +1,15 @@
 //! A request head that outlives the buffer it was parsed from.
 
+use httparse::EMPTY_HEADER;
+
 use super::header_list::{ENTRY_PREFIX, Fields, HeaderList};
 use super::message::{Field, Framing, RequestHead, Version};
 use super::sink::FieldSink as _;
 
 /// Requests with at most this many headers are borrowed without an allocation.
 const INLINE_FIELDS: usize = 32;
+/// Requests with at most this many headers need not initialize room for [`INLINE_FIELDS`].
+const FEW_FIELDS: usize = 6;
 
 /// The strings at the start of the name buffer, in order.
 #[derive(Clone, Copy)]
@@ -25,6 +29,8 @@ pub struct OwnedRequestHead {
     storage: HeaderList,
     /// The end offset of each [`Part`].
     ends: [u32; 6],
+    /// The number of headers, saturating.
+    field_count: u8,
     has_query: bool,
     upgrade: Option<Box<[u8]>>,
     /// The client's HTTP version.
@@ -38,6 +44,7 @@ pub struct OwnedRequestHead {
 
 impl OwnedRequestHead {
     /// Copies `head`, along with the request's ID and the host that a trusted proxy reported.
+    #[inline]
     pub fn new(head: &RequestHead<'_>, request_id: &str, forwarded_host: Option<&str>) -> Self {
         let (forwarded_host, query) = (forwarded_host.unwrap_or(""), head.query.unwrap_or(""));
         let parts = [request_id, forwarded_host, head.method, head.host, head.path, query];
@@ -50,14 +57,18 @@ impl OwnedRequestHead {
             names: String::with_capacity(names_len),
             values: Vec::with_capacity(values_len),
         };
-        let ends = parts.map(|part| {
-            storage.names.push_str(part);
-            storage.names.len() as u32
-        });
+        let mut ends = [0; 6];
+        for (part, end) in parts.iter().zip(&mut ends) {
+            if !part.is_empty() {
+                storage.names.push_str(part);
+            }
+            *end = storage.names.len() as u32;
+        }
         storage.add_all(head.fields.iter().copied());
         OwnedRequestHead {
             storage,
             ends,
+            field_count: head.fields.len().try_into().unwrap_or(u8::MAX),
             has_query: head.query.is_some(),
             upgrade: head.upgrade.map(Box::from),
             version: head.version,
@@ -69,31 +80,37 @@ impl OwnedRequestHead {
     }
 
     /// The ID of the request.
+    #[inline]
     pub fn request_id(&self) -> &str {
         self.part(Part::RequestId)
     }
 
     /// The host that a trusted proxy reported.
+    #[inline]
     pub fn forwarded_host(&self) -> Option<&str> {
         Some(self.part(Part::ForwardedHost)).filter(|host| !host.is_empty())
     }
 
     /// See [`RequestHead::method`]. It is empty if the request could not be parsed that far.
+    #[inline]
     pub fn method(&self) -> &str {
         self.part(Part::Method)
     }
 
     /// See [`RequestHead::host`].
+    #[inline]
     pub fn host(&self) -> &str {
         self.part(Part::Host)
     }
 
     /// See [`RequestHead::path`].
+    #[inline]
     pub fn path(&self) -> &str {
         self.part(Part::Path)
     }
 
     /// See [`RequestHead::query`].
+    #[inline]
     pub fn query(&self) -> Option<&str> {
         self.has_query.then(|| self.part(Part::Query))
     }
@@ -104,27 +121,35 @@ impl OwnedRequestHead {
     }
 
     /// The headers, in order.
+    #[inline]
     pub fn fields(&self) -> Fields<'_> {
         Fields { names: &self.storage.names[self.names_start()..], values: &self.storage.values }
     }
 
     /// Calls `inspect` with the borrowed form of the head.
     pub fn with_head<T>(&self, inspect: impl FnOnce(&RequestHead<'_>) -> T) -> T {
-        let mut inline = [httparse::EMPTY_HEADER; INLINE_FIELDS];
-        let mut fields = self.fields();
-        let mut count = 0;
-        for (slot, field) in inline.iter_mut().zip(&mut fields) {
-            *slot = field;
-            count += 1;
-        }
-        let spilled: Option<Vec<Field<'_>>> = fields.next().map(|_| self.fields().collect());
+        let (mut few, mut inline, spilled);
+        let fields = match usize::from(self.field_count) {
+            count if count <= FEW_FIELDS => {
+                few = [EMPTY_HEADER; FEW_FIELDS];
+                self.borrow_fields(&mut few)
+            }
+            count if count <= INLINE_FIELDS => {
+                inline = [EMPTY_HEADER; INLINE_FIELDS];
+                self.borrow_fields(&mut inline)
+            }
+            _ => {
+                spilled = Vec::from_iter(self.fields());
+                &spilled[..]
+            }
+        };
         inspect(&RequestHead {
             method: self.method(),
             path: self.path(),
             query: self.query(),
             host: self.host(),
             version: self.version,
-            fields: spilled.as_deref().unwrap_or(&inline[..count]),
+            fields,
             body: self.body,
             keep_alive: self.keep_alive,
             expects_continue: self.expects_continue,
@@ -144,12 +169,23 @@ impl OwnedRequestHead {
         self.storage.values = Vec::new();
     }
 
+    /// Stores the headers at the start of `slots`, and returns that part.
+    fn borrow_fields<'h, 's>(&'h self, slots: &'s mut [Field<'h>]) -> &'s [Field<'h>] {
+        let mut count = 0;
+        for (slot, field) in slots.iter_mut().zip(self.fields()) {
+            *slot = field;
+            count += 1;
+        }
+        &slots[..count]
+    }
+
     /// The offset in `storage.names` at which the header names start, after the last `Part`.
     fn names_start(&self) -> usize {
         self.ends[Part::Query as usize] as usize
     }
 
     /// One of the strings stored at the start of `storage.names`, such as the method or the path.
+    #[inline]
     fn part(&self, part: Part) -> &str {
         let index = part as usize;
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
@@ -167,7 +203,7 @@ mod tests {
     /// they need an allocation.
     #[test]
     fn borrowed_form_equals_parsed_head() {
-        for extra in [0, INLINE_FIELDS - 3, INLINE_FIELDS - 2, 90] {
+        for extra in 0..=90 {
             let text = format!(
                 "GET /a?b HTTP/1.1\r\nHost: c\r\nConnection: upgrade\r\nUpgrade: d\r\n{}\r\n",
                 "X-e: f\r\n".repeat(extra)

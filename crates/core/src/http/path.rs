@@ -50,6 +50,7 @@ pub enum PathError {
 ///
 /// # Errors
 /// The path is malformed or ambiguous.
+#[inline]
 pub fn normalize(path: &str) -> Result<Cow<'_, str>, PathError> {
     if path == "*" || is_normalized(path.as_bytes()) {
         return Ok(Cow::Borrowed(path));
@@ -91,11 +92,17 @@ pub fn has_dot_segments(raw_path: &str) -> bool {
 /// Converts a normalized path to the form that routes compare, by decoding escapes such as `%40`
 /// for `@`. The RFC distinguishes reserved characters from their escapes, but most backends do so
 /// only for the slash. `/%40admin` must not bypass a route for `/@admin`.
+#[inline]
 pub(super) fn to_comparable(normalized: &str) -> Cow<'_, str> {
     // Most paths have no escapes, and a byte search is cheaper than a `char` search.
     if !normalized.as_bytes().contains(&b'%') {
         return Cow::Borrowed(normalized);
     }
+    decode_pchars(normalized)
+}
+
+#[inline(never)]
+fn decode_pchars(normalized: &str) -> Cow<'_, str> {
     let (mut folded, mut copied) = (String::new(), 0);
     for (index, _) in normalized.match_indices('%') {
         if let Some(byte) = decode(&normalized.as_bytes()[index..]).filter(|byte| is_pchar(*byte)) {
@@ -136,18 +143,27 @@ pub(super) fn decode(text: &[u8]) -> Option<u8> {
 
 /// Fast check for a path that needs no normalization.
 fn is_normalized(path: &[u8]) -> bool {
-    let mut previous = 0;
     path.starts_with(b"/")
         && path.iter().enumerate().all(|(index, &byte)| {
-            let starts_segment = std::mem::replace(&mut previous, byte) == b'/';
-            match byte {
-                b'/' => !starts_segment,
-                b'.' => !starts_segment || !may_be_dot_segment(&path[index..]),
-                b'%' => is_normalized_escape(&path[index..]),
-                _ => is_pchar(byte),
-            }
+            PCHARS[usize::from(byte)]
+                || match &path[index..] {
+                    [b'/', b'/', ..] => false,
+                    [b'/', b'.', ..] => !may_be_dot_segment(&path[index + 1..]),
+                    [b'/', ..] => true,
+                    rest => is_normalized_escape(rest),
+                }
         })
 }
+
+/// [`is_pchar`] as a lookup table, because it is used for every byte of every path.
+static PCHARS: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < 256 {
+        table[byte] = is_pchar(byte as u8);
+        byte += 1;
+    }
+    table
+};
 
 /// Whether a segment that starts with a dot might be read as a dot segment.
 fn may_be_dot_segment(segment: &[u8]) -> bool {
@@ -155,7 +171,8 @@ fn may_be_dot_segment(segment: &[u8]) -> bool {
     matches!(after_dots, None | Some(b'/' | b';' | b'%'))
 }
 
-/// Whether the escape at the start of `text` is normalized and does not hide a separator.
+/// Whether `text` starts with a normalized escape that does not hide a separator.
+#[inline(never)]
 fn is_normalized_escape(text: &[u8]) -> bool {
     decode(text).is_some_and(|byte| {
         encode(byte) == text[..3] && !is_unreserved(byte) && !matches!(byte, 0 | b'/' | b'\\')
@@ -163,6 +180,7 @@ fn is_normalized_escape(text: &[u8]) -> bool {
 }
 
 /// Normalizes a path that failed the fast check, segment by segment.
+#[cold]
 fn normalize_slow(path: &str) -> Result<String, PathError> {
     let segments = path.strip_prefix('/').ok_or(PathError::Relative)?;
     // Invariant: ends with a slash before each segment is appended.

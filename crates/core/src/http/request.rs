@@ -109,6 +109,7 @@ fn target_is_too_long(request: &httparse::Request<'_, '_>, bytes: &[u8], limit: 
 }
 
 /// Converts an httparse error. The parts of `request` that were parsed show which part failed.
+#[cold]
 fn to_head_error(
     error: httparse::Error,
     request: &httparse::Request<'_, '_>,
@@ -144,6 +145,7 @@ pub(super) struct Target<'b> {
 impl<'b> Target<'b> {
     /// Parses a request target in origin form (`/a?b`), absolute form (`http://a/b`) or asterisk
     /// form (`*`, for OPTIONS only). Returns `None` if it is invalid.
+    #[inline]
     pub(super) fn parse(target: &'b str, method: &str) -> Option<Self> {
         // Clients never send fragments. Only some backends strip them, so the path would be
         // ambiguous.
@@ -158,7 +160,17 @@ impl<'b> Target<'b> {
         if before_query.starts_with('/') {
             return Some(Self { authority: None, path: before_query, query });
         }
-        if target == "*" {
+        Self::parse_other_form(before_query, query, method)
+    }
+
+    /// Parses a target in absolute or asterisk form.
+    #[cold]
+    fn parse_other_form(
+        before_query: &'b str,
+        query: Option<&'b str>,
+        method: &str,
+    ) -> Option<Self> {
+        if before_query == "*" && query.is_none() {
             return (method == "OPTIONS").then_some(Self { authority: None, path: "*", query });
         }
         let (scheme, rest) = before_query.split_once("://")?;
@@ -193,6 +205,7 @@ pub(super) struct ControlFields<'b> {
 impl<'b> ControlFields<'b> {
     /// Collects `Host`, `Expect`, `Upgrade`, `Connection` and `Content-Type` in one pass. Fails if
     /// `Host` is repeated.
+    #[inline]
     pub(super) fn from_fields(fields: &[Field<'b>]) -> Result<Self, HeadError> {
         let (mut control, mut is_host_repeated) = (Self::default(), false);
         for Field { name, value } in fields {
@@ -201,17 +214,8 @@ impl<'b> ControlFields<'b> {
                 4 if equals_lowercase(name, b"host") => {
                     is_host_repeated |= control.host.replace(value).is_some();
                 }
-                6 if equals_lowercase(name, b"expect") => {
-                    for expectation in elements(value).filter(|element| !element.is_empty()) {
-                        let is_continue = expectation.eq_ignore_ascii_case(b"100-continue");
-                        control.expects_continue |= is_continue;
-                        control.expects_unknown |= !is_continue;
-                    }
-                }
-                7 if equals_lowercase(name, b"upgrade") => {
-                    control.upgrade =
-                        control.upgrade.or_else(|| elements(value).find(may_be_offered));
-                }
+                6 if equals_lowercase(name, b"expect") => control.add_expectations(value),
+                7 if equals_lowercase(name, b"upgrade") => control.add_upgrades(value),
                 10 if equals_lowercase(name, b"connection") => control.connection.add(value),
                 12 if equals_lowercase(name, b"content-type") => control.is_grpc = is_grpc(value),
                 _ => {}
@@ -219,11 +223,26 @@ impl<'b> ControlFields<'b> {
         }
         if is_host_repeated { Err(HeadError::HostRepeated) } else { Ok(control) }
     }
+
+    #[cold]
+    fn add_expectations(&mut self, value: &[u8]) {
+        for expectation in elements(value).filter(|element| !element.is_empty()) {
+            let is_continue = expectation.eq_ignore_ascii_case(b"100-continue");
+            self.expects_continue |= is_continue;
+            self.expects_unknown |= !is_continue;
+        }
+    }
+
+    #[cold]
+    fn add_upgrades(&mut self, value: &'b [u8]) {
+        self.upgrade = self.upgrade.or_else(|| elements(value).find(may_be_offered));
+    }
 }
 
 /// The host of the request, preferring the target's authority. `Host` must still be valid (RFC
 /// 9112, section 3.2), and must match the target unless it is empty. An empty `Host` means that the
 /// client knows no host, like a missing `Host` in HTTP/1.0.
+#[inline]
 pub(super) fn resolve_host<'b>(
     version: Version,
     target: &Target<'b>,

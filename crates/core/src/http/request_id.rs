@@ -12,32 +12,24 @@ pub const MAX_LENGTH: usize = 128;
 
 /// 128 random bits as 32 hex digits, as in nginx. Also usable as a trace ID.
 #[derive(Clone, Copy, PartialEq, Eq)]
+// UTF-8 validation checks aligned text a word at a time.
+#[repr(align(8))]
 pub struct RequestId([u8; 32]);
-
-/// The hex digits of each byte. This is a table because every request needs 16 lookups.
-static HEX_PAIRS: [[u8; 2]; 256] = {
-    let (digits, mut pairs, mut byte) = (b"0123456789abcdef", [[0; 2]; 256], 0);
-    while byte < 256 {
-        pairs[byte] = [digits[byte >> 4], digits[byte & 15]];
-        byte += 1;
-    }
-    pairs
-};
 
 impl RequestId {
     /// Generates an ID from `rng`.
     pub fn new(rng: &mut impl Rng) -> Self {
         let mut digits = [0; 32];
         for half in digits.chunks_exact_mut(16) {
-            let bytes = rng.next_u64().to_be_bytes();
-            for (pair, byte) in half.chunks_exact_mut(2).zip(bytes) {
-                pair.copy_from_slice(&HEX_PAIRS[usize::from(byte)]);
-            }
+            let bits = rng.next_u64();
+            half[..8].copy_from_slice(&hex_digits((bits >> 32) as u32));
+            half[8..].copy_from_slice(&hex_digits(bits as u32));
         }
         Self(digits)
     }
 
     /// The ID as text.
+    #[inline]
     pub fn as_str(&self) -> &str {
         // The digits are always ASCII.
         std::str::from_utf8(&self.0).unwrap_or_default()
@@ -60,6 +52,20 @@ pub fn from_header<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
     let is_valid =
         (1..=MAX_LENGTH).contains(&field.value.len()) && field.value.iter().all(is_allowed);
     if is_valid { std::str::from_utf8(field.value).ok() } else { None }
+}
+
+/// Converts all eight digits in one word, which avoids the cache misses of a lookup table.
+#[inline]
+fn hex_digits(number: u32) -> [u8; 8] {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    // Move each group of four bits into a byte of its own.
+    let mut values = u64::from(number);
+    values = (values | values << 16) & 0x0000_ffff_0000_ffff;
+    values = (values | values << 8) & 0x00ff_00ff_00ff_00ff;
+    values = (values | values << 4) & 0x0f0f_0f0f_0f0f_0f0f;
+    // Adding 6 carries into the fifth bit for values from 10.
+    let letters = ((values + 6 * ONES) >> 4) & ONES;
+    (values + ONES * u64::from(b'0') + letters * u64::from(b'a' - b'0' - 10)).to_be_bytes()
 }
 
 #[cfg(test)]
@@ -92,5 +98,12 @@ mod tests {
             assert!(!is_accepted(value.as_bytes()), "{value}");
         }
         assert_eq!(from_header(&[Field { name: "X-Request", value: b"a" }]), None);
+    }
+
+    #[test]
+    fn hex_digits_match_the_formatter() {
+        for number in (0..32).flat_map(|shift| (0..256_u32).map(move |byte| byte << shift)) {
+            assert_eq!(hex_digits(number), format!("{number:08x}").as_bytes());
+        }
     }
 }

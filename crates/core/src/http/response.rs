@@ -90,11 +90,13 @@ pub fn parse_response<'b>(
 }
 
 /// Parses a `Keep-Alive` parameter such as `timeout=5` into seconds.
+#[inline(never)]
 fn parse_keep_alive_timeout(parameter: &[u8]) -> Option<u8> {
     let (name, seconds) = std::str::from_utf8(parameter).ok()?.split_once('=')?;
     name.trim().eq_ignore_ascii_case("timeout").then(|| seconds.trim().parse().ok())?
 }
 
+#[cold]
 fn to_head_error(error: httparse::Error) -> HeadError {
     match error {
         httparse::Error::HeaderName => HeadError::FieldName,
@@ -108,6 +110,7 @@ fn to_head_error(error: httparse::Error) -> HeadError {
 
 /// Repairs a head that was rejected with `error`, if its meaning is unambiguous. Returns `true` if
 /// the head was changed and should be parsed again.
+#[cold]
 pub fn repair_head(head: &mut [u8], error: HeadError) -> bool {
     match error {
         HeadError::Version => downgrade_minor_version(head),

@@ -13,17 +13,15 @@ use std::time::Duration;
 use super::grpc::GrpcStatus;
 use crate::base::Ratio;
 
-/// Methods that may be sent twice (RFC 9110, section 9.2.2).
-const IDEMPOTENT: [&str; 6] = ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"];
-
 /// The initial backoff before retrying a backend that has already failed.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Whether `method` is idempotent according to RFC 9110.
+/// Whether a request with `method` may be sent twice (RFC 9110, section 9.2.2).
+#[inline]
 pub fn is_idempotent(method: &str) -> bool {
-    IDEMPOTENT.contains(&method)
+    matches!(method, "GET" | "HEAD" | "PUT" | "DELETE" | "OPTIONS" | "TRACE")
 }
 
 /// The retry configuration.

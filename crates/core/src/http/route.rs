@@ -19,6 +19,7 @@ mod condition;
 mod header_readings;
 mod host;
 mod label;
+mod name_map;
 mod pattern;
 mod query_readings;
 mod rank;
@@ -26,11 +27,10 @@ mod regex_limits;
 mod table;
 mod unreachable;
 
-use std::collections::HashMap;
-
 use super::message::RequestHead;
 use super::path::to_comparable;
 use host::{MAX_HOST_LEN, RequestHost};
+use name_map::NameMap;
 use rank::HostRank;
 use table::{Conditions, PathTable};
 
@@ -60,9 +60,9 @@ pub enum RouterError {
 /// The routes of a rule.
 #[derive(Clone, Debug, Default)]
 pub struct Router {
-    exact: HashMap<String, HostTable>,
+    exact: NameMap<HostTable>,
     /// Keyed by the domain after `*.`.
-    wildcards: HashMap<String, HostTable>,
+    wildcards: NameMap<HostTable>,
     longest_wildcard: usize,
     any_host: PathTable,
 }
@@ -102,7 +102,11 @@ impl Router {
     /// Finds the most specific route for a request with the normalized `path`. HEAD uses the route
     /// for GET unless the selected route lists HEAD. Allocates only if the path has an unnecessary
     /// escape such as `%40`.
+    #[inline]
     pub fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
+        if self.exact.is_empty() && self.wildcards.is_empty() && self.any_host.is_empty() {
+            return None;
+        }
         self.select(head, &to_comparable(path)).map(|found| found.index)
     }
 
@@ -192,7 +196,7 @@ impl Router {
             self.longest_wildcard = self.longest_wildcard.max(host.name.len());
         }
         let hosts = if host.wildcard { &mut self.wildcards } else { &mut self.exact };
-        let ports = hosts.entry(host.name.clone()).or_insert_with(|| Vec::with_capacity(1));
+        let ports = hosts.get_or_insert_with(host.name.clone(), || Vec::with_capacity(1));
         let index = ports.iter().position(|(port, _)| *port == host.port).unwrap_or_else(|| {
             let index = if host.port.is_some() { 0 } else { ports.len() };
             ports.insert(index, (host.port, PathTable::default()));

@@ -104,6 +104,8 @@ pub enum TemplateError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Header,
+    /// A `Cookie` or `Set-Cookie` header.
+    Cookie,
     /// A redirect to a host that the template names.
     Url,
     /// A redirect within the requested host.
@@ -218,6 +220,15 @@ impl Template {
         Ok(Template { parts, kind: Kind::Header })
     }
 
+    /// The output of a header template without placeholders.
+    #[inline]
+    pub fn as_constant(&self) -> Option<&str> {
+        match (&self.parts[..], self.kind) {
+            ([Part::Text(text)], Kind::Header | Kind::Cookie) => Some(text),
+            _ => None,
+        }
+    }
+
     /// Parses a redirect target. For any client input, the output is a valid URI on a host that the
     /// template names. Leading slashes are merged, because browsers would treat a path such as
     /// `//evil.example` as a host.
@@ -262,10 +273,20 @@ impl Template {
         Ok(template)
     }
 
+    /// Adapts the template to the header `name`. In a cookie header, a `;` in a placeholder's value
+    /// is percent-encoded, because it would start another attribute or cookie.
+    pub fn for_header(mut self, name: &str) -> Self {
+        if name.eq_ignore_ascii_case("set-cookie") || name.eq_ignore_ascii_case("cookie") {
+            self.kind = Kind::Cookie;
+        }
+        self
+    }
+
     /// Renders the template with `values`.
     pub fn write(&self, out: &mut Vec<u8>, values: &Values<'_>) {
         let start = out.len();
         for part in &self.parts {
+            let part_start = out.len();
             match part {
                 Part::Text(text) => out.extend_from_slice(text.as_bytes()),
                 Part::Scheme => out.extend_from_slice(values.scheme.as_bytes()),
@@ -295,6 +316,9 @@ impl Template {
                 Part::RequestId => self.write_text(out, values.request_id),
                 Part::Capture(group, position) => position.write(out, start, *group, values),
             }
+            if self.kind == Kind::Cookie && !matches!(part, Part::Text(_)) {
+                encode_semicolons(out, part_start);
+            }
         }
         if self.kind == Kind::Path
             || out[start..].starts_with(b"//") && self.is_path_with_captures()
@@ -310,7 +334,7 @@ impl Template {
     fn write_text(&self, out: &mut Vec<u8>, text: &str) {
         for &byte in text.as_bytes() {
             let is_allowed = match self.kind {
-                Kind::Header => !byte.is_ascii_control(),
+                Kind::Header | Kind::Cookie => !byte.is_ascii_control(),
                 Kind::Url | Kind::Path => is_unreserved(byte),
             };
             if is_allowed {
@@ -340,6 +364,18 @@ fn write_uri(out: &mut Vec<u8>, text: &str, allowed: impl Fn(u8) -> bool) {
             out.push(byte);
         } else {
             out.extend(encode(byte));
+        }
+    }
+}
+
+/// Percent-encodes each `;` in `out[start..]`.
+fn encode_semicolons(out: &mut Vec<u8>, start: usize) {
+    if out.get(start..).is_some_and(|value| value.contains(&b';')) {
+        for byte in out.split_off(start) {
+            match byte {
+                b';' => out.extend(encode(byte)),
+                _ => out.push(byte),
+            }
         }
     }
 }
@@ -398,11 +434,13 @@ fn remedy(meant: &Option<&'static str>) -> String {
     match meant {
         Some(meant) if meant.starts_with('`') => format!("write {meant}"),
         Some(meant) => format!("write `{{{meant}}}`"),
-        None => {
-            let words: Vec<_> = PLACEHOLDERS.iter().map(|word| format!("`{{{word}}}`")).collect();
-            format!("use one of `{{1}}` to `{{9}}`, {}", words.join(", "))
-        }
+        None => format!("use one of `{{1}}` to `{{9}}`, {}", named_placeholders()),
     }
+}
+
+/// Lists the placeholders other than captures, for an error message.
+pub(super) fn named_placeholders() -> String {
+    PLACEHOLDERS.map(|word| format!("`{{{word}}}`")).join(", ")
 }
 
 #[cfg(test)]

@@ -12,11 +12,16 @@ pub struct UpgradeOffer(Box<[u8]>);
 
 impl UpgradeOffer {
     /// The protocols offered to the backend for this request, if any.
+    #[inline]
     pub fn from_request(head: &RequestHead<'_>) -> Option<UpgradeOffer> {
-        // An HTTP/2 request offers only this protocol and has no `Upgrade` header.
-        let first = head.upgrade?;
-        let protocols: Vec<&[u8]> = once(first).chain(offered(head.fields).skip(1)).collect();
-        Some(UpgradeOffer(protocols.join(&b","[..]).into()))
+        head.upgrade.map(|first| UpgradeOffer::new(first, head.fields))
+    }
+
+    #[cold]
+    fn new(first: &[u8], fields: &[Field<'_>]) -> UpgradeOffer {
+        // An HTTP/2 request offers only the first protocol and has no `Upgrade` header.
+        let protocols: Vec<&[u8]> = once(first).chain(offered(fields).skip(1)).collect();
+        UpgradeOffer(protocols.join(&b","[..]).into())
     }
 
     /// Whether WebSocket is among the protocols.

@@ -93,6 +93,7 @@ impl<'a> ClientWatch<'a> {
 
     /// Polls for activity of a client that has been waiting since `started`, without creating a
     /// future.
+    #[inline]
     pub(crate) fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         match self.0 {
             WatchTarget::Socket(socket) => socket.poll_event(cx, started),
@@ -136,7 +137,15 @@ impl SocketWatch<'_> {
 
     /// Peeks at the socket of a client that has been waiting since `started`, and reports whether
     /// the client sent data, half-closed or disconnected.
+    #[inline]
     fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
+        // An error recurs in the peek.
+        let _ = ready!(self.stream.poll_read_ready(cx));
+        self.poll_peek_event(cx, started)
+    }
+
+    #[cold]
+    fn poll_peek_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         let mut unread = [0; PEEK_LEN];
         let mut unread = ReadBuf::new(&mut unread);
         if ready!(self.stream.poll_peek(cx, &mut unread)).is_err() {

@@ -1,10 +1,12 @@
 //! Opening a connection to a backend.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use socket2::SockRef;
-use tokio::net::{TcpSocket, TcpStream};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 
 use super::TcpOptions;
 
@@ -16,13 +18,33 @@ use super::TcpOptions;
 /// The connection is refused, the address is unreachable, or no file descriptor or local port is
 /// available.
 pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let stream = start_connect(addr, opts).map_err(|error| classify_error(error, addr))?;
+    poll_fn(|cx| stream.poll_write_ready(cx)).await?;
+    // epoll reports a failure in the same event, so a success needs no `SO_ERROR` query.
+    let has_failed = stream.try_io(Interest::ERROR, || Ok(())).is_ok();
+    if has_failed && let Some(error) = stream.take_error()? {
+        return Err(classify_error(error, addr));
+    }
+    Ok(stream)
+}
+
+/// Sends the SYN. The stream becomes writable when the handshake succeeds or fails.
+fn start_connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
+    let socket =
+        Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
     opts.apply_nodelay(&SockRef::from(&socket))?;
-    let connected = socket.connect(addr).await;
-    connected.map_err(|error| match is_out_of_ports(&error) && !has_source_address_for(addr) {
+    match socket.connect(&addr.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => TcpStream::from_std(socket.into()),
+    }
+}
+
+/// Reports a missing source address as an unreachable network instead of as port exhaustion.
+fn classify_error(error: io::Error, addr: SocketAddr) -> io::Error {
+    match is_out_of_ports(&error) && !has_source_address_for(addr) {
         true => io::Error::from_raw_os_error(libc::ENETUNREACH),
         false => error,
-    })
+    }
 }
 
 /// Whether [`connect`] failed because no ephemeral port was available. This is not a backend
@@ -52,4 +74,25 @@ fn has_source_address_for(addr: SocketAddr) -> bool {
 pub fn is_resource_exhaustion(error: &io::Error) -> bool {
     let exhaustion_codes = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
     error.raw_os_error().is_some_and(|code| exhaustion_codes.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connect_is_refused_until_the_port_listens() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let (address, options) = (socket.local_addr().unwrap(), TcpOptions::default());
+        let error = connect(address, &options).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+
+        let _listener = socket.listen(1).unwrap();
+        let stream = connect(address, &options).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), address);
+        assert!(stream.nodelay().unwrap());
+    }
 }

@@ -9,6 +9,8 @@ pub mod capabilities;
 pub mod client_hello;
 pub(crate) mod client_watch;
 pub mod connect;
+#[doc(hidden)]
+pub mod datagram;
 pub mod descriptors;
 #[cfg(feature = "node")]
 #[doc(hidden)]
@@ -50,13 +52,14 @@ pub mod tls;
 pub mod unix;
 #[cfg(feature = "node")]
 mod user;
+mod write_size;
 
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use allocator::release_free_memory;
 pub use client_hello::{ClientHello, ClientHelloError, read_hello};
 #[doc(hidden)]
-pub use client_watch::{ClientWatch, ReceivedData};
+pub use client_watch::{CancellableStream, ClientWatch, ReceivedData};
 pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
 #[cfg(feature = "node")]
@@ -84,6 +87,8 @@ pub use reader_gone::reader_gone;
 pub use relay::message_stream::{
     InboundStream, MessageStream, OutboundStream, ReceivedHead, RequestRejection, SharedStream,
 };
+#[doc(hidden)]
+pub use relay::transport::RelayIo;
 pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
 #[doc(hidden)]
 pub use relay::{body, close_both, relay_or_reset, relay_paced, reset_on_close};

@@ -31,6 +31,7 @@ mod batch;
 pub mod body;
 pub(in crate::net) mod buffer;
 mod closing;
+mod corked;
 mod direction;
 mod duplex;
 mod liveness;

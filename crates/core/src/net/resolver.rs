@@ -27,6 +27,8 @@ use parking_lot::Mutex;
 use self::answer::{LookupResult, combine_answers, sort_and_dedup};
 pub use self::families::Family;
 use self::families::HostConnectivity;
+#[doc(hidden)]
+pub use self::interfaces::addresses as interface_addresses;
 use self::name_servers::NameServers;
 use self::search::Search;
 use self::settings::Settings;

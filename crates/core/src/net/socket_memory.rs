@@ -1,4 +1,4 @@
-//! The kernel memory of a socket that another task or thread owns.
+//! The kernel memory of a socket, which another task or thread may own.
 
 use std::os::fd::RawFd;
 
@@ -16,20 +16,7 @@ pub struct SocketMemory {
 impl SocketMemory {
     /// Queries the kernel. All values are 0 if `socket` is no longer an open socket.
     pub fn of(socket: RawFd) -> SocketMemory {
-        let mut values = [0_u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
-        let mut length = size_of_val(&values) as libc::socklen_t;
-        // SAFETY: the kernel writes at most `length` bytes to `values`, and both live through the
-        // call. An invalid descriptor only makes the call fail, which leaves the zeros in place.
-        unsafe {
-            libc::getsockopt(
-                socket,
-                libc::SOL_SOCKET,
-                libc::SO_MEMINFO,
-                values.as_mut_ptr().cast(),
-                &raw mut length,
-            );
-        }
-        let value = |index: libc::c_int| values[index as usize] as usize;
+        let value = memory_info(socket);
         SocketMemory {
             received: value(libc::SK_MEMINFO_RMEM_ALLOC),
             queued: value(libc::SK_MEMINFO_WMEM_QUEUED),
@@ -63,6 +50,32 @@ pub fn discard_on_close(socket: RawFd) {
             size_of_val(&linger) as libc::socklen_t,
         );
     }
+}
+
+/// Returns the unused bytes of the send buffer of `socket`, or 0 if the kernel does not report them.
+pub(super) fn free_send_space(socket: RawFd) -> usize {
+    let value = memory_info(socket);
+    // TCP charges its send buffer to the first counter, and Unix sockets to the second.
+    let used = value(libc::SK_MEMINFO_WMEM_QUEUED).max(value(libc::SK_MEMINFO_WMEM_ALLOC));
+    value(libc::SK_MEMINFO_SNDBUF).saturating_sub(used)
+}
+
+/// Queries `SO_MEMINFO`, and returns a lookup by `SK_MEMINFO_*` index.
+fn memory_info(socket: RawFd) -> impl Fn(libc::c_int) -> usize {
+    let mut values = [0_u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
+    let mut length = size_of_val(&values) as libc::socklen_t;
+    // SAFETY: the kernel writes at most `length` bytes to `values`, and both live through the
+    // call. An invalid descriptor only makes the call fail, which leaves the zeros in place.
+    unsafe {
+        libc::getsockopt(
+            socket,
+            libc::SOL_SOCKET,
+            libc::SO_MEMINFO,
+            values.as_mut_ptr().cast(),
+            &raw mut length,
+        );
+    }
+    move |index: libc::c_int| values[index as usize] as usize
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! After a binary upgrade, binding an address returns the previous process's sockets for it.
 
 mod inherited;
+mod udp_group;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::inherited::InheritedSockets;
 pub use self::inherited::{SocketDescription, SocketGroup};
+pub use self::udp_group::{UDP_BUFFER_SIZE, UdpGroup};
 use super::options::{TcpOptions, bind_listener, bind_listeners, bind_udp};
 
 /// The listening sockets of one node. Clones share the same registry.

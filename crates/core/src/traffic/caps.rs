@@ -48,7 +48,7 @@ pub struct ConnectionCaps {
 /// The connections counted against the limits. This state persists across reloads.
 #[derive(Debug)]
 struct OpenConnections {
-    /// Connection counts of the connected clients. Empty for cluster-wide limits.
+    /// Connection counts of the connected clients. Cluster-wide limits count only UDP flows here.
     clients: Box<[Mutex<HashMap<IpAddr, u32>>]>,
     hasher: RandomState,
     active: AtomicU32,
@@ -233,6 +233,19 @@ impl ConnectionCaps {
         })
     }
 
+    /// Acquires a permit within this node's equal share of each limit. No other node learns of it.
+    #[doc(hidden)]
+    pub fn acquire_share(&self, client: IpAddr) -> Result<Permit, CapReached> {
+        let share = |max| self.shared.as_ref().map_or(max, |caps| caps.permits.equal_share(max));
+        self.acquire_within(client_key(client, self.ipv6_prefix), share)
+    }
+
+    /// Like `acquire_share` for a connection that is already open, which may exceed the limits.
+    #[doc(hidden)]
+    pub fn force_acquire(&self, client: IpAddr) -> Option<Permit> {
+        self.acquire_within(client_key(client, self.ipv6_prefix), |_| u32::MAX).ok()
+    }
+
     /// Requests the missing permits from the node that owns the limit's key, after which the
     /// caller tries to acquire again. Returns `None` if the limit is local, unless it also counts
     /// the connections of old processes after a binary upgrade.
@@ -254,17 +267,27 @@ impl ConnectionCaps {
 
     /// Acquires a permit under this node's per-client and total limits, without the cluster.
     fn acquire_local(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapReached> {
+        self.acquire_within(client, |max| max)
+    }
+
+    /// Acquires a locally counted permit. `share` maps a configured limit to the limit that applies.
+    fn acquire_within(
+        &self,
+        client: IpAddr,
+        share: impl Fn(u32) -> u32,
+    ) -> Result<Permit, CapReached> {
+        let max_total = share(self.plan.total.map_or(u32::MAX, NonZeroU32::get));
         let permit = |client| Permit { open: Arc::clone(&self.open), client, shared: None };
         let Some(max) = self.plan.per_client else {
-            self.acquire_total()?;
+            self.acquire_total(max_total)?;
             return Ok(permit(None));
         };
         let mut clients = self.open.shard(client).lock();
         let connections = clients.get(&client).copied().unwrap_or(0);
-        if connections >= max.get() {
+        if connections >= share(max.get()) {
             return Err(CapReached::PerClient);
         }
-        self.acquire_total()?;
+        self.acquire_total(max_total)?;
         clients.insert(client, connections + 1);
         Ok(permit(Some(client)))
     }
@@ -296,8 +319,7 @@ impl ConnectionCaps {
     }
 
     /// Increments the count of active connections, unless it has reached the total limit.
-    fn acquire_total(&self) -> Result<(), CapReached> {
-        let max = self.plan.total.map_or(u32::MAX, NonZeroU32::get);
+    fn acquire_total(&self, max: u32) -> Result<(), CapReached> {
         self.open
             .active
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |active| {
@@ -393,6 +415,20 @@ mod tests {
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn share_of_cluster_limit_involves_no_other_node() {
+        let permits = Arc::new(PermitStore::default());
+        permits::PermitControl::set_nodes(&*permits, 3);
+        let (per_client, total) = (NonZeroU32::new(5), NonZeroU32::new(9));
+        let plan = CapsPlan { per_client, total, shared: Some(LimitId(1)) };
+        let caps = ConnectionCaps::new(plan, 64).with_permits(&permits, 0);
+        let results = [1, 1, 1, 2, 2].map(|host| caps.acquire_share([192, 0, 2, host].into()));
+        let denials = results.each_ref().map(|result| result.as_ref().err().copied());
+        let (per_client, total) = (Some(CapReached::PerClient), Some(CapReached::Total));
+        assert_eq!(denials, [None, None, per_client, None, total]);
+        assert_eq!((permits.clients(), permits.sums()), (0, (0, 0)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The interface between a node's limiters and its cluster: limiters send reports and receive
 //! levels. Owner selection and transport are deliberately left to the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -130,6 +130,15 @@ pub trait LevelSink: Send + Sync {
         Duration::ZERO
     }
 
+    /// Raises the usage of `key` in the local table to the `used` tokens that its owner has counted.
+    #[doc(hidden)]
+    fn raise_usage(&self, _now: Instant, _limit: LimitId, _key: KeyHash, _used: f64) {}
+
+    /// Aligns the fixed windows of all limits to the wall clock, which shows `unix_ms` at `now`.
+    /// Usage is kept, unless its window has ended by that clock.
+    #[doc(hidden)]
+    fn align_windows(&self, _now: Instant, _unix_ms: u64) {}
+
     /// Reports that the owner table of `limit` has evicted keys with usage.
     #[doc(hidden)]
     fn report_full_table(&self, _now: Instant, _limit: LimitId) {}
@@ -152,7 +161,7 @@ pub struct MovedKey {
     /// The limit that counts the key now.
     pub to: LimitId,
     /// The tokens used according to the local table, or 0 if the new limit already knows the key.
-    pub used: f32,
+    pub used: f64,
 }
 
 /// How a request under an exact limit ended.
@@ -175,8 +184,37 @@ pub enum TokenUse {
     Taken,
     /// The request did not use its reserved token.
     Released,
-    /// The request was admitted from the local table, because no owner responded.
+    /// The request was admitted from the local table, because no owner responded. Metered costs
+    /// are reported in the same way.
     Unreserved,
+    /// A metered limit has admitted the request, which holds its tokens until it ends.
+    HoldStarted {
+        /// The key's owner had reserved the tokens.
+        was_granted: bool,
+    },
+    /// The request no longer holds its tokens.
+    HoldEnded,
+}
+
+impl TokenUse {
+    /// Whether the tokens count as used.
+    pub fn adds_usage(self) -> bool {
+        matches!(self, TokenUse::Taken | TokenUse::Unreserved)
+    }
+}
+
+/// The cost of a request that has ended in an old process after an upgrade.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DelegatedCharge {
+    /// The metered limit.
+    pub limit: LimitId,
+    /// The key.
+    pub key: KeyHash,
+    /// The name of the request's plan.
+    pub plan: Option<String>,
+    /// The tokens to add.
+    pub cost: u32,
 }
 
 /// The IDs of a node's limits with cluster scope.
@@ -189,6 +227,10 @@ pub struct LimitCatalog {
     pub aliases: BTreeMap<LimitId, LimitId>,
     /// The ID of each override tier, and of the limit that it belongs to.
     pub parents: BTreeMap<LimitId, LimitId>,
+    /// The metered limits and their tiers.
+    pub metered: BTreeSet<LimitId>,
+    /// For each limit with plans: its own ID, and the IDs of its plans' tiers.
+    pub plans: BTreeMap<LimitId, Arc<[LimitId]>>,
 }
 
 /// Buckets from the local table of one limit.
@@ -204,7 +246,7 @@ pub struct SavedBuckets {
     /// Time left in the fixed window. Zero for a token bucket.
     pub window_left: Duration,
     /// Tokens used by each key.
-    pub used: Vec<(KeyHash, f32)>,
+    pub used: Vec<(KeyHash, f64)>,
 }
 
 /// The parameters of a limit.

@@ -136,6 +136,14 @@ pub struct Limiter {
     parent: Option<LimitId>,
     /// Directs saved usage to the tiers of this limit.
     tier_index: Mutex<Option<TierIndex>>,
+    accounting: Accounting,
+}
+
+/// The features of an HTTP limit that change how its limiters count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::traffic) struct Accounting {
+    pub(in crate::traffic) is_metered: bool,
+    pub(in crate::traffic) has_plans: bool,
 }
 
 /// IDs by which other nodes may know a limit that is part of a list.
@@ -152,6 +160,8 @@ pub(in crate::traffic) struct AlternateIds {
 /// The state that persists across reloads.
 struct LimiterState {
     origin: ClockOrigin,
+    /// Replaces `origin.unix_ms` for the alignment of windows, which follows clock corrections.
+    aligned_unix_ms: AtomicU64,
     table: Table,
     /// The spec that the table currently uses.
     spec: Mutex<TableSpec>,
@@ -167,6 +177,8 @@ struct LimiterState {
     full_until: AtomicU64,
     /// Recently rejected clients.
     refusals: Refusals,
+    /// The number of metered costs that were added.
+    charges: AtomicU64,
 }
 
 /// The start of a limiter's clock.
@@ -201,6 +213,7 @@ impl Limiter {
         let table = Table::new(&spec, secret);
         let state = LimiterState {
             origin,
+            aligned_unix_ms: AtomicU64::new(origin.unix_ms),
             dirty: DirtyBits::new(table.dirty_bit_count()),
             urgent: DirtyBits::new(table.dirty_bit_count()),
             table,
@@ -209,6 +222,7 @@ impl Limiter {
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
             refusals: Refusals::default(),
+            charges: AtomicU64::new(0),
         };
         Limiter::with_state(plan, spec, (salt, secret), Arc::new(state))
     }
@@ -223,7 +237,7 @@ impl Limiter {
         if !same_keys {
             return self.successor_without_usage(plan, origin);
         }
-        // Keep the original window alignment, because the key owners still use it.
+        // The shared state determines the alignment of windows.
         let spec = TableSpec::new(&plan, self.state.origin, self.ticks(origin.at));
         Limiter::with_state(plan, spec, (self.salt, self.secret), Arc::clone(&self.state))
     }
@@ -250,8 +264,23 @@ impl Limiter {
     }
 
     /// Marks this limiter as a tier of `parent`.
-    pub(super) fn with_parent(self, parent: LimitId) -> Self {
-        Limiter { parent: Some(parent), ..self }
+    pub(super) fn with_parent(self, parent: &Limiter) -> Self {
+        Limiter { parent: Some(parent.plan.id), ..self }.with_accounting(parent.accounting)
+    }
+
+    pub(super) fn with_accounting(self, accounting: Accounting) -> Self {
+        let spec = TableSpec { meter: self.spec.meter.metered(accounting.is_metered), ..self.spec };
+        Limiter { spec, accounting, ..self }
+    }
+
+    pub(super) fn accounting(&self) -> Accounting {
+        self.accounting
+    }
+
+    /// Whether the limit takes the cost of a request from its response.
+    #[doc(hidden)]
+    pub fn is_metered(&self) -> bool {
+        self.accounting.is_metered
     }
 
     pub(super) fn set_tier_index(&self, index: TierIndex) {
@@ -300,6 +329,7 @@ impl Limiter {
             incoming: Mutex::default(),
             parent: None,
             tier_index: Mutex::default(),
+            accounting: Accounting::default(),
         }
     }
 

@@ -13,14 +13,18 @@
 //! An exact limit needs a reservation from the key's owner. No lock is held during that query, and
 //! reserved tokens are taken last. If another limit rejects the request, they are released.
 
+mod accounts;
 mod authorization_header;
+pub mod charge;
 mod identity;
 mod key_parts;
 mod limit;
 mod lookup;
 mod pending;
 mod per_user;
+mod plans;
 mod rejections;
+mod reservation;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -32,10 +36,14 @@ pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, Overr
 pub use self::limit::{RequestLimit, RequestLimitPlan};
 pub use self::lookup::KeyBucket;
 pub use self::pending::PendingAdmission;
+use self::plans::PlanIndex;
+pub use self::plans::{MAX_PLANS, PlanSource, Plans, Principal};
 pub use self::rejections::ShadowRejections;
+pub use self::reservation::{MAX_CHARGE, Reservation};
 use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, LockedKey, Remaining};
-use super::{Action, LimitSubject, OwnerRequest};
+use super::{Action, LimitSubject, Limiter, OwnerRequest};
+use crate::base::KeyHash;
 
 /// Maximum number of limits on one request.
 pub const MAX_REQUEST_LIMITS: usize = 8;
@@ -50,6 +58,7 @@ pub struct RequestLimits {
     limits: Box<[Arc<RequestLimit>]>,
     /// Whether any limit is advertised in every response.
     is_advertised: bool,
+    is_metered: bool,
     /// The tokens that a request takes from each limit.
     cost: u32,
 }
@@ -60,15 +69,15 @@ impl Default for RequestLimits {
     }
 }
 
-/// A request's key for each of its limits.
+/// A request's key and plan for each of its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestKeys([Option<TableKey>; MAX_REQUEST_LIMITS]);
+pub struct RequestKeys([Option<TableKey>; MAX_REQUEST_LIMITS], [PlanIndex; MAX_REQUEST_LIMITS]);
 
 impl RequestKeys {
     /// The keys that differ from those in `other`, or `None` if all are equal.
     pub fn difference(&self, other: &RequestKeys) -> Option<RequestKeys> {
         let differing = |index: usize| self.0[index].filter(|key| Some(*key) != other.0[index]);
-        (self != other).then(|| RequestKeys(std::array::from_fn(differing)))
+        (self != other).then(|| RequestKeys(std::array::from_fn(differing), self.1))
     }
 }
 
@@ -130,7 +139,8 @@ impl RequestLimits {
         // A duplicate would lock the same shard twice.
         limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
         let is_advertised = limits.iter().any(|limit| limit.plan().advertise_quota);
-        RequestLimits { limits: limits.into(), is_advertised, cost: 1 }
+        let is_metered = limits.iter().any(|limit| limit.reserve().is_some());
+        RequestLimits { limits: limits.into(), is_advertised, is_metered, cost: 1 }
     }
 
     /// Makes each request take `cost` tokens from every limit.
@@ -141,6 +151,11 @@ impl RequestLimits {
     /// The tokens that a request takes from each limit.
     pub fn cost(&self) -> u32 {
         self.cost
+    }
+
+    /// The tokens that a request needs from the limit at `index`.
+    pub fn cost_of(&self, index: usize) -> u32 {
+        self.get(index).reserve().unwrap_or(self.cost)
     }
 
     /// Whether responses to admitted requests advertise any of the limits.
@@ -181,7 +196,7 @@ impl RequestLimits {
                 limit.limiter_for(key).prefetch(key);
             }
         }
-        RequestKeys(keys)
+        RequestKeys(keys, Default::default())
     }
 
     /// Decides whether to admit the request, taking a token from every limit or from none. Blocks
@@ -213,19 +228,27 @@ impl RequestLimits {
 
     /// The client's remaining quota for each limit that it is not exempt from.
     pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
+        let plans = keys.1;
         let keys = keys.0.into_iter().zip(&self.limits).enumerate();
         keys.filter_map(move |(limit, (key, request_limit))| {
             let key = key?;
             let Remaining { quota, window, tokens, reset } =
-                request_limit.limiter_for(key).remaining(key, now);
+                request_limit.limiter_in_plan(key, plans[limit]).remaining(key, now);
+            let held = request_limit.accounts().map_or(0, |accounts| accounts.lock(key).held());
+            let tokens = tokens.saturating_sub(held);
             let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
             Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
         })
     }
 
     /// Locks the bucket of `key` in the limit at `index`, for a request with this route's cost.
-    fn lock(&self, index: usize, key: TableKey, now: Instant) -> LockedKey<'_> {
-        self.get(index).limiter_for(key).lock(key, now).with_cost(self.cost)
+    fn lock(&self, keys: &RequestKeys, index: usize, key: TableKey, now: Instant) -> LockedKey<'_> {
+        self.limiter(keys, index, key).lock(key, now).with_cost(self.cost_of(index))
+    }
+
+    /// The limiter that counts `key` in the limit at `index`, under the plan in `keys`.
+    fn limiter(&self, keys: &RequestKeys, index: usize, key: TableKey) -> &Limiter {
+        self.get(index).limiter_in_plan(key, keys.1[index])
     }
 
     /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones
@@ -244,19 +267,24 @@ impl RequestLimits {
         let Some(key) = keys.0[index] else {
             return self.decide(index + 1, keys, replies, (decision, shadow_rejections), now);
         };
-        let limiter = limit.limiter_for(key);
-        let mut key = limiter.lock(key, now).with_cost(self.cost);
+        let (limiter, hash) = (limit.limiter_in_plan(key, keys.1[index]), KeyHash(key.hash()));
+        let mut account = limit.accounts().map(|accounts| accounts.lock(key));
+        let mut key = limiter.lock(key, now).with_cost(limit.reserve().unwrap_or(self.cost));
         if replies.is_some_and(|replies| replies.no_reply[index]) {
             key = key.without_owner();
         }
         let grant = replies.and_then(|replies| replies.granted[index].as_ref());
-        let limit_decision = if grant.is_some() { Decision::Admit } else { key.check() };
+        let limit_decision = match &account {
+            _ if grant.is_some() => Decision::Admit,
+            Some(account) => key.check_with_holds(account.held()),
+            None => key.check(),
+        };
         let is_shadow_rejection = limiter.plan().shadow && limit_decision != Decision::Admit;
         let combined = match (decision, limit_decision) {
             _ if is_shadow_rejection => decision,
             (RequestDecision::QueryOwner { limit: other, .. }, Decision::Ask(request))
                 if keys.0[other].is_some_and(|other_key| {
-                    limiter.query_order() < self.get(other).limiter_for(other_key).query_order()
+                    limiter.query_order() < self.limiter(keys, other, other_key).query_order()
                 }) =>
             {
                 RequestDecision::QueryOwner { limit: index, request }
@@ -265,14 +293,26 @@ impl RequestLimits {
         };
         let decision =
             self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
-        match (decision, grant) {
-            (RequestDecision::Admit, _) if is_shadow_rejection => {
-                limiter.count_rejection();
-                shadow_rejections.add(index);
+        if !matches!(decision, RequestDecision::Admit) {
+            return decision;
+        }
+        if is_shadow_rejection {
+            limiter.count_rejection();
+            shadow_rejections.add(index);
+        }
+        if let Some(account) = &mut account
+            && let Some(reserve) = limit.reserve()
+        {
+            account.hold(reserve);
+            key.start_hold(grant);
+        } else if !is_shadow_rejection {
+            match grant {
+                Some(grant) => key.take_granted(grant),
+                None => key.take(),
+            };
+            if account.is_some() {
+                limit.mirror(limiter, hash, self.cost, now);
             }
-            (RequestDecision::Admit, Some(grant)) => _ = key.take_granted(grant),
-            (RequestDecision::Admit, None) => _ = key.take(),
-            _ => {}
         }
         decision
     }
@@ -290,7 +330,7 @@ impl RequestLimits {
             // the limits that are known to be exhausted.
             for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
                 if let Some(key) = key.filter(|_| !limit.plan().limit.shadow) {
-                    let cached = self.lock(index, key, now).without_owner().check();
+                    let cached = self.lock(keys, index, key, now).without_owner().check();
                     decision = decision.combine(index, cached);
                 }
             }

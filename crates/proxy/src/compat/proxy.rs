@@ -16,9 +16,8 @@ mod workers;
 
 pub use crate::proxy::{
     AccessLog, Activity, ConnectionId, ConnectionIdError, ConnectionOrder, HttpPlanError,
-    LatencyCounts, Level, MOST_ROWS, PasswordThreads, Phase, PhaseHistogram, Protocol,
-    RequestCounts, RequestStats, RuleCounts, RuleStats, RuleTls, ShadowedRoute, Side, SurveyAim,
-    access_log,
+    LatencyCounts, Level, MOST_ROWS, PasswordThreads, Phase, PhaseHistogram, RequestCounts,
+    RequestStats, RuleCounts, RuleStats, RuleTls, ShadowedRoute, Side, SurveyAim, access_log,
 };
 pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
 pub use http::{Authenticator, HttpRule, Route, RouteParts};
@@ -27,5 +26,5 @@ pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 #[expect(deprecated, reason = "released names")]
 pub use renamed::{Hidden, HttpFault};
 pub use rule::{Rule, Snapshot};
-pub use survey::{ConnectionFilter, LiveConnection, Surveyed};
+pub use survey::{ConnectionFilter, LiveConnection, Protocol, Surveyed};
 pub use workers::Workers;

@@ -5,8 +5,8 @@
 //!                         │ full: dropped and counted
 //! ```
 //!
-//! Workers queue unformatted records and never wait for the disk. The cost is a short lock, and at
-//! most one wakeup per batch.
+//! Workers queue unformatted records and never wait for the disk. The cost is a short lock, and a
+//! wakeup if the writer was idle.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -22,14 +22,19 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::plan::{AccessLogOutput, AccessLogPlan};
+use crate::http::log_options::LogOptions;
 use crate::net::line_writer::LineWriter;
 
 mod fields;
 mod file;
 mod format;
 mod record;
+mod timestamps;
 
-pub(crate) use record::{Record, RequestDetails, TlsDetails};
+#[doc(hidden)]
+pub use format::is_built_in_field;
+pub(crate) use record::{BackendNames, Record, RequestDetails, TlsDetails};
+use timestamps::Timestamps;
 
 const LOG_TARGET: &str = "tidegate::proxy::access_log";
 
@@ -45,6 +50,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct AccessLog {
     plan: AccessLogPlan,
+    options: Arc<LogOptions>,
     queue: Arc<LogQueue>,
     writer: Mutex<Option<Writer>>,
 }
@@ -60,7 +66,7 @@ struct Writer {
 #[derive(Debug, Default)]
 struct LogQueue {
     pending: Mutex<LogBatch>,
-    /// Notified on the first pending record, on reopen and on close.
+    /// Notified on the first record for an idle writer, on reopen and on close.
     wakeup: Condvar,
     dropped: AtomicU64,
 }
@@ -68,6 +74,8 @@ struct LogQueue {
 #[derive(Debug, Default)]
 struct LogBatch {
     records: Vec<Record>,
+    /// The writer waits without a timeout, so the next record must wake it.
+    is_writer_idle: bool,
     reopen: bool,
     closing: bool,
 }
@@ -78,15 +86,27 @@ impl AccessLog {
     /// # Errors
     /// The file cannot be opened for appending, or the thread cannot be spawned.
     pub fn open(plan: &AccessLogPlan) -> io::Result<Arc<AccessLog>> {
+        AccessLog::open_with(plan, Arc::default())
+    }
+
+    /// Like [`AccessLog::open`], with added fields, masked values and skipped requests.
+    #[doc(hidden)]
+    pub fn open_with(plan: &AccessLogPlan, options: Arc<LogOptions>) -> io::Result<Arc<AccessLog>> {
         let output = open_output(&plan.output)?;
         let queue = Arc::new(LogQueue::default());
         let writer = Mutex::new(Some(Writer::start(&queue, plan, output)?));
-        Ok(Arc::new(AccessLog { plan: plan.clone(), queue, writer }))
+        Ok(Arc::new(AccessLog { plan: plan.clone(), options, queue, writer }))
     }
 
     /// The settings with which the log was opened.
     pub fn plan(&self) -> &AccessLogPlan {
         &self.plan
+    }
+
+    /// The options with which the log was opened.
+    #[doc(hidden)]
+    pub fn options(&self) -> &Arc<LogOptions> {
+        &self.options
     }
 
     /// Reopens the file before the next line, for log rotation.
@@ -101,6 +121,7 @@ impl AccessLog {
     }
 
     /// Queues the line of one session or request, or drops and counts it when the queue is full.
+    #[inline]
     pub(crate) fn push(&self, record: Record) {
         let mut pending = self.queue.pending.lock();
         if pending.records.len() >= MAX_QUEUED {
@@ -108,10 +129,10 @@ impl AccessLog {
             self.queue.dropped.fetch_add(1, Relaxed);
             return;
         }
-        let was_empty = pending.records.is_empty();
+        let was_idle = mem::take(&mut pending.is_writer_idle);
         pending.records.push(record);
         drop(pending);
-        if was_empty {
+        if was_idle {
             self.queue.wakeup.notify_one();
         }
     }
@@ -150,6 +171,7 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
     let mut output = LineWriter::new(output);
     let mut batch = Vec::new();
     let mut buffer = Vec::new();
+    let mut times = Timestamps::default();
     let mut is_failing = false;
     loop {
         let (reopen, closing) = queue.next_batch(&mut batch);
@@ -162,10 +184,11 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
             }
         }
         for record in &batch {
-            format::write_line(plan.format, record, &mut buffer);
+            format::write_line(plan.format, record, &mut times, &mut buffer);
         }
         match output.write_all(&buffer) {
-            Ok(()) => is_failing = false,
+            // An empty batch does not show that the output has recovered.
+            Ok(()) => is_failing &= batch.is_empty(),
             Err(error) => {
                 queue.dropped.fetch_add(batch.len() as u64, Relaxed);
                 if !mem::replace(&mut is_failing, true) {
@@ -173,7 +196,6 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
                 }
             }
         }
-        batch.clear();
         buffer.clear();
         if closing {
             return;
@@ -182,13 +204,18 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
 }
 
 impl LogQueue {
-    /// Waits for work and fills `batch`. Returns whether to reopen first and whether to exit
-    /// afterwards.
+    /// Waits for work and replaces the records in `batch`. Returns whether to reopen first and whether
+    /// to exit afterwards.
     fn next_batch(&self, batch: &mut Vec<Record>) -> (bool, bool) {
+        // Under load, more records follow soon, and waiting for the first would cost a second wakeup.
+        let is_busy = batch.len() > 1;
+        batch.clear();
         let mut pending = self.pending.lock();
-        while pending.records.is_empty() && !pending.closing && !pending.reopen {
+        while !is_busy && pending.records.is_empty() && !pending.closing && !pending.reopen {
+            pending.is_writer_idle = true;
             self.wakeup.wait(&mut pending);
         }
+        pending.is_writer_idle = false;
         if !pending.closing {
             self.wakeup.wait_for(&mut pending, BATCH_DELAY);
         }

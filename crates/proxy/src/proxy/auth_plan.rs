@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::jwt_plan::JwtPlan;
 use crate::auth::Users;
 use crate::upstream::PoolPlan;
 
@@ -14,17 +15,24 @@ pub struct AuthPlan {
     pub by: AuthMethod,
     /// Whether to allow CORS preflight requests, which browsers send without credentials.
     pub allow_preflight: bool,
-    /// Whether to withhold the client's `Authorization` header from backends.
+    /// Whether to withhold the client's `Authorization` header or token from backends.
     pub hide_credentials: bool,
 }
 
 impl AuthPlan {
-    /// The auth service's response headers that are sent to backends. Clients may not set them.
+    /// The headers that authentication sends to backends. Clients may not set them.
     pub fn backend_headers(&self) -> &[String] {
         match &self.by {
             AuthMethod::Basic { .. } => &[],
             AuthMethod::Forward(plan) => &plan.backend_headers,
+            AuthMethod::Jwt(plan) => &plan.backend_headers,
         }
+    }
+
+    /// The JWT settings, if that is the method.
+    pub fn jwt(&self) -> Option<&JwtPlan> {
+        let AuthMethod::Jwt(plan) = &self.by else { return None };
+        Some(plan)
     }
 }
 
@@ -43,6 +51,8 @@ pub enum AuthMethod {
     },
     /// A subrequest to an external auth service.
     Forward(Box<ForwardPlan>),
+    /// A signed JSON Web Token.
+    Jwt(Box<JwtPlan>),
 }
 
 /// A loaded user file.

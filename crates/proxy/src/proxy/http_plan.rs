@@ -25,9 +25,14 @@ use ipnet::IpNet;
 use super::auth_plan::AuthPlan;
 use super::http::filter::cors::CorsPolicy;
 use super::http::filter::sign_in::SignInUrl;
+use super::jwt_plan::JwtPlan;
+use crate::http::client_ip_header::ClientIpHeader;
 use crate::http::compression::CompressionPlan;
 use crate::http::error_page::ErrorPages;
 use crate::http::forward::ForwardedHeaders;
+use crate::http::hash_by::HashBy;
+use crate::http::header_rewrites::HeaderRewrites;
+use crate::http::required_headers::RequiredHeader;
 use crate::http::retry::RetryPlan;
 use crate::http::rewrite::Rewrite;
 use crate::http::route::Condition;
@@ -72,7 +77,7 @@ pub struct HttpPlan {
 impl HttpPlan {
     /// The pools of all routes, excluding the rule's own pool.
     pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
-        self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &group.pool)
+        self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &*group.pool)
     }
 
     /// The options of the rule and of each route.
@@ -98,6 +103,15 @@ impl HttpPlan {
         let conditions = self.routes.iter().flat_map(|route| &route.conditions);
         exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
     }
+}
+
+/// The settings of a rule that serves HTTP/3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Http3Plan {
+    /// The public UDP port. `None` advertises the port on which the request arrived.
+    pub advertise_port: Option<u16>,
+    /// How long clients remember the advertisement. Zero withdraws it.
+    pub advertise_for: Duration,
 }
 
 /// The settings that a route inherits from its rule: `http:`, and the sections of the filters.
@@ -134,6 +148,8 @@ pub struct HttpOptions {
     pub compression: Option<Arc<CompressionPlan>>,
     /// Sticky sessions. `None` disables them.
     pub sticky: Option<StickyPlan>,
+    /// The input of consistent hashing. `None` means the client address.
+    pub hash_by: Option<Arc<HashBy>>,
     /// Authentication. `None` disables it.
     pub auth: Option<Arc<AuthPlan>>,
     /// Headers that backends trust. They are removed from client requests.
@@ -154,6 +170,20 @@ pub struct HttpOptions {
     pub rewrites_responses: bool,
     /// `http.request_buffer` in bytes. 0 streams every body.
     pub request_buffer: usize,
+    /// `require.headers`, which is the same for all routes of a rule.
+    pub required_headers: Arc<Vec<RequiredHeader>>,
+    /// `client_ip_header`, which is the same for all routes of a rule.
+    pub client_ip_header: Option<Arc<ClientIpHeader>>,
+    /// `replace` and `cookie_flags` of `response_headers`.
+    pub header_rewrites: Option<Arc<HeaderRewrites>>,
+    /// `http3`, which is the same for all routes of a rule.
+    pub http3: Option<Http3Plan>,
+}
+
+impl HttpOptions {
+    pub(super) fn jwt(&self) -> Option<&JwtPlan> {
+        self.auth.as_ref()?.jwt()
+    }
 }
 
 impl Default for HttpOptions {
@@ -174,6 +204,7 @@ impl Default for HttpOptions {
             retries: None,
             compression: None,
             sticky: None,
+            hash_by: None,
             auth: None,
             reserved_headers: Arc::default(),
             cors: None,
@@ -184,6 +215,10 @@ impl Default for HttpOptions {
             sign_in: None,
             rewrites_responses: false,
             request_buffer: 0,
+            required_headers: Arc::default(),
+            client_ip_header: None,
+            header_rewrites: None,
+            http3: None,
         }
     }
 }
@@ -291,8 +326,8 @@ pub struct Group {
     /// The share relative to the other groups. A group with weight 0 receives no requests.
     pub weight: u32,
     /// The group's pool. Its `rule` is `rule/route`, or `rule/route#2` for the second group, and is
-    /// the key for health, load and concurrency limits.
-    pub pool: PoolPlan,
+    /// the key for health, load and concurrency limits. Groups of one upstream share its key and plan.
+    pub pool: Arc<PoolPlan>,
 }
 
 /// Header edits, applied in the order `remove`, `set`, `add`. Values may contain the same

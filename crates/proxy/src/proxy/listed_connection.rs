@@ -17,7 +17,7 @@ pub struct Connection {
     pub rule: String,
     /// The backends that it is connected to or has requests in flight to; usually one.
     pub backends: Vec<String>,
-    /// `tcp`, `http/1.1` or `http/2`.
+    /// `tcp`, `udp`, `http/1.1`, `http/2` or `http/3`.
     pub protocol: String,
     /// The current activity, such as `handshake`, `waiting` or `relaying`.
     pub state: String,

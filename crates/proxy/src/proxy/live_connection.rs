@@ -84,6 +84,10 @@ pub enum Protocol {
     Http1,
     /// HTTP/2.
     Http2,
+    /// HTTP/3.
+    Http3,
+    /// A UDP flow.
+    Udp,
 }
 
 impl Protocol {
@@ -93,6 +97,8 @@ impl Protocol {
             Protocol::Tcp => "tcp",
             Protocol::Http1 => "http/1.1",
             Protocol::Http2 => "http/2",
+            Protocol::Http3 => "http/3",
+            Protocol::Udp => "udp",
         }
     }
 }

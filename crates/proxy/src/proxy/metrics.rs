@@ -1,9 +1,15 @@
 //! Metrics of the data plane: workers, rules and routes.
 
+use std::collections::{BTreeMap, HashSet};
+
 use super::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
 use crate::base::metrics::{Sample, Sink};
 use crate::http::cache::status::CacheResult;
 use crate::http::grpc::GrpcStatus;
+use crate::upstream::{BackendState, BackendStatus, Pool, PoolMemo, PoolStatus};
+
+const GROUP_WEIGHT_HELP: &str =
+    "Configured weight of a backend group, for routes with several groups.";
 
 impl Workers {
     /// Reports the metrics that do not belong to a rule.
@@ -27,19 +33,91 @@ impl Snapshot {
         let help = "Access log lines dropped because the output was too slow or failed.";
         let dropped = self.access_log.as_ref().map_or(0, |log| log.dropped());
         out.counter("tidegate_access_log_dropped_total", help, &[], dropped);
+        collect_upstream_metrics(self, out);
+        let mut pools = PoolMemo::default();
+        collect_bypassed_groups(self, out);
         for rule in &self.rules {
             let name = rule.plan.name.to_string();
             collect_connection_metrics(rule, &name, out);
-            collect_pool_metrics(rule, &name, out);
+            collect_pool_metrics(rule, &name, &mut pools, out);
             if let Some(limiter) = &rule.limiter {
                 limiter.collect(&name, out);
+            }
+            if rule.plan.udp.is_some() {
+                rule.stats.udp().collect(&name, out);
             }
             if let Some(http) = &rule.http {
                 collect_request_metrics(rule, &name, out);
                 collect_route_metrics(http, &name, out);
                 collect_cache_metrics(http, &name, out);
+                let mut authenticators = http.routes().flat_map(|route| &route.parts.auth);
+                if let Some(counters) = authenticators.find_map(|auth| auth.jwt_counters()) {
+                    counters.collect(&name, out);
+                }
             }
         }
+    }
+}
+
+/// Reports the backends of each upstream once, however many rules use it.
+fn collect_upstream_metrics(snapshot: &Snapshot, out: &mut dyn Sink) {
+    let http_rules = snapshot.rules.iter().filter(|rule| rule.http.is_some());
+    let http_upstreams: HashSet<_> = http_rules
+        .flat_map(|rule| rule.pool_uses())
+        .filter_map(|pool| pool.plan().upstream.as_ref())
+        .collect();
+    let mut with_traffic = HashSet::new();
+    for rule in &snapshot.rules {
+        let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
+        let groups = routes.flat_map(|route| route.action.groups());
+        let weighted = groups.filter(|group| group.weight > 0).map(|group| &*group.pool);
+        let tls_pools = rule.plan.tls_pools.iter().filter_map(Option::as_deref);
+        let pools = weighted.chain(tls_pools).chain([&rule.plan.pool]);
+        with_traffic.extend(pools.filter_map(|pool| pool.upstream.as_ref()));
+    }
+    for pool in snapshot.pools() {
+        if let Some(name) = &pool.plan().upstream {
+            pool.snapshot().collect(&pool.plan().rule.0, http_upstreams.contains(name), out);
+            // The alerting rules ignore pools that have weight 0.
+            if !with_traffic.contains(name) {
+                let labels = &[("rule", &*pool.plan().rule.0)];
+                out.gauge("tidegate_group_weight", GROUP_WEIGHT_HELP, labels, 0.0);
+            }
+        }
+    }
+}
+
+/// Reports the pools whose outage other groups cover. The alerting rules relate inline groups by
+/// their names, which is not possible in a route that has an upstream.
+fn collect_bypassed_groups(snapshot: &Snapshot, out: &mut dyn Sink) {
+    let is_up = |backend: &BackendStatus| backend.state == BackendState::Up && backend.weight > 0;
+    let mut memo = PoolMemo::default();
+    let mut is_available = |pool: &Pool| memo.get(pool, |status| status.backends.iter().any(is_up));
+    let (mut availability, mut required) = (BTreeMap::new(), HashSet::new());
+    for rule in &snapshot.rules {
+        let direct = rule.tls_pools.iter().flatten().chain([&rule.pool]);
+        required.extend(direct.map(|pool| &pool.plan().rule));
+        let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
+        for (plan, route) in plans.zip(rule.http.iter().flat_map(|http| http.routes())) {
+            let (groups, pools) = (plan.action.groups(), &route.parts.pools);
+            if groups.iter().all(|group| group.pool.upstream.is_none()) {
+                continue;
+            }
+            let weighted = groups.iter().zip(pools).filter(|(group, _)| group.weight > 0);
+            let states =
+                Vec::from_iter(weighted.map(|(_, pool)| (&pool.plan().rule, is_available(pool))));
+            if states.iter().all(|(_, is_available)| !is_available) {
+                required.extend(states.iter().map(|(name, _)| *name));
+            }
+            if groups.len() > 1 {
+                availability.extend(states);
+            }
+        }
+    }
+    let help = "1 while the pool is unavailable and other groups serve all of its routes.";
+    for (name, is_available) in availability {
+        let is_bypassed = !is_available && !required.contains(name);
+        out.flag("tidegate_group_bypassed", help, &[("rule", &*name.0)], is_bypassed);
     }
 }
 
@@ -76,13 +154,21 @@ fn collect_connection_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
 
 /// Reports the backend, queue and group weight metrics of the rule called `name`, including the
 /// pools of its routes and auth services (`authorities`).
-fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
+fn collect_pool_metrics(
+    rule: &Rule,
+    name: &str,
+    pools: &mut PoolMemo<PoolStatus>,
+    out: &mut dyn Sink,
+) {
     let is_http = rule.http.is_some();
     let labels = &[("rule", name)];
     let (mut usable, mut queued) = (0, 0.0);
     for (index, pool) in rule.pools().enumerate() {
-        let status = pool.snapshot();
-        status.collect(&pool.plan().rule.to_string(), is_http, out);
+        let is_inline = pool.plan().upstream.is_none();
+        let status = if is_inline { pool.snapshot() } else { pools.totals(pool) };
+        if is_inline {
+            status.collect(&pool.plan().rule.to_string(), is_http, out);
+        }
         usable += status.usable;
         queued += f64::from(status.queued);
         // The rule's own pool comes first.
@@ -103,13 +189,20 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let help = "Connections and requests waiting in backend and route queues.";
     out.gauge("tidegate_queued_connections", help, labels, queued);
 
-    let help = "Configured weight of a backend group, for routes with several groups.";
     let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
-    let weighted_groups =
-        routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
-    for group in weighted_groups.flatten() {
-        let pool = group.pool.rule.to_string();
-        out.gauge("tidegate_group_weight", help, &[("rule", pool.as_str())], group.weight.into());
+    for route in routes.filter(|route| route.action.groups().len() > 1) {
+        for (index, group) in route.action.groups().iter().enumerate() {
+            let label = match index {
+                0 => format!("{name}/{}", route.name),
+                _ => format!("{name}/{}#{}", route.name, index + 1),
+            };
+            out.gauge(
+                "tidegate_group_weight",
+                GROUP_WEIGHT_HELP,
+                &[("rule", label.as_str())],
+                group.weight.into(),
+            );
+        }
     }
 }
 
@@ -117,6 +210,10 @@ fn collect_request_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let help = "Open HTTP/2 client connections.";
     let active = rule.stats.http2() as f64;
     out.gauge("tidegate_http2_connections_active", help, &[("rule", name)], active);
+    if rule.plan.has_http3() {
+        let (help, active) = ("Open HTTP/3 client connections.", rule.stats.http3() as f64);
+        out.gauge("tidegate_http3_connections_active", help, &[("rule", name)], active);
+    }
     let help = "Time that requests spent in each phase: wait, connect, first_byte or total.";
     for histogram in &rule.stats.request_phases() {
         let labels = &[("rule", name), ("phase", histogram.phase)];
@@ -152,6 +249,9 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
     }
     for limit in http.limits() {
         limit.limiter().collect(limit.name(), out);
+        if limit.plan().charge.is_some() {
+            limit.charge_counters().collect(limit.name(), out);
+        }
     }
 }
 

@@ -12,10 +12,14 @@
 
 pub mod access_log;
 pub mod auth_plan;
+mod client_checks;
 mod connection;
+mod flow_budget;
 #[doc(hidden)]
 pub mod http;
 pub mod http_plan;
+pub mod jwt_keys;
+pub mod jwt_plan;
 #[cfg(feature = "node")]
 mod listed_connection;
 mod listener;
@@ -28,6 +32,7 @@ pub mod offenses;
 mod outcome;
 mod pending_close;
 pub mod plan;
+mod quic;
 mod registry;
 mod retry_counts;
 mod rule;
@@ -35,6 +40,9 @@ mod session_record;
 mod stats;
 mod survey;
 mod tcp;
+mod udp;
+mod udp_stats;
+mod udp_tasks;
 mod worker;
 mod worker_context;
 mod workers;
@@ -59,9 +67,18 @@ pub use memory_pressure::MemoryPressure;
 pub use outcome::{Level, Outcome, Reason, Side};
 pub(crate) use pending_close::PendingClose;
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RuleSpec};
+#[doc(hidden)]
+pub use quic::{
+    QuicListener, QuicRoute, QuicRouter, QuicSockets, ResetPolicy, reencode_connection_id,
+    reencode_forwarded,
+};
 pub use rule::{Rule, RuleTls, Snapshot};
 pub(crate) use rule::{SnapshotSource, SnapshotView};
 pub use stats::{Phase, RuleCounts, RuleStats};
 pub use survey::{ConnectionFilter, ConnectionOrder, MOST_ROWS, SurveyAim, Surveyed};
 pub(crate) use tcp::is_early_backend_close;
+#[doc(hidden)]
+pub use udp::{ExportedFlow, FlowState};
+#[doc(hidden)]
+pub use udp_tasks::UdpSocketId;
 pub use workers::Workers;

@@ -93,6 +93,10 @@ reasons! {
     Http2Flood = "http2_flood", Notice;
     /// The client violated the HTTP/2 protocol.
     Http2Broken = "http2_broken", Notice;
+    /// The client sent an excessive number of HTTP/3 frames or streams that do no useful work.
+    Http3Flood = "http3_flood", Notice;
+    /// The client violated the HTTP/3 or QUIC protocol.
+    Http3Broken = "http3_broken", Notice;
     /// The idle timeout expired.
     IdleTimeout = "idle_timeout", Fine;
     /// The client was banned.

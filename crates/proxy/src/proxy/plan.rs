@@ -1,9 +1,10 @@
 //! The validated configuration of a rule and of the access log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -23,6 +24,8 @@ pub struct RuleSpec {
     pub listen: Vec<SocketAddr>,
     /// Backends.
     pub pool: PoolPlan,
+    /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
+    pub tls_pools: Vec<Option<Arc<PoolPlan>>>,
     /// Closes connections that transfer nothing in either direction for this long. Zero disables
     /// it.
     pub idle_timeout: Duration,
@@ -46,20 +49,80 @@ pub struct RuleSpec {
     pub authorization: Option<AuthorizationPlan>,
     /// The routes and options of an HTTP rule; `None` for a TCP rule.
     pub http: Option<HttpPlan>,
+    /// The options of a UDP rule; `None` for a rule that listens on TCP.
+    pub udp: Option<UdpPlan>,
     /// The rate limits as they were written, for display.
     pub rates: WrittenRates,
 }
 
 impl RuleSpec {
-    /// The pools of the rule and of its routes.
-    pub fn pools_mut(&mut self) -> impl Iterator<Item = &mut PoolPlan> {
+    /// Whether the rule also serves HTTP/3, over UDP on its listen addresses.
+    pub fn has_http3(&self) -> bool {
+        self.http.as_ref().is_some_and(|http| http.options.http3.is_some())
+    }
+
+    /// The pools of the rule and of its routes. An upstream appears once for each use.
+    pub fn pool_uses(&self) -> impl Iterator<Item = &PoolPlan> {
+        let tls_pools = self.tls_pools.iter().filter_map(Option::as_deref);
+        iter::once(&self.pool).chain(tls_pools).chain(self.http.iter().flat_map(HttpPlan::pools))
+    }
+
+    /// The distinct pools of the rule and of its routes. The rule's own pool comes first.
+    pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
+        let mut seen = HashSet::new();
+        self.pool_uses().filter(move |pool| seen.insert(pool.rule.clone()))
+    }
+
+    /// Applies `update` to all pools. Routes that share a plan continue to do so.
+    pub fn update_pools(&mut self, mut update: impl FnMut(&mut PoolPlan)) {
+        update(&mut self.pool);
         let routes = self.http.iter_mut().flat_map(|http| &mut http.routes);
         let groups = routes.flat_map(|route| match &mut route.action {
             RouteAction::Forward(groups) => &mut groups[..],
             RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
         });
-        iter::once(&mut self.pool).chain(groups.map(|group| &mut group.pool))
+        let mut updated = HashMap::new();
+        for pool in groups.map(|group| &mut group.pool).chain(self.tls_pools.iter_mut().flatten()) {
+            let shared = updated.entry(Arc::as_ptr(pool)).or_insert_with(|| {
+                update(Arc::make_mut(pool));
+                Arc::clone(pool)
+            });
+            *pool = Arc::clone(shared);
+        }
     }
+}
+
+/// The options of a UDP rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UdpPlan {
+    /// The unit of load balancing.
+    pub balance_each: BalanceEach,
+    /// The number of responses that each client datagram is expected to get, if it is known.
+    pub responses: Option<u32>,
+    /// Maximum number of flows of the rule on one node.
+    pub max_flows: u32,
+}
+
+impl UdpPlan {
+    /// The default of `max_flows`.
+    pub const DEFAULT_MAX_FLOWS: u32 = 65_536;
+}
+
+impl Default for UdpPlan {
+    fn default() -> Self {
+        let max_flows = UdpPlan::DEFAULT_MAX_FLOWS;
+        UdpPlan { balance_each: BalanceEach::Flow, responses: None, max_flows }
+    }
+}
+
+/// How often a UDP rule selects a backend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BalanceEach {
+    /// Once for all datagrams of a flow.
+    #[default]
+    Flow,
+    /// For every datagram.
+    Datagram,
 }
 
 /// The text of each rate limit, such as "10 per day".

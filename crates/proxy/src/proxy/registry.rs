@@ -1,8 +1,8 @@
 //! The registry of a worker's open sessions. It can close all of them or those of certain clients,
 //! and query each for its state.
 //!
-//! Each session stores only its client address, its socket and its waker here. An idle session costs
-//! 36 bytes, and every poll two atomic loads.
+//! Each session stores only its client address, socket, waker and alarm here. An idle session costs
+//! 40 bytes, and every poll two atomic loads.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,8 +11,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use parking_lot::Mutex;
+
+use crate::base::time;
 
 use super::live_connection::LiveConnection;
 use super::outcome::{Outcome, Reason, Side};
@@ -20,8 +23,11 @@ use super::survey::Survey;
 use memory::MemorySlots;
 use round::Round;
 
+mod alarms;
 mod memory;
 mod round;
+
+pub(super) use alarms::Tick;
 
 /// The generation in which every session is cut.
 const SHUTDOWN_GENERATION: u32 = u32::MAX;
@@ -67,6 +73,9 @@ pub(super) struct ConnectionRegistry {
     generation: AtomicU32,
     /// How many times all sessions have been woken.
     wake_count: AtomicU32,
+    /// The current [`Tick`], which counts from `created_at`.
+    tick: AtomicU32,
+    created_at: Instant,
     slots: Mutex<Slots>,
     /// Whether the session being polled must report its state.
     report_requested: AtomicBool,
@@ -85,6 +94,8 @@ impl Default for ConnectionRegistry {
         ConnectionRegistry {
             generation: AtomicU32::new(0),
             wake_count: AtomicU32::new(0),
+            tick: AtomicU32::new(0),
+            created_at: time::now(),
             slots: Mutex::default(),
             report_requested: AtomicBool::new(false),
             pending_report: Mutex::default(),
@@ -98,6 +109,8 @@ impl Default for ConnectionRegistry {
 #[derive(Debug, Default)]
 struct Slots {
     sessions: Vec<Session>,
+    /// When to wake each session. Kept apart from `sessions`, so that a scan reads little memory.
+    alarms: Vec<Tick>,
     free: Vec<u32>,
     memory: MemorySlots,
     /// The survey round in progress.
@@ -140,6 +153,7 @@ impl ConnectionRegistry {
             }
             None => {
                 slots.sessions.push(session);
+                slots.alarms.push(Tick::NEVER);
                 (slots.sessions.len() - 1) as u32
             }
         };
@@ -362,6 +376,7 @@ impl Drop for ConnectionHandle {
         let mut slots = self.registry.slots.lock();
         let vacant = Session { client: VACANT_MARKER, waker: None };
         let session = std::mem::replace(&mut slots.sessions[index as usize], vacant);
+        slots.alarms[index as usize] = Tick::NEVER;
         slots.free.push(index);
         slots.memory.remove(index);
         slots.mark_reported(index, None);

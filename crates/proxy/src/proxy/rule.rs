@@ -27,6 +27,8 @@ pub struct Rule {
     pub plan: Arc<RuleSpec>,
     /// Backends.
     pub pool: Arc<Pool>,
+    /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
+    pub tls_pools: Vec<Option<Arc<Pool>>>,
     /// The IP allow and deny lists.
     pub access: Access,
     /// The limits on concurrent connections, if any.
@@ -46,11 +48,27 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// The pools of the rule and its routes.
+    /// The number of datagrams that a UDP rule has dropped.
+    pub fn dropped_datagrams(&self) -> u64 {
+        self.plan.udp.map_or(0, |_| self.stats.udp().dropped())
+    }
+
+    /// The distinct pools of the rule and its routes. The rule's own pool comes first.
     pub fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        distinct(self.pool_uses().map(Pool::base))
+    }
+
+    /// The pool of the TLS route `route`, unless the route selects backends from the rule's pool.
+    pub fn tls_pool(&self, route: &TlsRoute) -> Option<&Arc<Pool>> {
+        let mut pools = self.tls.as_ref()?.routes.iter().zip(&self.tls_pools);
+        pools.find(|(candidate, _)| std::ptr::eq(*candidate, route))?.1.as_ref()
+    }
+
+    /// The pools of the rule and its routes. An upstream appears once for each use.
+    pub fn pool_uses(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
         let route_pools = routes.flat_map(|route| &route.parts.pools);
-        [&self.pool].into_iter().chain(route_pools.filter(|pool| !Arc::ptr_eq(pool, &self.pool)))
+        [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
     }
 
     /// Whether both rules agree on the use of TLS and of PROXY headers.
@@ -76,10 +94,8 @@ impl Rule {
 
     /// The distinct pools of the rule's forward-auth services.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<Pool>> {
-        let mut seen = HashSet::new();
         let routes = self.http.iter().flat_map(|http| http.routes());
-        let pools = routes.filter_map(|route| route.parts.auth.as_ref()?.pool());
-        pools.filter(move |pool| seen.insert(Arc::as_ptr(pool)))
+        distinct(routes.filter_map(|route| route.parts.auth.as_ref()?.pool()))
     }
 }
 
@@ -120,8 +136,10 @@ impl fmt::Debug for Rule {
 pub struct Snapshot {
     /// In configuration order.
     pub rules: Vec<Arc<Rule>>,
-    /// The rule of each listener.
+    /// The rule of each TCP listener.
     pub by_listener: HashMap<ListenAddr, Arc<Rule>>,
+    /// The rule of each UDP listener.
+    pub by_udp_listener: HashMap<ListenAddr, Arc<Rule>>,
     /// The `tcp` section. Only [`TcpOptions::max_handshakes`] is read from here.
     pub tcp: TcpOptions,
     /// The access log, if it is enabled.
@@ -138,13 +156,13 @@ impl Snapshot {
 
     /// A snapshot that serves each rule on its configured listen addresses.
     pub fn new(rules: Vec<Arc<Rule>>, tcp: TcpOptions, access_log: Option<Arc<AccessLog>>) -> Self {
-        let by_listener = rules
+        let (by_udp_listener, by_listener) = rules
             .iter()
             .flat_map(|rule| {
                 rule.plan.listen.iter().map(|addr| (ListenAddr(*addr), Arc::clone(rule)))
             })
-            .collect();
-        Snapshot { rules, by_listener, tcp, access_log, bans: View::default() }
+            .partition(|(_, rule)| rule.plan.udp.is_some());
+        Snapshot { rules, by_listener, by_udp_listener, tcp, access_log, bans: View::default() }
     }
 
     /// The current version of `rule`, for the next request on a connection to `address`. Returns
@@ -168,6 +186,11 @@ impl Snapshot {
             listen.all(|address| next.successor(rule, ListenAddr(*address)).is_some())
         };
         !self.rules.iter().filter(|rule| rule.http.is_some()).all(has_successor)
+    }
+
+    /// The distinct pools of all rules and routes.
+    pub fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        distinct(self.rules.iter().flat_map(|rule| rule.pool_uses()).map(Pool::base))
     }
 
     /// The rule called `name`.
@@ -217,4 +240,9 @@ fn client_requirements(plan: &RuleSpec) -> Option<(Option<&ClientsPlan>, TlsVers
         TlsMode::Terminate(plan) => Some((plan.clients.as_ref(), plan.min_version)),
         TlsMode::Passthrough => None,
     }
+}
+
+fn distinct<'a>(pools: impl Iterator<Item = &'a Arc<Pool>>) -> impl Iterator<Item = &'a Arc<Pool>> {
+    let mut seen = HashSet::new();
+    pools.filter(move |pool| seen.insert(Arc::as_ptr(pool).addr()))
 }

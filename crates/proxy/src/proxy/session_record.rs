@@ -1,18 +1,23 @@
 //! The record of one session. It is updated while the session is open, and counted and logged
 //! exactly once when it ends for any reason.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use once_cell::race::OnceBox;
+use tokio::net::TcpStream;
 
 use crate::base::memory::MemoryAccount;
-use crate::base::{BackendSocket, ClientAddr, time};
+use crate::base::{BackendSocket, ClientAddr, ListenAddr, time};
+use crate::http::header_list::HeaderList;
+use crate::http::log_options::{AddedFields, LogMask, LogOptions, SecretNames};
+use crate::http::template::Values;
 use crate::net::ByteCounter;
 
-use super::access_log::{Record, TlsDetails};
+use super::access_log::{BackendNames, Record, TlsDetails};
 use super::listener::context::ListenerContext;
 use super::outcome::{Level, Outcome, Reason, Side};
 use super::rule::Rule;
@@ -57,6 +62,15 @@ pub(super) struct SessionRecord {
     up: AtomicU64,
     down: AtomicU64,
     memory: OnceBox<MemoryAccount>,
+    log_details: Option<Box<LogDetails>>,
+}
+
+/// Details for the access log that many sessions lack.
+#[derive(Default)]
+struct LogDetails {
+    /// Set if the listener has a wildcard address.
+    local_address: Option<ListenAddr>,
+    names: BackendNames,
 }
 
 impl SessionRecord {
@@ -91,7 +105,43 @@ impl SessionRecord {
             up: AtomicU64::new(0),
             down: AtomicU64::new(0),
             memory: OnceBox::new(),
+            log_details: None,
         }
+    }
+
+    /// Reads the local address of `stream`, if the access log needs it.
+    pub(super) fn record_local_address(&mut self, stream: &TcpStream) {
+        if self.listener.address.0.ip().is_unspecified()
+            && self.has_access_log()
+            && let Ok(address) = stream.local_addr()
+        {
+            self.set_local_address(SocketAddr::new(address.ip().to_canonical(), address.port()));
+        }
+    }
+
+    /// Stores the address that the client connected to.
+    pub(super) fn set_local_address(&mut self, address: SocketAddr) {
+        if address != self.listener.address.0 {
+            self.log_details.get_or_insert_default().local_address = Some(ListenAddr(address));
+        }
+    }
+
+    /// The address that the client connected to, for the access log.
+    pub(super) fn local_address(&self) -> ListenAddr {
+        let recorded = self.log_details.as_ref().and_then(|details| details.local_address);
+        recorded.unwrap_or(self.listener.address)
+    }
+
+    /// Stores the `names` of the backend, if the access log needs them.
+    pub(super) fn record_backend_names(&mut self, names: impl FnOnce(&Self) -> BackendNames) {
+        let names = if self.has_access_log() { names(self) } else { return };
+        if names != BackendNames::default() {
+            self.log_details.get_or_insert_default().names = names;
+        }
+    }
+
+    fn has_access_log(&self) -> bool {
+        self.listener.worker.snapshot.load().access_log.is_some()
     }
 
     /// The identity from the client certificate.
@@ -206,8 +256,11 @@ impl SessionRecord {
         // HTTP requests are logged individually. The connection gets a line only for the failures that
         // their lines do not show.
         let has_lost_response = self.is_delivering.load(Relaxed) && outcome.reason != Reason::Ok;
-        let is_http2_error = matches!(outcome.reason, Reason::Http2Flood | Reason::Http2Broken);
-        if self.serves_requests && !is_http2_error && !has_lost_response {
+        let is_protocol_error = matches!(
+            outcome.reason,
+            Reason::Http2Flood | Reason::Http2Broken | Reason::Http3Flood | Reason::Http3Broken
+        );
+        if self.serves_requests && !is_protocol_error && !has_lost_response {
             return;
         }
         if let Some(log) = &self.listener.worker.snapshot.load().access_log {
@@ -215,7 +268,9 @@ impl SessionRecord {
                 ended_ms: time::unix_ms(),
                 rule: self.rule.plan.name.clone(),
                 client: self.client,
-                listener: self.listener.address,
+                listener: self.local_address(),
+                names: self.log_details.take().map(|details| details.names).unwrap_or_default(),
+                added_fields: connection_fields(log.options(), self.client, self.identity()),
                 backend: self.backend.clone(),
                 handshake,
                 wait,
@@ -267,6 +322,25 @@ impl Drop for SessionRecord {
         self.finish(Outcome::new(reason, Side::Proxy));
         self.listener.worker.connections.decrement();
     }
+}
+
+/// Renders the access log's `add_fields`. The variables that describe a request are empty.
+pub(super) fn connection_fields(
+    options: &LogOptions,
+    client: ClientAddr,
+    identity: Option<&str>,
+) -> AddedFields {
+    let values = Values {
+        scheme: "",
+        host: "",
+        path: "",
+        query: None,
+        client: client.ip(),
+        identity: identity.unwrap_or_default(),
+        request_id: "",
+        captures: None,
+    };
+    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "")
 }
 
 /// Converts `duration` to microseconds. Saturates at 71 minutes, which is longer than any wait.

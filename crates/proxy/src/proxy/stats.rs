@@ -1,18 +1,22 @@
 //! A rule's counters and latency histograms, written by all workers.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::outcome::Reason;
 use super::retry_counts::RetryCounts;
+use super::udp_stats::UdpStats;
 use crate::base::PhaseHistogram;
 
 /// Histogram bounds for waits and connects, in seconds.
-const LATENCY_BOUNDS: &[f64] =
-    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
+const LATENCY_BOUNDS: &Bounds = &Bounds::new([
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
+]);
 /// Histogram bounds for session durations, in seconds.
-const DURATION_BOUNDS: &[f64] =
-    &[0.001, 0.005, 0.025, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14400.0, 86400.0];
+const DURATION_BOUNDS: &Bounds = &Bounds::new([
+    0.001, 0.005, 0.025, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14400.0, 86400.0,
+]);
 const BUCKET_COUNT: usize = 15;
 const REASON_COUNT: usize = Reason::ALL.len();
 /// The phases of a request: waiting for a backend, connecting, time to first byte, and total time.
@@ -45,7 +49,7 @@ impl Phase {
         }
     }
 
-    fn bounds(self) -> &'static [f64] {
+    fn bounds(self) -> &'static Bounds {
         match self {
             Phase::Handshake | Phase::Wait | Phase::Connect => LATENCY_BOUNDS,
             Phase::Total => DURATION_BOUNDS,
@@ -58,6 +62,7 @@ impl Phase {
 pub struct RuleStats {
     shards: [Shard; SHARD_COUNT],
     pub(super) retries: RetryCounts,
+    udp: OnceLock<Box<UdpStats>>,
     /// The rule's open connections in old processes, after a binary upgrade.
     inherited: AtomicU64,
     last_warning_second: AtomicU64,
@@ -69,9 +74,13 @@ pub struct RuleStats {
 #[repr(align(128))]
 pub(crate) struct Shard {
     connections: AtomicU64,
+    /// UDP flows that the previous process has already counted as connections.
+    imported: AtomicU64,
     closed: AtomicU64,
     /// Open HTTP/2 connections.
     http2: AtomicU64,
+    /// Open HTTP/3 connections.
+    http3: AtomicU64,
     bytes_up: AtomicU64,
     bytes_down: AtomicU64,
     outcomes: Outcomes,
@@ -94,6 +103,12 @@ impl Default for Outcomes {
 struct Histogram {
     counts: [AtomicU64; BUCKET_COUNT],
     sum_us: AtomicU64,
+}
+
+/// The inclusive upper bounds of all buckets but the last.
+struct Bounds {
+    seconds: [f64; BUCKET_COUNT - 1],
+    nanos: [u64; BUCKET_COUNT - 1],
 }
 
 /// A snapshot of a rule's counters.
@@ -120,6 +135,11 @@ impl RuleStats {
         &self.shards[worker % SHARD_COUNT]
     }
 
+    /// The counters that only a UDP rule has.
+    pub(super) fn udp(&self) -> &UdpStats {
+        self.udp.get_or_init(Box::default)
+    }
+
     /// Limits warnings to one per second. If one may be logged now, returns how many were
     /// suppressed since the last.
     pub(crate) fn throttle_warning(&self, unix_ms: u64) -> Option<u64> {
@@ -142,7 +162,8 @@ impl RuleStats {
     pub fn local_active(&self) -> u64 {
         let closed: u64 = self.shards.iter().map(|shard| shard.closed.load(Relaxed)).sum();
         let accepted: u64 = self.shards.iter().map(|shard| shard.connections.load(Relaxed)).sum();
-        accepted.saturating_sub(closed)
+        let imported: u64 = self.shards.iter().map(|shard| shard.imported.load(Relaxed)).sum();
+        (accepted + imported).saturating_sub(closed)
     }
 
     /// A snapshot of all counters.
@@ -153,6 +174,7 @@ impl RuleStats {
         // Read the closed count first, so that it cannot exceed the accepted count.
         let closed = sum(|shard| &shard.closed);
         let connections = sum(|shard| &shard.connections);
+        let opened = connections + sum(|shard| &shard.imported);
         let outcomes = Reason::ALL
             .iter()
             .map(|&reason| {
@@ -163,7 +185,7 @@ impl RuleStats {
             .collect();
         RuleCounts {
             connections,
-            active: connections.saturating_sub(closed) + self.inherited.load(Relaxed),
+            active: opened.saturating_sub(closed) + self.inherited.load(Relaxed),
             outcomes,
             bytes_up: sum(|shard| &shard.bytes_up),
             bytes_down: sum(|shard| &shard.bytes_down),
@@ -185,6 +207,11 @@ impl RuleStats {
         self.shards.iter().map(|shard| shard.http2.load(Relaxed)).sum()
     }
 
+    /// The number of open HTTP/3 client connections.
+    pub fn http3(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.http3.load(Relaxed)).sum()
+    }
+
     /// Request retries by result: `ok`, `failed` and `no_budget`.
     pub fn retries(&self) -> [(&'static str, u64); 3] {
         self.retries.snapshot()
@@ -198,7 +225,7 @@ impl RuleStats {
     fn merge_histograms(
         &self,
         phase: &'static str,
-        bounds: &'static [f64],
+        bounds: &'static Bounds,
         select_histogram: impl Fn(&Shard) -> &Histogram,
     ) -> PhaseHistogram {
         let mut counts = vec![0; BUCKET_COUNT];
@@ -210,7 +237,7 @@ impl RuleStats {
                 *sum += count.load(Relaxed);
             }
         }
-        PhaseHistogram { phase, bounds, counts, sum: sum_us as f64 / 1e6 }
+        PhaseHistogram { phase, bounds: &bounds.seconds, counts, sum: sum_us as f64 / 1e6 }
     }
 }
 
@@ -224,6 +251,16 @@ impl Shard {
         self.closed.fetch_add(1, Relaxed);
     }
 
+    /// Counts a UDP flow of the previous process as open, but not as new.
+    pub(crate) fn record_import(&self) {
+        self.imported.fetch_add(1, Relaxed);
+    }
+
+    /// Stops counting a UDP flow that continues under another rule or in another process.
+    pub(crate) fn record_transfer(&self) {
+        self.closed.fetch_add(1, Relaxed);
+    }
+
     /// Counts a request that failed for `reason` among the session outcomes, although its
     /// connection stays open.
     pub(crate) fn record_request_failure(&self, reason: Reason) {
@@ -231,9 +268,15 @@ impl Shard {
     }
 
     /// Counts an HTTP/2 connection until the guard is dropped.
-    pub(crate) fn track_http2_connection(&self) -> Http2Guard<'_> {
+    pub(crate) fn track_http2_connection(&self) -> GaugeGuard<'_> {
         self.http2.fetch_add(1, Relaxed);
-        Http2Guard(self)
+        GaugeGuard(&self.http2)
+    }
+
+    /// Counts an HTTP/3 connection until the guard is dropped.
+    pub(crate) fn track_http3_connection(&self) -> GaugeGuard<'_> {
+        self.http3.fetch_add(1, Relaxed);
+        GaugeGuard(&self.http3)
     }
 
     pub(crate) fn record_bytes(&self, up: u64, down: u64) {
@@ -256,22 +299,35 @@ impl Shard {
     }
 }
 
-/// See [`Shard::track_http2_connection`].
+/// Decrements a gauge on drop.
 #[derive(Debug)]
-pub(crate) struct Http2Guard<'a>(&'a Shard);
+pub(crate) struct GaugeGuard<'a>(&'a AtomicU64);
 
-impl Drop for Http2Guard<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
-        self.0.http2.fetch_sub(1, Relaxed);
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Bounds {
+    const fn new(seconds: [f64; BUCKET_COUNT - 1]) -> Self {
+        let (mut nanos, mut index) = ([0; BUCKET_COUNT - 1], 0);
+        while index < nanos.len() {
+            nanos[index] = (seconds[index] * 1e9).round() as u64;
+            index += 1;
+        }
+        Bounds { seconds, nanos }
     }
 }
 
 impl Histogram {
-    fn observe(&self, bounds: &[f64], duration: Duration) {
-        let seconds = duration.as_secs_f64();
-        let bucket = bounds.partition_point(|bound| *bound < seconds);
+    #[inline]
+    fn observe(&self, bounds: &Bounds, duration: Duration) {
+        let nanos = duration.as_nanos() as u64;
+        // Most values are in the first few buckets, so a scan is faster than a binary search.
+        let bucket = bounds.nanos.iter().take_while(|bound| **bound < nanos).count();
         self.counts[bucket].fetch_add(1, Relaxed);
-        let micros = duration.as_micros() as u64;
+        let micros = nanos / 1000;
         if micros > 0 {
             self.sum_us.fetch_add(micros, Relaxed);
         }
@@ -319,8 +375,13 @@ mod tests {
         assert_eq!((wait.counts[13], wait.counts[14]), (1, 1));
         assert_eq!((wait.phase, wait.sum), ("wait", 11.0));
         for phase in Phase::ALL {
-            assert_eq!(phase.bounds().len() + 1, BUCKET_COUNT);
-            assert!(phase.bounds().is_sorted());
+            for (index, seconds) in phase.bounds().seconds.into_iter().enumerate() {
+                let (histogram, bound) = (Histogram::default(), Duration::from_secs_f64(seconds));
+                histogram.observe(phase.bounds(), bound);
+                histogram.observe(phase.bounds(), bound + Duration::from_nanos(1));
+                let counts = histogram.counts.map(AtomicU64::into_inner);
+                assert_eq!(counts[index..index + 2], [1, 1], "{seconds} s");
+            }
         }
     }
 }

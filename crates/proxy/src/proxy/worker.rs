@@ -13,6 +13,9 @@ use crate::cache::Caches;
 use super::http::accept_peers;
 use super::listener::accept::accept;
 use super::listener::context::ListenerContext;
+use super::quic;
+use super::udp::{ExportedFlow, Stop};
+use super::udp_tasks::{InheritedFlows, UdpSocketId, UdpTasks};
 use super::worker_context::WorkerContext;
 
 const LOG_TARGET: &str = "tidegate::proxy::worker";
@@ -25,6 +28,14 @@ pub(super) enum Command {
     ListenForCachePeers(ListenAddr, std::net::TcpListener, Arc<Caches>),
     /// Drain the backlog and close the listener.
     Unlisten(ListenAddr),
+    /// Serve a QUIC endpoint.
+    ListenQuic(quic::Receiver),
+    /// Relay the datagrams of this socket.
+    ListenUdp(UdpSocketId, std::net::UdpSocket, Option<InheritedFlows>),
+    /// End the flows of a UDP listener and close its sockets.
+    UnlistenUdp(ListenAddr),
+    /// Stop reading from this socket, and give up its flows.
+    ExportFlows(UdpSocketId, mpsc::UnboundedSender<Vec<ExportedFlow>>),
     /// Drain the backlogs, close all listeners and start a graceful shutdown.
     UnlistenAll,
     /// Close all listeners, which another process also has, and drain the open connections.
@@ -50,6 +61,7 @@ pub(super) async fn run(
     // An address has several sockets here if an upgrade has reduced the number of workers.
     let mut accept_tasks: Vec<(ListenAddr, AcceptTask)> = Vec::new();
     let mut stopping_tasks: Vec<JoinHandle<()>> = Vec::new();
+    let mut udp_tasks = UdpTasks::default();
     let mut sessions_closed = false;
     loop {
         let command = tokio::select! {
@@ -78,8 +90,20 @@ pub(super) async fn run(
                 let removed = accept_tasks.extract_if(.., |(open, _)| *open == address);
                 stopping_tasks.extend(removed.map(|(_, task)| task.stop()));
             }
+            Some(Command::ListenQuic(receiver)) => drop(tokio::spawn(receiver.run())),
+            Some(Command::ListenUdp(id, socket, inherited)) => {
+                udp_tasks.start(&worker, id, socket, inherited);
+            }
+            Some(Command::UnlistenUdp(address)) => {
+                stopping_tasks.extend(udp_tasks.stop(|id| id.listener == address, || Stop::Close));
+            }
+            Some(Command::ExportFlows(socket, batches)) => {
+                udp_tasks.stop(|id| id == socket, || Stop::Export(batches.clone()));
+            }
             Some(Command::UnlistenAll) => {
                 worker.start_stopping();
+                // Flows count as connections, so the node waits for them within its shutdown timeout.
+                udp_tasks.stop(|_| true, || Stop::Drain);
                 stopping_tasks.extend(accept_tasks.drain(..).map(|(_, task)| task.stop()));
             }
             Some(Command::HandOver) => {
@@ -88,6 +112,8 @@ pub(super) async fn run(
                     task.abort();
                     stopping_tasks.push(task);
                 }
+                // The other process does not use the UDP sockets whose flows were not exported.
+                udp_tasks.stop(|_| true, || Stop::Close);
                 worker.start_draining();
             }
             Some(Command::Barrier(reply)) => {

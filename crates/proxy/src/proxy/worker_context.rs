@@ -38,6 +38,8 @@ pub(super) struct WorkerContext {
     stopping: AtomicBool,
     /// Set while the rules may lack revocations, so that no further request may be served.
     pub(super) has_outdated_rules: AtomicBool,
+    /// Set while the published rules may still be rolled back.
+    pub(super) is_on_probation: AtomicBool,
 }
 
 /// The number of open connections, with a notification when it reaches zero.
@@ -64,6 +66,7 @@ impl WorkerContext {
             draining: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             has_outdated_rules: AtomicBool::new(false),
+            is_on_probation: AtomicBool::new(false),
         }
     }
 

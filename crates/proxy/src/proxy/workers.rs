@@ -1,9 +1,9 @@
 //! The node's handle to its worker threads.
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::thread;
 use std::time::Duration;
 
@@ -17,13 +17,19 @@ use crate::traffic::Bans;
 
 use super::memory_control::MemoryControl;
 use super::offenses::OffenseQueue;
+use super::quic::{QuicListener, QuicRouter, QuicSockets};
+use super::registry::Tick;
 use super::rule::{Snapshot, SnapshotView};
 use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
+use super::udp::ExportedFlow;
+use super::udp_tasks::UdpSocketId;
 use super::worker::{Command, run};
 use super::worker_context::WorkerContext;
 
 /// How long a survey waits for all connections to report.
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Batches of inherited flows that may wait for a worker, per socket.
+const IMPORT_QUEUE_SIZE: usize = 16;
 
 /// The worker threads. Dropping them closes their connections.
 #[derive(Debug)]
@@ -84,6 +90,83 @@ impl Workers {
         for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
             handle.send(Command::ListenForCachePeers(address, socket, Arc::clone(caches)));
         }
+    }
+
+    /// Serves HTTP/3 on the sockets of `group`, with the rule of the TCP listener on `address`.
+    ///
+    /// # Errors
+    /// The process has run out of file descriptors.
+    #[doc(hidden)]
+    pub fn listen_quic<G: QuicSockets>(
+        &self,
+        address: ListenAddr,
+        group: &Arc<G>,
+        router: &Arc<QuicRouter>,
+    ) -> io::Result<QuicListener<G>> {
+        let workers = self.0.iter().cycle().map(|handle| Arc::clone(&handle.worker));
+        let (listener, receivers) = QuicListener::new(address, group, router, workers)?;
+        for (receiver, handle) in receivers.into_iter().zip(self.0.iter().cycle()) {
+            handle.send(Command::ListenQuic(receiver));
+        }
+        Ok(listener)
+    }
+
+    /// Closes all QUIC connections immediately, which releases the sockets of draining listeners.
+    #[doc(hidden)]
+    pub fn abort_quic(&self, router: &QuicRouter) {
+        router.abort();
+        self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
+    }
+
+    /// Starts relaying the datagrams of `socket`. Publish the snapshot with its rule first.
+    #[doc(hidden)]
+    pub fn listen_udp(&self, id: UdpSocketId, socket: UdpSocket) {
+        self.owner_of(id).send(Command::ListenUdp(id, socket, None));
+    }
+
+    /// Like [`Workers::listen_udp`], and returns a channel for the flows of the previous process. The
+    /// worker buffers the datagrams of clients until the channel is dropped.
+    #[doc(hidden)]
+    pub fn import_flows(
+        &self,
+        id: UdpSocketId,
+        socket: UdpSocket,
+    ) -> mpsc::Sender<Vec<ExportedFlow>> {
+        let (batches, inherited) = mpsc::channel(IMPORT_QUEUE_SIZE);
+        self.owner_of(id).send(Command::ListenUdp(id, socket, Some(inherited)));
+        batches
+    }
+
+    /// Stops serving a UDP socket, and returns its flows in batches. The first batch is empty, and
+    /// arrives as soon as the worker has stopped reading.
+    #[doc(hidden)]
+    pub fn export_flows(&self, id: UdpSocketId) -> mpsc::UnboundedReceiver<Vec<ExportedFlow>> {
+        let (sender, batches) = mpsc::unbounded_channel();
+        self.owner_of(id).send(Command::ExportFlows(id, sender));
+        batches
+    }
+
+    /// Ends the flows of the UDP listener on `address`, and closes its sockets.
+    #[doc(hidden)]
+    pub fn unlisten_udp(&self, address: ListenAddr) {
+        self.0.iter().for_each(|handle| handle.send(Command::UnlistenUdp(address)));
+    }
+
+    /// Marks the rules that are published from now on as provisional, so that open UDP flows keep
+    /// their rule. Clear the mark after the commit, or after publishing the rollback.
+    #[doc(hidden)]
+    pub fn set_probation(&self, is_active: bool) {
+        self.0.iter().for_each(|handle| handle.worker.is_on_probation.store(is_active, SeqCst));
+    }
+
+    /// See [`Workers::set_probation`].
+    #[doc(hidden)]
+    pub fn is_on_probation(&self) -> bool {
+        self.0.iter().any(|handle| handle.worker.is_on_probation.load(SeqCst))
+    }
+
+    fn owner_of(&self, socket: UdpSocketId) -> &WorkerHandle {
+        &self.0[socket.index % self.0.len()]
     }
 
     /// Wakes the connections that are delayed by a limit, after a new snapshot was published.
@@ -226,14 +309,15 @@ impl Workers {
     }
 }
 
-/// Closes expired idle backend connections once per second.
+/// Once per second, fires the alarms of client connections and closes expired backend connections.
 ///
 /// The timer also saves system calls. An idle runtime sleeps until its earliest timer, and setting
 /// an earlier one has to wake it. Without this tick, every connect timeout would do so unless
 /// another connect were in progress.
-async fn prune_idle_connections(worker: Arc<WorkerContext>) {
+async fn run_ticks(worker: Arc<WorkerContext>) {
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Tick::INTERVAL).await;
+        worker.registry.fire_alarms(time::now());
         worker.http.lock().prune(time::now());
         // Without traffic, nothing else would release the pools of an outdated snapshot.
         worker.snapshot.refresh();
@@ -248,7 +332,7 @@ impl WorkerHandle {
         let thread = thread::Builder::new().name(format!("worker-{index}")).spawn({
             let worker = Arc::clone(&worker);
             move || {
-                runtime.spawn(prune_idle_connections(Arc::clone(&worker)));
+                runtime.spawn(run_ticks(Arc::clone(&worker)));
                 runtime.block_on(run(worker, receiver, drain));
             }
         })?;

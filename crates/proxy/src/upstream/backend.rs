@@ -1,5 +1,7 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
+mod moves;
+
 use std::fmt;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -12,6 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::capped_idle::CappedIdle;
+use super::delivery::DeliveryWatch;
 use super::probe_permit::ProbePermit;
 use super::request_cap::RequestCap;
 use super::session_health::{CutReason, LastCut, SilentCloses};
@@ -70,6 +73,9 @@ pub(super) struct BackendCounters {
     /// The failure streak that the last success ended. It is restored if that response is
     /// truncated.
     previous_streak: AtomicU32,
+    /// The backend's age in milliseconds when it last sent a datagram to a UDP flow.
+    pub(super) last_datagram_ms: AtomicU64,
+    pub(super) delivery: Mutex<DeliveryWatch>,
     /// Other nodes check the backend, so a failed connect triggers a local check.
     pub(super) delegated: AtomicBool,
     /// Sticky clients still use the backend, although it receives no new clients.
@@ -89,6 +95,7 @@ pub(super) struct BackendCounters {
     pub(super) request_stats: RequestStats,
     /// The time at which the backend's circuit last closed.
     last_circuit_close: LastCut,
+    moves: moves::MoveLinks,
     pub(super) observer: Arc<dyn SlotObserver>,
 }
 
@@ -107,6 +114,8 @@ impl BackendCounters {
             connect_failures: AtomicU64::new(0),
             consecutive_failures: AtomicU32::new(0),
             previous_streak: AtomicU32::new(0),
+            last_datagram_ms: AtomicU64::new(0),
+            delivery: Mutex::default(),
             delegated: AtomicBool::new(false),
             has_sticky_clients: AtomicBool::new(false),
             idle: CappedIdle::default(),
@@ -118,6 +127,7 @@ impl BackendCounters {
             request_failures: AtomicU64::new(0),
             request_stats: RequestStats::default(),
             last_circuit_close: LastCut::new(time::now()),
+            moves: moves::MoveLinks::default(),
             observer,
         }
     }
@@ -148,7 +158,7 @@ impl BackendCounters {
 
     /// Resets the failure streak, and saves it in case the response later turns out to be
     /// truncated.
-    fn record_success(&self) {
+    pub(super) fn record_success(&self) {
         // Read before writing, so that workers keep sharing the cache line while nothing fails.
         let failures = self.consecutive_failures.load(Ordering::Relaxed);
         if failures != 0 {
@@ -172,7 +182,7 @@ impl BackendCounters {
     }
 
     /// Records a failure, so that load-aware balancing policies send this backend less traffic.
-    fn record_balancer_failure(&self) {
+    pub(super) fn record_balancer_failure(&self) {
         self.load.failures.failed(self.age(time::now()));
     }
 
@@ -207,11 +217,16 @@ pub(super) struct PoolBackend {
     pub(super) pool: Weak<dyn FailureObserver>,
     /// The endpoint as configured.
     pub(super) name: Endpoint,
+    /// The backend's `name` in the configuration.
+    pub(super) label: Option<Arc<str>>,
+    /// The name of the backend's upstream.
+    pub(super) upstream: Option<Arc<str>>,
     /// A hash of the address, the same on every node.
     pub(super) id: u64,
     pub(super) weight: u32,
     /// 0 for a primary. A backup is used only if no backend with a lower rank is usable.
     pub(super) rank: u32,
+    pub(super) zone: Option<Arc<str>>,
     /// Maximum number of concurrent connections.
     pub(super) cap: Option<u32>,
     /// Lowers the limit when latency rises.
@@ -222,6 +237,8 @@ pub(super) struct PoolBackend {
     pub(super) shared_cap: Option<Arc<SharedCap>>,
     /// TLS toward the backend.
     pub(super) tls: Option<Arc<Originator>>,
+    /// `tls` offers only HTTP/1.1, whichever protocol the route uses.
+    pub(super) forces_http1: bool,
     /// The settings behind `tls`, which can be compared across reloads.
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections start with a PROXY header, so each belongs to one client.
@@ -249,6 +266,29 @@ impl PoolBackend {
     /// `None` if the backend's connection limit or the pool's request limit is reached.
     pub(super) fn try_acquire_slot(self: &Arc<Self>) -> Option<Lease> {
         self.within_request_cap(|| self.try_acquire_backend_slot())
+    }
+
+    /// Like [`PoolBackend::try_acquire_slot`], within this node's equal share of a cluster-wide limit.
+    pub(super) fn try_acquire_share(self: &Arc<Self>) -> Option<Lease> {
+        let Some(shared_cap) = &self.shared_cap else { return self.try_acquire_slot() };
+        self.within_request_cap(|| {
+            shared_cap.acquire_share().then(|| {
+                self.counters.load.own.fetch_add(1, Ordering::SeqCst);
+                self.lease()
+            })
+        })
+    }
+
+    /// Reserves a slot for a connection that is already open, even if that exceeds a limit.
+    pub(super) fn force_slot(self: &Arc<Self>) -> Lease {
+        if let Some(cap) = &self.request_cap {
+            cap.replace_adopted(0, 1);
+        }
+        if let Some(shared_cap) = &self.shared_cap {
+            shared_cap.force_acquire();
+        }
+        self.counters.load.own.fetch_add(1, Ordering::SeqCst);
+        self.lease()
     }
 
     /// Calls `acquire` if the pool's request limit allows one more request.
@@ -288,7 +328,13 @@ impl PoolBackend {
                 }
             },
         };
-        acquired.then(|| Lease(Arc::clone(self)))
+        acquired.then(|| self.lease())
+    }
+
+    /// The lease for a slot that was just counted.
+    fn lease(self: &Arc<Self>) -> Lease {
+        self.counters.update_successors();
+        Lease(Arc::clone(self))
     }
 
     /// The current connection limit.
@@ -328,7 +374,7 @@ impl PoolBackend {
         self.within_request_cap(|| {
             permits.acquire_shared_unconfirmed(shared_cap).then(|| {
                 self.counters.load.own.fetch_add(1, Ordering::SeqCst);
-                Lease(Arc::clone(self))
+                self.lease()
             })
         })
     }
@@ -348,7 +394,7 @@ impl PoolBackend {
     /// A copy of this backend that offers only HTTP/1.1 in ALPN.
     pub(super) fn clone_for_http1(&self) -> PoolBackend {
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.offering(&[b"http/1.1"])));
-        PoolBackend { tls, ..self.clone_detached() }
+        PoolBackend { tls, forces_http1: true, ..self.clone_detached() }
     }
 
     /// Copies this backend for one-off use. The copy shares the counters and limits, but is not
@@ -358,12 +404,16 @@ impl PoolBackend {
             counters: Arc::clone(&self.counters),
             pool: Weak::clone(&self.pool),
             name: self.name.clone(),
+            label: self.label.clone(),
+            upstream: self.upstream.clone(),
             id: self.id,
             weight: self.weight,
             rank: self.rank,
+            zone: self.zone.clone(),
             cap: self.cap,
             shared_cap: self.shared_cap.clone(),
             tls: self.tls.clone(),
+            forces_http1: self.forces_http1,
             tls_plan: self.tls_plan.clone(),
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
@@ -389,6 +439,18 @@ impl Lease {
     /// The backend's address.
     pub fn address(&self) -> BackendSocket {
         self.0.counters.address.clone()
+    }
+
+    /// The backend's `name` in the configuration.
+    #[doc(hidden)]
+    pub fn backend_name(&self) -> Option<&Arc<str>> {
+        self.0.label.as_ref()
+    }
+
+    /// The name of the backend's upstream.
+    #[doc(hidden)]
+    pub fn upstream(&self) -> Option<&Arc<str>> {
+        self.0.upstream.as_ref()
     }
 
     /// The upload limit that all connections to the backend share; `None` means unlimited.
@@ -589,5 +651,6 @@ impl Drop for Lease {
             cap.release();
         }
         counters.observer.slot_released();
+        counters.update_successors();
     }
 }

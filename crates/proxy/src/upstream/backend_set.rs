@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use super::selection_order::SelectionOrder;
 use super::sticky::StickyBackend;
 use super::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
+use crate::balance::Policy;
 
 /// Published again whenever health or addresses change.
 #[derive(Debug)]
@@ -67,8 +68,18 @@ impl BackendSet {
 
     /// Returns the cached subset of backends that `filter` allows. If the subset is new, `start` is
     /// its initial round-robin position.
+    pub(super) fn ordered_subset(
+        &self,
+        filter: BackendFilter<'_>,
+        policy: Policy,
+        start: u64,
+    ) -> Subset {
+        self.subsets.get_or_insert(&self.inputs, filter, policy, start)
+    }
+
+    #[cfg(test)]
     pub(super) fn subset(&self, filter: BackendFilter<'_>, start: u64) -> Subset {
-        self.subsets.get_or_insert(&self.inputs, filter, start)
+        self.ordered_subset(filter, self.inputs.policy, start)
     }
 
     /// Returns the selection order of `subset`, or of all backends if there is no subset. Returns

@@ -54,7 +54,10 @@ impl SavedHealth {
 /// as changed, and its first result decides.
 fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
     let port = plan.check_port(&backend.name);
-    let check = format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&plan.check_tls));
+    let check = match &plan.datagram_check {
+        Some(check) => format!("{check:?} {port:?}"),
+        None => format!("{:?} {port:?} {:?}", plan.check.kind, discriminant(&plan.check_tls)),
+    };
     format!(
         "{} {} {:x}",
         plan.rule,

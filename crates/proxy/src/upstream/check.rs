@@ -1,6 +1,7 @@
 //! Runs one health check of one backend, bounded by the configured timeout and the size limits
 //! here.
 
+mod datagram;
 mod grpc;
 mod h2;
 mod mysql;
@@ -23,6 +24,7 @@ use crate::http_client;
 use crate::net::tls::Originator;
 use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
 
+pub(super) use datagram::run_datagram_check;
 pub(super) use mysql::MysqlTransport;
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
@@ -34,7 +36,7 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of a check, with a description for operators.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum CheckOutcome {
     Healthy(String),
     Unhealthy(String),
@@ -98,6 +100,7 @@ pub(super) async fn run_check(
         return CheckOutcome::Healthy("health checks are disabled".to_owned());
     };
     let mut outcome = None;
+    // The futures for TLS and HTTP take kilobytes. They are boxed so that TCP checks do not copy them.
     let attempt = async {
         if let (CheckKind::Mysql { user }, None) = (kind, target.tls) {
             return Box::pin(mysql::run_check(user, target, transport, &mut outcome)).await;
@@ -111,28 +114,36 @@ pub(super) async fn run_check(
             run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome).await;
             return;
         };
-        let connected = match kind {
-            CheckKind::Grpc { .. } => tls.connect_plainly_by_h2(stream).await,
-            _ => tls.connect_plainly(stream).await,
-        };
-        match connected {
-            Ok(stream) => {
-                // Send the SNI name as `Host`, or a server with virtual hosts may route to another
-                // site.
-                let name = tls.server_name().unwrap_or(target.name);
-                let protocol = target.protocol.negotiated(Some(stream.get_ref().1.alpn_protocol()));
-                let requires_http1 =
-                    run_protocol_check(kind, ("https", name), protocol, stream, &mut outcome).await;
-                // Requests fall back to HTTP/1.1 in this case, so the check does too.
-                if requires_http1 && target.protocol == BackendProtocol::Auto {
-                    let tls = tls.offering(&[b"http/1.1"]);
-                    let target =
-                        CheckTarget { tls: Some(&tls), protocol: BackendProtocol::Http1, ..target };
-                    outcome = Some(Box::pin(run_check(plan, target, transport)).await);
+        let check_over_tls = async {
+            let connected = match kind {
+                CheckKind::Grpc { .. } => tls.connect_plainly_by_h2(stream).await,
+                _ => tls.connect_plainly(stream).await,
+            };
+            match connected {
+                Ok(stream) => {
+                    // Send the SNI name as `Host`, or a server with virtual hosts may route to another
+                    // site.
+                    let name = tls.server_name().unwrap_or(target.name);
+                    let protocol =
+                        target.protocol.negotiated(Some(stream.get_ref().1.alpn_protocol()));
+                    let requires_http1 =
+                        run_protocol_check(kind, ("https", name), protocol, stream, &mut outcome)
+                            .await;
+                    // Requests fall back to HTTP/1.1 in this case, so the check does too.
+                    if requires_http1 && target.protocol == BackendProtocol::Auto {
+                        let tls = tls.offering(&[b"http/1.1"]);
+                        let target = CheckTarget {
+                            tls: Some(&tls),
+                            protocol: BackendProtocol::Http1,
+                            ..target
+                        };
+                        outcome = Some(Box::pin(run_check(plan, target, transport)).await);
+                    }
                 }
+                Err(error) => outcome = Some(CheckOutcome::Unhealthy(format!("tls: {error}"))),
             }
-            Err(error) => outcome = Some(CheckOutcome::Unhealthy(format!("tls: {error}"))),
-        }
+        };
+        Box::pin(check_over_tls).await;
     };
     // A result stays valid even if the timeout expires while the session is closing.
     let _ = tokio::time::timeout(plan.timeout, attempt).await;
@@ -190,17 +201,17 @@ async fn run_protocol_check(
         let mut requires_http1 = false;
         *outcome = Some(match protocol {
             BackendProtocol::Http2 => {
-                http.run_http2(scheme, stream, &mut requires_http1).await.into()
+                Box::pin(http.run_http2(scheme, stream, &mut requires_http1)).await.into()
             }
-            _ => http.run(stream).await.into(),
+            _ => Box::pin(http.run(stream)).await.into(),
         });
         return requires_http1;
     }
     if let CheckKind::Grpc { service, host } = kind {
         let host = host.as_deref().unwrap_or(name);
-        grpc::run_check(service, (scheme, host), stream, outcome).await;
+        Box::pin(grpc::run_check(service, (scheme, host), stream, outcome)).await;
     } else if let Some(mut dialogue) = dialogue(kind) {
-        run_dialogue(&mut *dialogue, stream, outcome).await;
+        Box::pin(run_dialogue(&mut *dialogue, stream, outcome)).await;
     } else {
         *outcome = Some(CheckOutcome::Healthy("connected".to_owned()));
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// Maximum number of checks that hold a slot.
@@ -16,8 +16,7 @@ pub(super) const SLOTS: usize = 128;
 const MAX_HOLD: Duration = Duration::from_millis(10);
 
 /// The slots that the health checks of all pools of a node share.
-#[derive(Clone, Debug)]
-pub struct CheckSlots(Arc<Semaphore>);
+pub(super) struct CheckSlots(Arc<Semaphore>);
 
 impl Default for CheckSlots {
     fn default() -> Self {
@@ -26,15 +25,22 @@ impl Default for CheckSlots {
 }
 
 impl CheckSlots {
-    /// Waits for a slot in FIFO order, and then runs the check that `start` returns.
-    pub(super) async fn run<F: Future>(&self, start: impl FnOnce() -> F) -> F::Output {
-        let slot = self.0.acquire().await;
-        // A check needs several kilobytes, which an idle or waiting checker must not reserve.
-        let mut check = Box::pin(start());
+    /// Waits for a free slot.
+    pub(super) async fn acquire(&self) -> CheckSlot {
+        CheckSlot(Arc::clone(&self.0).acquire_owned().await.ok())
+    }
+}
+
+/// The permission to start one check.
+pub(super) struct CheckSlot(Option<OwnedSemaphorePermit>);
+
+impl CheckSlot {
+    /// Runs `check`, and releases the slot after at most [`MAX_HOLD`].
+    pub(super) async fn run<F: Future + Unpin>(self, mut check: F) -> F::Output {
         if let Ok(output) = timeout(MAX_HOLD, &mut check).await {
             return output;
         }
-        drop(slot);
+        drop(self.0);
         check.await
     }
 }

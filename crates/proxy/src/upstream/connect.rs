@@ -13,7 +13,7 @@ use super::error::DialError;
 use super::pool::Pool;
 use crate::base::{BackendSocket, time};
 use crate::net::tls::Session;
-use crate::net::{self, MaybeTlsStream, TcpOptions};
+use crate::net::{self, MaybeTlsStream};
 
 /// The first bytes sent to a backend.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,7 +91,7 @@ impl Pool {
             } else {
                 // Boxed, because most connections are plain TCP without a preamble.
                 let mut accepted = false;
-                let connecting = connect_with_preamble(backend, preamble, &plan.tcp, &mut accepted);
+                let connecting = connect_with_preamble(self, backend, preamble, &mut accepted);
                 match timeout(attempt_timeout, Box::pin(connecting)).await {
                     // The TCP connect succeeded, so it is the TLS handshake that timed out.
                     Err(_) if accepted => Ok(Err(tls_handshake_error("TLS handshake timed out"))),
@@ -121,14 +121,15 @@ impl Pool {
 /// Connects, then sends the PROXY header, performs the TLS handshake and sends the client's bytes.
 /// Sets `accepted` once the TCP connect has succeeded.
 async fn connect_with_preamble(
+    pool: &Pool,
     backend: &PoolBackend,
     preamble: Preamble<'_>,
-    tcp: &TcpOptions,
+
     accepted: &mut bool,
 ) -> io::Result<(TcpStream, Option<Box<Session>>)> {
     let mut stream = match &backend.counters.address {
         BackendSocket::Unix(path) => net::unix::connect(path).await?,
-        BackendSocket::Tcp(address) => net::connect(*address, tcp).await?,
+        BackendSocket::Tcp(address) => net::connect(*address, &pool.plan().tcp).await?,
     };
     *accepted = true;
     let Some(tls) = &backend.tls else {
@@ -137,6 +138,11 @@ async fn connect_with_preamble(
         return Ok((stream, None));
     };
     stream.write_all(preamble.header).await?;
+    // The backend's TLS client offers the protocol of the base pool, and a variant may need another.
+    let protocol = pool.plan().protocol;
+    let variant_tls = (protocol != pool.inner().plan.protocol && !backend.forces_http1)
+        .then(|| tls.offering(protocol.alpn_protocols()));
+    let tls = variant_tls.as_ref().unwrap_or(tls);
     let mut session = tls.connect(&mut stream).await.map_err(tls_handshake_error)?;
     session.write_all(&mut stream, preamble.first).await?;
     Ok((stream, Some(session)))

@@ -34,6 +34,15 @@ pub(crate) struct ConnectionRequirements {
     pub(crate) client: ClientKey,
 }
 
+impl ConnectionRequirements {
+    fn new_connection(self) -> ConnectionLookup {
+        match self.http1 {
+            true => ConnectionLookup::NeedsNewHttp1,
+            false => ConnectionLookup::NeedsNew,
+        }
+    }
+}
+
 /// The result of looking for a reusable connection.
 #[derive(Debug)]
 pub(crate) enum ConnectionLookup {
@@ -70,6 +79,8 @@ impl WorkerConnections {
         requirements: ConnectionRequirements,
     ) -> ConnectionLookup {
         match pool.plan().protocol {
+            // Other rules may have left connections without a PROXY header to the same upstream.
+            _ if pool.plan().send_proxy.is_some() => requirements.new_connection(),
             BackendProtocol::Http1 => {
                 self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew)
             }
@@ -81,6 +92,7 @@ impl WorkerConnections {
     }
 
     /// Takes an idle HTTP/1.1 connection, or returns `fallback` if there is none.
+    #[inline]
     fn find_idle(
         &mut self,
         lease: &Lease,
@@ -97,6 +109,7 @@ impl WorkerConnections {
     /// Looks for a free stream on the worker's HTTP/2 connections to the backend, or else returns
     /// those connections to wait on. With `Auto`, it uses HTTP/1.1 if the backend negotiated or required that,
     /// or if a WebSocket request finds no stream that supports it.
+    #[inline(never)]
     fn find_shared(
         &mut self,
         pool: &Arc<Pool>,
@@ -106,10 +119,7 @@ impl WorkerConnections {
         protocol: BackendProtocol,
     ) -> ConnectionLookup {
         let Some(shared) = self.shared.for_lease(pool, lease) else {
-            return match requirements.http1 {
-                true => ConnectionLookup::NeedsNewHttp1,
-                false => ConnectionLookup::NeedsNew,
-            };
+            return requirements.new_connection();
         };
         let negotiates_protocol = protocol == BackendProtocol::Auto;
         if negotiates_protocol && shared.has_negotiated_http1(now) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::discovery::Discovery;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
@@ -13,6 +14,8 @@ use crate::traffic::{PermitStore, SharedPacers};
 pub struct PoolDeps {
     /// Resolves backend host names.
     pub resolver: Resolver,
+    /// Lists the instances of services.
+    pub discovery: Option<Arc<dyn Discovery>>,
     /// This node's health check results, which are sent to its peers.
     pub verdicts: Arc<LocalVerdicts>,
     /// The peers' health check results.

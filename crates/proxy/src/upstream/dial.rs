@@ -94,6 +94,7 @@ impl Pool {
     /// Gets a backend connection without waiting, which succeeds if the selected backend has a free
     /// slot and `find` has a connection to it. On failure, `Err(Some(seed))` lets
     /// `acquire_connection` repeat the same selection, and `Err(None)` means that none was made.
+    #[inline(always)]
     pub(crate) fn try_acquire_connection(
         &self,
         params: SelectionParams<'_>,

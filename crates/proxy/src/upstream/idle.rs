@@ -111,6 +111,7 @@ impl IdleConnections {
     ///
     /// The connection is closed instead if the store is full, the backend is no longer in use, or
     /// it started with a PROXY header and thus belongs to one client.
+    #[inline]
     pub(crate) fn put(
         &mut self,
         lease: Lease,

@@ -38,6 +38,20 @@ impl InheritedLoad {
 }
 
 impl Pool {
+    /// This node's traffic rate, if the pool uses `prefer_zone`.
+    #[doc(hidden)]
+    pub fn zone_rate(&self) -> Option<u32> {
+        self.inner().zone_demand.as_ref().map(|demand| demand.rate())
+    }
+
+    /// Continues from the previous process's rate, so that the zone does not appear idle to peers.
+    #[doc(hidden)]
+    pub fn inherit_zone_rate(&self, rate: u32) {
+        if let Some(demand) = &self.inner().zone_demand {
+            demand.inherit_rate(rate);
+        }
+    }
+
     /// The backends to which this process alone has connections, with their number.
     #[doc(hidden)]
     pub fn local_connections(&self) -> Vec<(SocketAddr, u32)> {
@@ -57,4 +71,5 @@ fn set_inherited(counters: &BackendCounters, count: u32) {
     let previous = counters.inherited.swap(count, SeqCst);
     counters.load.own.fetch_add(count.wrapping_sub(previous), SeqCst);
     (count..previous).for_each(|_| counters.observer.slot_released());
+    counters.update_successors();
 }

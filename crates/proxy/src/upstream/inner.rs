@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -17,8 +17,7 @@ use tokio::sync::{Notify, SetOnce};
 use super::backend::{BackendCounters, FailureObserver};
 use super::backend_set::BackendSet;
 use super::carryover::SharedCarryover;
-use super::check::CheckOutcome;
-use super::check_slots::CheckSlots;
+use super::checker::Checker;
 use super::deps::PoolDeps;
 use super::plan::{OnDown, PoolPlan};
 use super::queue::SharedQueue;
@@ -26,16 +25,19 @@ use super::request_cap::RequestCap;
 use super::session_health::CutReason;
 use super::state::{BackendEntry, PoolState};
 use super::subset::SetInputs;
+use crate::balance::ZoneDemand;
 use crate::base::events::EventKind;
 use crate::base::weak_map::WeakMap;
 use crate::base::{BackendSocket, Publisher, time};
 use crate::health::{Transition, Verdict};
 
 mod backends;
-mod checker;
+mod checks;
 mod circuits;
 mod dns;
 mod maintenance;
+mod previous_entries;
+mod service;
 mod srv;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
@@ -57,7 +59,7 @@ pub(super) struct PoolInner {
     pub(super) plan: PoolPlan,
     pub(super) deps: PoolDeps,
     pub(super) carryover: SharedCarryover,
-    pub(super) check_slots: CheckSlots,
+    pub(super) checker: Checker,
     pub(super) queue: SharedQueue,
     pub(super) counters_by_address: CountersByAddress,
     pub(super) state: Mutex<PoolState>,
@@ -72,6 +74,8 @@ pub(super) struct PoolInner {
     pub(super) retryable_seen: AtomicBool,
     /// The limit on concurrent requests.
     pub(super) request_cap: Option<RequestCap>,
+    /// Set with `prefer_zone`.
+    pub(super) zone_demand: Option<Arc<ZoneDemand>>,
     pub(super) maintenance: Maintenance,
     /// Notified when open sessions are cut, so that their tasks can be woken.
     pub(super) cut_notify: OnceLock<Arc<Notify>>,
@@ -81,48 +85,6 @@ pub(super) struct PoolInner {
 }
 
 impl PoolInner {
-    /// Applies the outcome of a health check that ran for `elapsed`.
-    pub(super) fn apply_check(
-        &self,
-        address: &BackendSocket,
-        outcome: CheckOutcome,
-        elapsed: Duration,
-        now: Instant,
-    ) {
-        let mut state = self.state.lock();
-        let Some(entry) = state.find(address) else { return };
-        let (healthy, message) = match outcome {
-            CheckOutcome::Healthy(message) => (true, message),
-            CheckOutcome::Unhealthy(message) => (false, message),
-            // Neither a success nor a failure: a node that runs out of file descriptors must not
-            // mark its backends down or report them as down to its peers.
-            CheckOutcome::Inconclusive(message) => return entry.health.last_check = message,
-        };
-        let is_first =
-            std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
-        let previous = entry.health.tracker.combined();
-        // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
-        if entry.health.was_healthy.take() == Some(!healthy) {
-            let restored =
-                entry.health.tracker.record_check(!healthy, elapsed, &self.plan.check, now);
-            if let Some(transition) = restored.transition {
-                self.apply_transition(entry, transition, "result of earlier checks", now);
-            }
-            self.maintenance.wake();
-        }
-        let effect = entry.health.tracker.record_check(healthy, elapsed, &self.plan.check, now);
-        if let Some(result) = effect.result {
-            entry.verdict.record(now, result);
-        }
-        if let Some(transition) = effect.transition {
-            self.apply_transition(entry, transition, &message, now);
-        }
-        entry.health.last_check = message;
-        if is_first || effect.transition.is_some() || entry.health.tracker.combined() != previous {
-            self.backend_changed(&mut state, now);
-        }
-    }
-
     /// Publishes a change to one backend, immediately or with the next batch. Also wakes the
     /// maintenance task, because the change may have started a timer.
     fn backend_changed(&self, state: &mut PoolState, now: Instant) {
@@ -154,20 +116,21 @@ impl PoolInner {
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
         let (address, state) = (entry.address(), verdict.label());
+        let label = entry.backend.label.as_deref();
         // A new backend coming up is not an event.
         if verdict == Verdict::Down || !first {
             let kind = match verdict {
                 Verdict::Up => EventKind::BackendUp,
                 Verdict::Down => EventKind::BackendDown,
             };
-            self.emit_event(kind, address, &format!("is {state}: {reason}"));
+            self.emit_event(kind, entry, &format!("is {state}: {reason}"));
         }
         match verdict {
             Verdict::Up => {
-                tracing::info!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}")
+                tracing::info!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is {state}")
             }
             Verdict::Down => {
-                tracing::warn!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}");
+                tracing::warn!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is {state}");
                 if self.plan.on_down == OnDown::Reset {
                     self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
                 }
@@ -176,9 +139,12 @@ impl PoolInner {
     }
 
     /// Publishes an event about a backend.
-    pub(super) fn emit_event(&self, kind: EventKind, address: &BackendSocket, description: &str) {
-        let rule = &self.plan.rule;
-        let text = format!("backend {address} of {rule} {description}");
+    pub(super) fn emit_event(&self, kind: EventKind, entry: &BackendEntry, description: &str) {
+        let (rule, address) = (&self.plan.rule, entry.address());
+        let text = match &entry.backend.label {
+            Some(label) => format!("backend {label} ({address}) of {rule} {description}"),
+            None => format!("backend {address} of {rule} {description}"),
+        };
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
 
@@ -186,6 +152,9 @@ impl PoolInner {
     pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.last_cut.record(reason, now);
+        for moved in counters.predecessors() {
+            moved.last_cut.record(reason, now);
+        }
         if let Some(notify) = self.cut_notify.get() {
             notify.notify_one();
         }
@@ -195,12 +164,6 @@ impl PoolInner {
         }
     }
 
-    /// Whether other nodes check the backend at `address`.
-    pub(super) fn is_delegated(&self, address: &BackendSocket) -> bool {
-        let mut state = self.state.lock();
-        state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
-    }
-
     /// Resumes local health checks of a backend that only other nodes were checking, because a
     /// connect to it has failed.
     pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
@@ -208,7 +171,7 @@ impl PoolInner {
         let Some(entry) = state.find(&counters.address) else { return };
         counters.delegated.store(false, Ordering::Relaxed);
         if entry.health.tracker.connect_failed(&self.plan.check, now) {
-            entry.check_now.notify_one();
+            entry.check_now();
         }
     }
 
@@ -239,11 +202,13 @@ impl PoolInner {
             "is ejected for {} s: {reason}, {consecutive_failures} in a row",
             duration.as_secs()
         );
-        self.emit_event(EventKind::BackendEjected, &counters.address, &description);
+        let Some(entry) = state.find(&counters.address) else { return };
+        self.emit_event(EventKind::BackendEjected, entry, &description);
         tracing::warn!(
             target: LOG_TARGET,
             rule = %self.plan.rule,
             address = %counters.address,
+            label = entry.backend.label.as_deref(),
             failures = consecutive_failures,
             seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
@@ -263,10 +228,11 @@ impl PoolInner {
                 let (rule, address) = (&self.plan.rule, entry.address());
                 self.emit_event(
                     EventKind::BackendReadmitted,
-                    address,
+                    entry,
                     "is back in service after its ejection",
                 );
-                tracing::info!(target: LOG_TARGET, %rule, %address, "backend ejection ended");
+                let label = entry.backend.label.as_deref();
+                tracing::info!(target: LOG_TARGET, %rule, %address, label, "backend ejection ended");
             }
         }
         self.tick_circuits(&mut state, now);
@@ -277,10 +243,10 @@ impl PoolInner {
 
     /// Applies the peers' health check results (votes) to each backend. They can change its health,
     /// trigger a local check, or let this node leave the checks to other nodes (`delegated`).
-    /// The next `tick` publishes the result.
-    pub(super) fn apply_votes(&self, now: Instant) {
+    /// Returns whether a backend's health has changed, which the next `tick` publishes.
+    pub(super) fn apply_votes(&self, now: Instant) -> bool {
         if self.plan.check.kind.is_none() {
-            return;
+            return false;
         }
         // Call the vote source outside the lock, because its implementation is arbitrary.
         let sharing = self.deps.peers.check_sharing();
@@ -293,13 +259,17 @@ impl PoolInner {
             .filter(is_shared)
             .map(|entry| Arc::clone(&entry.verdict))
             .collect();
+        let mut has_changed = false;
         for verdict in verdicts {
             let votes = self.deps.peers.votes(verdict.key());
             let mut state = self.state.lock();
             let Some(entry) = state.find(&BackendSocket::Tcp(verdict.key().address)) else {
                 continue;
             };
+            let previous = entry.health.tracker.combined();
             let effect = entry.health.tracker.apply_votes(verdict.id, votes, &sharing, now);
+            has_changed |=
+                effect.transition.is_some() || entry.health.tracker.combined() != previous;
             let delegated = entry.health.tracker.delegated();
             entry.backend.counters.delegated.store(delegated, Ordering::Relaxed);
             if let Some(transition) = effect.transition {
@@ -316,9 +286,10 @@ impl PoolInner {
                 tracing::info!(target: LOG_TARGET, %rule, %address, "most peers report the backend down; halving its weight and checking it now");
             }
             if effect.check_now {
-                entry.check_now.notify_one();
+                entry.check_now();
             }
         }
+        has_changed
     }
 
     /// Recomputes which backends may receive traffic, and publishes a new backend set to the
@@ -359,6 +330,7 @@ impl PoolInner {
             eligibility: eligibility.clone(),
             last_resort,
             unresolved: state.unresolved_names(),
+            zone_demand: self.zone_demand.clone(),
         });
         state.eligibility = eligibility;
         set.mark_in_use(&previous);
@@ -386,7 +358,7 @@ impl PoolInner {
             let mut state = self.state.lock();
             state.closed = true;
             self.publisher.current().mark_unused();
-            (std::mem::take(&mut state.listed), std::mem::take(&mut state.dns_tasks))
+            (std::mem::take(&mut state.listed), std::mem::take(&mut state.lookup_tasks))
         };
         // Drop outside the lock: the last reference to a verdict entry removes it from the table.
         drop(removed);

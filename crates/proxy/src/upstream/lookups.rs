@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::discovery::{Instance, ServiceState};
 use super::plan::BackendPlan;
 use super::source::{Source, Sources};
 use crate::base::Endpoint;
@@ -20,6 +21,8 @@ pub struct Lookups(BTreeMap<String, Lookup>);
 struct Lookup {
     addresses: Vec<SocketAddr>,
     srv_targets: Vec<SrvTarget>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    instances: Vec<Instance>,
     /// The latest lookup has failed.
     is_stale: bool,
 }
@@ -40,9 +43,13 @@ impl Lookups {
             let lookup = Lookup {
                 addresses: sources.addresses(&name),
                 srv_targets: sources.srv_records(&name).iter().map(Into::into).collect(),
+                instances: sources.instances(&name).to_vec(),
                 is_stale: sources.lookup_error(&name).is_some(),
             };
-            if !lookup.addresses.is_empty() || !lookup.srv_targets.is_empty() {
+            if !lookup.addresses.is_empty()
+                || !lookup.srv_targets.is_empty()
+                || !lookup.instances.is_empty()
+            {
                 self.0.insert(name.to_string(), lookup);
             }
         }
@@ -64,9 +71,12 @@ impl Lookups {
             let Some(lookup) = self.0.get(&name.to_string()) else { continue };
             if name.srv_name().is_some() {
                 sources.set_srv(&name, lookup.srv_targets.iter().map(Into::into).collect());
+            } else if name.service().is_some() {
+                let instances = Some(lookup.instances.as_slice().into());
+                sources.set_service(&name, ServiceState { instances, error: None });
             } else {
                 let backends = lookup.addresses.iter().copied().map(BackendPlan::new);
-                sources.set(Source::Dns(name), backends.collect());
+                sources.set(Source::Lookup(name), backends.collect());
             }
         }
     }

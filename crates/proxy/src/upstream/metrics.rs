@@ -40,6 +40,10 @@ fn collect_backend(backend: &BackendStatus, pool: &str, is_http: bool, out: &mut
         .map_or_else(|| backend.name.to_string(), |resolved| resolved.to_string());
     let labels = &[("rule", pool), ("backend", address.as_str())];
 
+    if let Some(name) = &backend.label {
+        let labels = &[labels[0], labels[1], ("name", &**name)];
+        out.flag("tidegate_backend_info", "The name of a named backend. Always 1.", labels, true);
+    }
     let help = "1 if this node considers the backend up: not down, ejected or draining.";
     out.flag("tidegate_backend_up", help, labels, backend.state == BackendState::Up);
     let help = "1 if this node checks the backend, 0 if it relies on other nodes.";
@@ -87,7 +91,9 @@ mod tests {
 
     fn backend(name: &str, state: BackendState) -> BackendStatus {
         BackendStatus {
+            zone: None,
             name: name.parse().unwrap(),
+            label: Some("app1".into()),
             address: None,
             state,
             weight: 1,
@@ -114,6 +120,7 @@ mod tests {
         PoolStatus { backends, ..PoolStatus::default() }.collect("web", true, &mut sink);
         sink.assert_contains(&[
             "tidegate_backend_up{rule=web,backend=a:80} 1",
+            "tidegate_backend_info{rule=web,backend=a:80,name=app1} 1",
             "tidegate_backend_up{rule=web,backend=b:80} 0",
             "tidegate_breaker_open{rule=web,backend=a:80} 0",
             "tidegate_backend_connections_active{rule=web,backend=a:80} 7",

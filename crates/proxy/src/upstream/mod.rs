@@ -31,10 +31,13 @@ mod capped_idle;
 mod carryover;
 mod check;
 mod check_slots;
+mod checker;
 mod connect;
 mod connections;
+mod delivery;
 mod deps;
 mod dial;
+mod discovery;
 mod error;
 mod exclusions;
 mod feedback;
@@ -43,6 +46,7 @@ mod idle;
 mod inherited;
 mod inner;
 mod lookups;
+mod memo;
 mod metrics;
 pub mod plan;
 mod pool;
@@ -62,28 +66,34 @@ mod sticky;
 mod subset;
 mod target;
 mod verdict_entry;
+mod zone_demand;
 
 pub use backend::Lease;
 #[doc(hidden)]
 pub use carryover::{Carryover, SavedHealth, SharedCarryover};
 #[doc(hidden)]
-pub use check_slots::CheckSlots;
+pub use checker::Checker;
 pub use connect::Preamble;
 pub(crate) use connections::{ConnectionLookup, ConnectionRequirements, WorkerConnections};
 pub use deps::PoolDeps;
 pub(crate) use dial::AcquiredConnection;
 pub use dial::Dialed;
+#[doc(hidden)]
+pub use discovery::{Discovery, Instance, ServiceState};
 pub use error::DialError;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use inherited::InheritedLoad;
 #[doc(hidden)]
 pub use lookups::Lookups;
+pub use memo::PoolMemo;
 pub use plan::{BackendPlan, BackendProtocol, CheckTls, OnDown, PoolPlan, QueuePlan};
-pub use pool::Pool;
+pub use pool::{Pool, Predecessor};
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
-pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};
+pub(crate) use selection::{
+    FlowBackend, FlowBackends, SelectionParams, WaitContext, WaitingDialError,
+};
 pub(crate) use session_health::CutReason;
 #[doc(hidden)]
 pub use source::Source;

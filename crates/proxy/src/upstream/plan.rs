@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::balance::Policy;
 use crate::base::{Endpoint, LimitId, Ratio, RuleName};
-use crate::health::{BackupPolicy, BreakerPlan, CheckPlan, OutlierPlan};
+use crate::health::{BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan};
 use crate::net::HeaderVersion;
 use crate::net::tls::OriginatePlan;
 use crate::traffic::Rates;
@@ -24,14 +24,24 @@ pub(crate) const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolPlan {
-    /// The name of the rule or route.
+    /// The pool's key: the name of its rule or route, or [`PoolPlan::upstream_key`].
     pub rule: RuleName,
+    /// The name of the upstream, or `None` for inline backends. The plans of one upstream differ
+    /// only in `protocol`, in `send_proxy` and in whether consistent hashing replaces `policy`.
+    pub upstream: Option<Arc<str>>,
     /// The configured backends, in order. A host name can resolve to any number of addresses.
     pub backends: Vec<BackendPlan>,
     /// The load balancing algorithm.
     pub policy: Policy,
+    /// Keep traffic in the zone in which it arrives, as far as that zone's capacity allows.
+    pub prefer_zone: bool,
+    /// This node's zone, if `prefer_zone` is set.
+    pub local_zone: Option<Arc<str>>,
     /// Active health checks.
     pub check: CheckPlan,
+    /// The check that runs over UDP in place of `check.kind`, which is then
+    /// [`Exchange`](crate::health::CheckKind::Exchange). That enum is part of the stable API.
+    pub datagram_check: Option<Arc<DatagramCheck>>,
     /// Whether health checks use TLS.
     pub check_tls: CheckTls,
     /// The backends that have their own health check port.
@@ -79,9 +89,13 @@ impl PoolPlan {
     pub fn new(rule: impl Into<RuleName>) -> Self {
         PoolPlan {
             rule: rule.into(),
+            upstream: None,
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
+            prefer_zone: false,
+            local_zone: None,
             check: CheckPlan::default(),
+            datagram_check: None,
             check_tls: CheckTls::default(),
             check_ports: HashMap::new(),
             backup_policy: BackupPolicy::default(),
@@ -103,6 +117,16 @@ impl PoolPlan {
             protocol: BackendProtocol::default(),
             tcp: crate::net::TcpOptions::default(),
         }
+    }
+
+    /// The key of the upstream called `name` in overrides, metrics and gossip.
+    pub fn upstream_key(name: &str) -> RuleName {
+        RuleName::from(format!("upstream:{name}").as_str())
+    }
+
+    /// The settings in which the plans of one upstream can differ.
+    pub fn variant_key(&self) -> (Policy, BackendProtocol, Option<HeaderVersion>) {
+        (self.policy, self.protocol, self.send_proxy)
     }
 
     /// The separate port on which `backend` is checked, if any. A Unix socket has none.
@@ -169,10 +193,14 @@ pub enum OnDown {
 /// One configured backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BackendPlan {
+    /// The name for commands and logs, unique within the pool.
+    pub name: Option<Arc<str>>,
     /// An IP address or host name, with a port.
     pub address: Endpoint,
     /// Relative share of the traffic; 0 receives none.
     pub weight: u32,
+    /// The zone of all addresses for which service discovery reports no zone.
+    pub zone: Option<Arc<str>>,
     /// Used only if no primary backend is usable.
     pub backup: bool,
     /// Overrides the pool's connection limit.
@@ -187,8 +215,10 @@ impl BackendPlan {
     /// A backend with weight 1, no connection limit and no TLS.
     pub fn new(address: impl Into<Endpoint>) -> Self {
         BackendPlan {
+            name: None,
             address: address.into(),
             weight: 1,
+            zone: None,
             backup: false,
             max_connections: None,
             tls: None,

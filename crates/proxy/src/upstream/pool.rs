@@ -15,7 +15,7 @@ use tokio::sync::{Notify, SetOnce};
 use super::backend::BackendCounters;
 use super::backend_set::BackendSet;
 use super::carryover::{SavedHealth, SharedCarryover};
-use super::check_slots::CheckSlots;
+use super::checker::Checker;
 use super::deps::PoolDeps;
 use super::error::DialError;
 use super::inner::{Maintenance, PoolInner};
@@ -28,6 +28,7 @@ use super::source::Source;
 use super::state::{BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
+use super::zone_demand;
 use crate::balance::PickSeed;
 use crate::base::{BackendSocket, Endpoint, View, publish_and_view, time};
 use crate::traffic::{PermitStore, RetryBudget};
@@ -43,6 +44,8 @@ const CHECK_GRACE_PERIOD: Duration = Duration::from_millis(100);
 pub struct Pool {
     inner: Arc<PoolInner>,
     view: View<BackendSet>,
+    /// Set if this value is a handle to another pool; see [`Pool::variant`].
+    variant: Option<Variant>,
     /// The round-robin position, which all workers share.
     dial_counter: AtomicU64,
     /// Counts filtered dials, to seed their random choices.
@@ -50,9 +53,30 @@ pub struct Pool {
     /// Allocated on first use, and inherited by the replacement pool.
     retry_budget: Arc<OnceLock<Box<RetryBudget>>>,
     generation: u64,
-    /// Another pool was started to replace this one.
+    /// Another pool was started to replace this one, or has adopted its connections.
     replaced: AtomicBool,
     started_at: Instant,
+}
+
+/// The pool behind a variant, and the settings with which the variant uses it.
+struct Variant {
+    base: Arc<Pool>,
+    plan: Box<PoolPlan>,
+}
+
+/// The running pools from which a new pool takes its state.
+#[derive(Clone, Copy)]
+pub enum Predecessor<'a> {
+    /// The pool with the same key, which the new pool replaces.
+    Replaced(&'a Pool),
+    /// The pools from which backends move into or out of an upstream. They pass on their health.
+    Moved(&'a [&'a Pool]),
+}
+
+impl<'a> From<Option<&'a Pool>> for Predecessor<'a> {
+    fn from(replaced: Option<&'a Pool>) -> Self {
+        replaced.map_or(Predecessor::Moved(&[]), Predecessor::Replaced)
+    }
 }
 
 impl Pool {
@@ -65,21 +89,25 @@ impl Pool {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(plan: PoolPlan, deps: PoolDeps, previous: Option<&Pool>, seed: u64) -> Arc<Pool> {
-        let (carryover, check_slots) = Default::default();
-        Pool::start_in_node(plan, carryover, check_slots, deps, previous, seed)
+        let (carryover, checker) = Default::default();
+        Pool::start_in_node(plan, carryover, checker, deps, previous, seed)
     }
 
     /// Like [`Pool::start`], with the state that all pools of a node share.
     #[doc(hidden)]
-    pub fn start_in_node(
+    pub fn start_in_node<'a>(
         plan: PoolPlan,
         carryover: SharedCarryover,
-        check_slots: CheckSlots,
+        checker: Checker,
         deps: PoolDeps,
-        previous: Option<&Pool>,
+        predecessor: impl Into<Predecessor<'a>>,
         seed: u64,
     ) -> Arc<Pool> {
         let now = time::now();
+        let (previous, moved_from) = match predecessor.into() {
+            Predecessor::Replaced(pool) => (Some(pool), &[][..]),
+            Predecessor::Moved(pools) => (None, pools),
+        };
         if let Some(old) = previous {
             old.replaced.store(true, Ordering::Relaxed);
         }
@@ -91,29 +119,42 @@ impl Pool {
             eligibility: Vec::new(),
             last_resort: Vec::new(),
             unresolved: Vec::new(),
+            zone_demand: None,
         }));
-        let inherited =
+        let mut inherited =
             previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
+        for old in moved_from {
+            for (address, backend) in old.inherited_state(&plan).by_address {
+                // Prefer a pool that ran the same health check.
+                if !backend.health.has_new_check || !inherited.by_address.contains_key(&address) {
+                    inherited.by_address.insert(address, backend);
+                }
+            }
+        }
+        let is_running = previous.is_some() || !moved_from.is_empty();
         let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
         let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
         let request_cap =
             max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
+        let previous_demand = previous.and_then(|old| old.inner.zone_demand.as_ref());
+        let zone_demand = zone_demand::start(&plan, &deps, previous_demand);
         let inner = Arc::new(PoolInner {
             plan,
             deps,
             carryover,
-            check_slots,
+            checker,
             queue: previous.map_or_else(SharedQueue::default, |old| Arc::clone(&old.inner.queue)),
             counters_by_address: previous
                 .map(|old| Arc::clone(&old.inner.counters_by_address))
                 .unwrap_or_default(),
-            state: Mutex::new(PoolState { is_running: previous.is_some(), ..PoolState::default() }),
+            state: Mutex::new(PoolState { is_running, ..PoolState::default() }),
             publisher,
             ready: SetOnce::new(),
             probe_due: AtomicBool::new(false),
             open_circuits: AtomicU32::new(0),
             retryable_seen: AtomicBool::new(false),
             request_cap,
+            zone_demand,
             maintenance: Maintenance::default(),
             cut_notify: OnceLock::new(),
             seed,
@@ -124,6 +165,7 @@ impl Pool {
         Arc::new(Pool {
             inner,
             view,
+            variant: None,
             dial_counter: AtomicU64::new(
                 previous.map_or(seed >> 32, |old| old.dial_counter.load(Ordering::Relaxed)),
             ),
@@ -135,9 +177,45 @@ impl Pool {
         })
     }
 
+    /// Returns a handle to this pool that uses the HTTP version, PROXY header and balancing policy
+    /// of `plan`. Backends, health, limits and the queue are shared.
+    pub fn variant(self: &Arc<Self>, plan: PoolPlan) -> Arc<Pool> {
+        Arc::new(Pool {
+            inner: Arc::clone(&self.inner),
+            view: self.view.clone(),
+            variant: Some(Variant { base: Arc::clone(self), plan: Box::new(plan) }),
+            dial_counter: AtomicU64::new(self.dial_counter.load(Ordering::Relaxed)),
+            filtered_dial_counter: AtomicU64::new(0),
+            retry_budget: Arc::clone(&self.retry_budget),
+            generation: self.generation,
+            replaced: AtomicBool::new(false),
+            started_at: self.started_at,
+        })
+    }
+
+    /// Makes this pool's limits and drains cover the open connections that `removed` has to the same
+    /// backends. `removed` must not have a replacement with its own key. When it is closed, its
+    /// queued connections continue in the pool that their rule or route then uses.
+    pub fn adopt_connections(&self, removed: &Pool) {
+        removed.replaced.store(true, Ordering::Relaxed);
+        let backends: Vec<_> =
+            self.inner.state.lock().backends().map(|entry| Arc::clone(&entry.backend)).collect();
+        for backend in backends {
+            let old = removed.inner.counters_by_address.lock().get(&backend.counters.address);
+            if let Some(old) = old {
+                backend.adopt_connections(&old);
+            }
+        }
+    }
+
+    /// The pool of which this is a variant, or else this pool.
+    pub fn base(self: &Arc<Self>) -> &Arc<Pool> {
+        self.variant.as_ref().map_or(self, |variant| &variant.base)
+    }
+
     /// The plan that the pool was started with. It does not include backends from other sources.
     pub fn plan(&self) -> &PoolPlan {
-        &self.inner.plan
+        self.variant.as_ref().map_or(&self.inner.plan, |variant| &variant.plan)
     }
 
     /// Replaces the backends that come from `source` with `backends`. The backends of other sources
@@ -200,6 +278,13 @@ impl Pool {
         let _ = self.inner.cut_notify.set(wake);
     }
 
+    /// The configured name of the backend at `address`, or `None` if there is no such backend.
+    pub(crate) fn backend_name_at(&self, address: &BackendSocket) -> Option<Option<Arc<str>>> {
+        let set = self.view().load();
+        let mut backends = set.inputs().backends.iter();
+        Some(backends.find(|backend| backend.counters.address == *address)?.label.clone())
+    }
+
     /// The name and address of every backend. An unresolved name has the unspecified address.
     pub fn members(&self) -> Vec<(Endpoint, BackendSocket)> {
         let set = self.view().load();
@@ -259,6 +344,7 @@ impl Pool {
         let old = self.plan();
         // Renewed TLS files do not make it a different check.
         let all_changed = old.check.kind != next.check.kind
+            || old.datagram_check != next.datagram_check
             || discriminant(&old.check_tls) != discriminant(&next.check_tls);
         let check_changed =
             |backend: &Endpoint| all_changed || old.check_port(backend) != next.check_port(backend);
@@ -369,7 +455,9 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.inner.close();
+        if self.variant.is_none() {
+            self.inner.close();
+        }
     }
 }
 

@@ -11,7 +11,8 @@
 //! subset. Such a connection does not block later ones that may use other backends.
 //!
 //! When a reload replaces the pool, each waiter is notified. It keeps its queue entry and dials the
-//! new pool under the current rule. Later waiters are held back until it has done so.
+//! new pool under the current rule. Later waiters are held back until it has done so. If the new
+//! pool has another queue, the waiter joins it with its original arrival time and deadline.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -134,14 +135,7 @@ impl Queue {
                     has_subsets: request.subset.is_some() || any_has_subset(),
                 });
             }
-            let id = state.next_id;
-            state.next_id += 1;
-            state.observe_generation(&request);
-            state.waiters.push_back(Waiter { id, enqueued_at, request, reply: Some(sender) });
-            self.waiter_count.fetch_add(1, Ordering::SeqCst);
-            // The pool may have been replaced since the dial started.
-            state.notify_replaced();
-            id
+            self.insert(&mut state, enqueued_at, request, sender)
         };
         let entry = QueueEntry { queue: Arc::clone(self), id, enqueued_at, deadline, reply };
         self.dispatch_slots();
@@ -225,6 +219,25 @@ impl Queue {
             .then(|| PermitRequestGuard(requesting_permits))
     }
 
+    /// Adds a waiter behind all that arrived no later, and returns its ID.
+    fn insert(
+        &self,
+        state: &mut QueueState,
+        enqueued_at: Instant,
+        request: SlotRequest,
+        reply: oneshot::Sender<QueueReply>,
+    ) -> u64 {
+        let id = state.next_id;
+        state.next_id += 1;
+        state.observe_generation(&request);
+        let index = state.waiters.partition_point(|waiter| waiter.enqueued_at <= enqueued_at);
+        state.waiters.insert(index, Waiter { id, enqueued_at, request, reply: Some(reply) });
+        self.waiter_count.fetch_add(1, Ordering::SeqCst);
+        // The pool may have been replaced since the dial started.
+        state.notify_replaced();
+        id
+    }
+
     /// Removes the waiter `id` from the queue, if it is still there.
     fn remove(&self, id: u64) {
         let removed = {
@@ -290,7 +303,7 @@ impl SlotRequest {
         let set = self.view.load();
         // A subset of an older set gets nothing. Its dial has been woken and will recompute it.
         let order = set.order_for(self.subset.as_ref())?;
-        match order.slots(self.seed).next(&self.excluded) {
+        match order.first_slot(self.seed, &self.excluded) {
             SlotResult::Acquired(lease) => Some(lease),
             SlotResult::Full | SlotResult::Exhausted => None,
         }
@@ -307,17 +320,27 @@ impl Drop for PermitRequestGuard<'_> {
 }
 
 impl QueueEntry {
+    /// Whether this is a position in `queue`.
+    fn is_in(&self, queue: &SharedQueue) -> bool {
+        Arc::ptr_eq(&self.queue, queue)
+    }
+
     /// Keeps this queue position after a reload, and continues to wait with `request`, which refers
-    /// to the replacement pool.
-    pub(super) fn move_to_new_pool(&mut self, request: SlotRequest) {
+    /// to the replacement pool. That pool's `queue` takes the waiter even if it is full, because
+    /// merging pools must not fail requests.
+    pub(super) fn move_to_new_pool(&mut self, queue: &SharedQueue, request: SlotRequest) {
         let (sender, reply) = oneshot::channel();
-        {
+        if self.is_in(queue) {
             let mut state = self.queue.state.lock();
             state.observe_generation(&request);
             if let Some(waiter) = state.find(self.id) {
                 (waiter.request, waiter.reply) = (request, Some(sender));
             }
             state.notify_replaced();
+        } else {
+            self.queue.remove(self.id);
+            self.id = queue.insert(&mut queue.state.lock(), self.enqueued_at, request, sender);
+            self.queue = Arc::clone(queue);
         }
         self.reply = reply;
         self.queue.dispatch_slots();

@@ -28,6 +28,11 @@ impl RequestCap {
         self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
+    /// Replaces `previous` with `count` requests of a removed pool, even if that exceeds the limit.
+    pub(super) fn replace_adopted(&self, previous: u32, count: u32) {
+        self.count.fetch_add(count.wrapping_sub(previous), Ordering::Relaxed);
+    }
+
     pub(super) fn release(&self) {
         self.count.fetch_sub(1, Ordering::Relaxed);
     }

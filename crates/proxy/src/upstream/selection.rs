@@ -19,12 +19,16 @@ use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
 use crate::base::{BackendSocket, ClientAddr, id};
 
+mod flows;
 mod permits;
 mod probing;
 mod sticky;
 mod waiting;
 
+pub(crate) use flows::{FlowBackend, FlowBackends};
 pub(crate) use waiting::{WaitContext, WaitingDialError};
+
+const ALL_BACKENDS: BackendFilter<'static> = &|_, _| true;
 
 /// The inputs to a backend selection.
 #[derive(Clone, Copy)]
@@ -88,6 +92,7 @@ pub(crate) struct Selection<'a> {
 
 impl Pool {
     /// Like [`SelectionParams::for_client`], but hashes the address only if the policy needs it.
+    #[inline]
     pub(crate) fn selection_params(&self, client: ClientAddr) -> SelectionParams<'static> {
         match self.plan().policy {
             Policy::ConsistentHash => SelectionParams::for_client(client),
@@ -111,17 +116,29 @@ impl Pool {
     ///
     /// # Errors
     /// The filter allows no backend.
+    #[inline(always)]
     pub(crate) fn select<'a>(
         &'a self,
         SelectionParams { hash_key, filter, tried, may_queue, sticky, retryable, resume_seed }: SelectionParams<'a>,
         wait_context: WaitContext<'a>,
     ) -> Result<Selection<'a>, DialError> {
+        // A variant with another policy needs its own selection order, which a subset provides.
+        let has_other_policy = self.plan().policy != self.inner().plan.policy;
+        let filter = match filter {
+            None if has_other_policy => Some(ALL_BACKENDS),
+            filter => filter,
+        };
         // Sticky requests never serve as probes.
         if retryable && sticky.is_none() {
             self.record_retryable_request();
         }
         // Sticky requests and resumed selections do not advance the round-robin position.
         let skip_round_robin = resume_seed.is_some() || sticky.is_some();
+        if let Some(demand) = &self.inner().zone_demand
+            && !skip_round_robin
+        {
+            demand.record_selection();
+        }
         let base_seed = || resume_seed.unwrap_or_else(|| self.filtered_seed(hash_key));
         let (selection_seed, subset) = match filter {
             None if skip_round_robin => (base_seed(), None),
@@ -155,9 +172,10 @@ impl Pool {
 
     /// Returns the backends that `filter` allows. If there are none, the error is `NoBackend` when
     /// an allowed host name is merely unresolved, and `NotAllowed` otherwise.
+    #[inline(never)]
     fn find_subset(&self, seed: PickSeed, filter: BackendFilter<'_>) -> Result<Subset, DialError> {
         let set = self.view().load();
-        let subset = set.subset(filter, seed.noise);
+        let subset = set.ordered_subset(filter, self.plan().policy, seed.noise);
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
             let allows_unresolved =
@@ -176,6 +194,7 @@ impl Selection<'_> {
     /// Reserves a slot at the next backend if that is possible without waiting. Also returns `None`
     /// while a circuit breaker probe is due, because a probe may have to wait for a cluster-wide
     /// permit.
+    #[inline]
     pub(crate) fn try_next(&mut self) -> Option<Lease> {
         if let Some(sticky) = self.sticky {
             // If the sticky backend has no free slot, `next` decides what to do.
@@ -276,7 +295,7 @@ impl Selection<'_> {
 
     /// Tries to reserve a slot at the first untried backend that has room, ignoring the queue.
     fn try_acquire_slot(&mut self) -> SlotResult {
-        self.with_order(|order, seed, excluded| order.slots(seed).next(excluded))
+        self.with_order(|order, seed, excluded| order.first_slot(seed, excluded))
     }
 
     /// Calls `read` with the current selection order of the allowed backends, this selection's seed
@@ -289,7 +308,8 @@ impl Selection<'_> {
         let (seed, excluded) = (self.seed, &self.excluded);
         let Some(filter) = self.filter else { return read(set.order(), seed, excluded) };
         let subset = self.subset.take().filter(|subset| subset.belongs_to(set.inputs()));
-        let subset = subset.unwrap_or_else(|| set.subset(filter, seed.noise));
+        let subset = subset
+            .unwrap_or_else(|| set.ordered_subset(filter, self.pool.plan().policy, seed.noise));
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }
 

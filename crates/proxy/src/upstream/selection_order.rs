@@ -1,9 +1,12 @@
 //! The order in which backends are tried: by the policy, primaries before backups.
 
+mod zones;
+
 use std::sync::Arc;
 
+use self::zones::ZoneTiers;
 use super::backend::{Lease, PoolBackend};
-use crate::balance::{BackendLoad, Candidates, Loads, PickSeed, Policy, Selector, WeightedBackend};
+use crate::balance::{BackendLoad, Loads, PickSeed, Policy, Selector, WeightedBackend, ZoneDemand};
 use crate::base::{BackendSocket, time};
 use crate::health::Selection;
 
@@ -12,6 +15,8 @@ use crate::health::Selection;
 pub(super) struct SelectionOrder {
     first: Tier,
     second: Tier,
+    /// The first tier by zone, if the pool prefers zones.
+    zones: Option<Box<ZoneTiers>>,
     /// Panic mode: too few backends are healthy, so all are used.
     pub(super) panic: bool,
     /// All of these backends are down, and are tried in case one has restarted since its last check.
@@ -52,6 +57,15 @@ impl Loads for Tier {
     }
 }
 
+/// Reports every backend as idle, which disables the load bound of consistent hashing.
+struct NoLoads;
+
+impl Loads for NoLoads {
+    fn load(&self, _: usize) -> u32 {
+        0
+    }
+}
+
 impl Tier {
     /// Builds a group of backends with its balancer. Each pair in `selected` is an index into
     /// `backends` and that backend's effective weight.
@@ -76,20 +90,71 @@ impl SelectionOrder {
         policy: Policy,
         backends: &[&Arc<PoolBackend>],
         selection: &Selection,
+        zone_demand: Option<&ZoneDemand>,
     ) -> Self {
         SelectionOrder {
             first: Tier::new(policy, backends, &selection.first),
             second: Tier::new(policy, backends, &selection.then),
+            zones: zone_demand
+                .and_then(|demand| ZoneTiers::new(policy, backends, selection, demand))
+                .map(Box::new),
             panic: selection.panic,
             last_resort: false,
         }
     }
 
-    /// The slots that one connection can try.
-    pub(super) fn slots(&self, seed: PickSeed) -> SlotIter<'_> {
-        SlotIter {
-            first: TierIter::new(&self.first, seed),
-            second: TierIter::new(&self.second, seed),
+    /// Takes a slot at the first backend that has room and is not in `excluded`. A full first tier
+    /// does not overflow into the second: backups replace failed backends, not busy ones.
+    pub(super) fn first_slot(&self, seed: PickSeed, excluded: &[BackendSocket]) -> SlotResult {
+        if let Some(zones) = &self.zones
+            && let Some(lease) = zones.first_accepted(seed, excluded, PoolBackend::try_acquire_slot)
+        {
+            return SlotResult::Acquired(lease);
+        }
+        for tier in [&self.first, &self.second] {
+            let mut any_full = false;
+            for index in tier.selector.candidates(seed, tier) {
+                let backend = &tier.backends[index];
+                if excluded.contains(&backend.counters.address) {
+                    continue;
+                }
+                if let Some(lease) = backend.try_acquire_slot() {
+                    return SlotResult::Acquired(lease);
+                }
+                any_full = true;
+            }
+            if any_full {
+                return SlotResult::Full;
+            }
+        }
+        SlotResult::Exhausted
+    }
+
+    /// Like [`SelectionOrder::first_slot`], but `accept` decides whether a backend has room.
+    /// Consistent hashing ignores load here, so that every node selects the same backend for a flow.
+    pub(super) fn first_accepted<T>(
+        &self,
+        policy: Policy,
+        seed: PickSeed,
+        excluded: &[BackendSocket],
+        accept: impl Fn(&Arc<PoolBackend>) -> Option<T>,
+    ) -> Option<T> {
+        if let Some(zones) = &self.zones
+            && let Some(accepted) = zones.first_accepted(seed, excluded, &accept)
+        {
+            return Some(accepted);
+        }
+        let is_untried = |backend: &PoolBackend| !excluded.contains(&backend.counters.address);
+        let has_untried = |tier: &&Tier| tier.backends.iter().any(|backend| is_untried(backend));
+        let tier = [&self.first, &self.second].into_iter().find(has_untried)?;
+        let try_backend = |index: usize| {
+            let backend = &tier.backends[index];
+            if is_untried(backend) { accept(backend) } else { None }
+        };
+        if policy == Policy::ConsistentHash {
+            tier.selector.candidates(seed, &NoLoads).find_map(try_backend)
+        } else {
+            tier.selector.candidates(seed, tier).find_map(try_backend)
         }
     }
 
@@ -124,14 +189,11 @@ impl SelectionOrder {
         let first = tier(&self.first);
         let mut backends = if first.is_empty() { tier(&self.second) } else { first };
         backends.retain(|backend| backend.shared_cap.is_some());
+        if let Some(zones) = &self.zones {
+            zones.sort(seed, &mut backends);
+        }
         backends
     }
-}
-
-/// Lazily yields slots in order of preference.
-pub(super) struct SlotIter<'a> {
-    first: TierIter<'a>,
-    second: TierIter<'a>,
 }
 
 #[derive(Debug)]
@@ -142,42 +204,4 @@ pub(super) enum SlotResult {
     Full,
     /// No backend is left.
     Exhausted,
-}
-
-struct TierIter<'a> {
-    backends: &'a [Arc<PoolBackend>],
-    candidates: Candidates<'a, Tier>,
-}
-
-impl<'a> TierIter<'a> {
-    fn new(tier: &'a Tier, seed: PickSeed) -> Self {
-        TierIter { backends: &tier.backends, candidates: tier.selector.candidates(seed, tier) }
-    }
-
-    /// Reserves a slot at the next backend of this tier that has room and is not in `excluded`.
-    fn next(&mut self, excluded: &[BackendSocket]) -> SlotResult {
-        let mut any_full = false;
-        for index in &mut self.candidates {
-            let backend = &self.backends[index];
-            if excluded.contains(&backend.counters.address) {
-                continue;
-            }
-            if let Some(lease) = backend.try_acquire_slot() {
-                return SlotResult::Acquired(lease);
-            }
-            any_full = true;
-        }
-        if any_full { SlotResult::Full } else { SlotResult::Exhausted }
-    }
-}
-
-impl SlotIter<'_> {
-    /// Takes a slot at the next backend that is not in `excluded`. A full first tier does not
-    /// overflow into the second: backups replace failed backends, not busy ones.
-    pub(super) fn next(&mut self, excluded: &[BackendSocket]) -> SlotResult {
-        match self.first.next(excluded) {
-            SlotResult::Exhausted => self.second.next(excluded),
-            result => result,
-        }
-    }
 }

@@ -40,8 +40,9 @@ const HTTP1_FALLBACK_TTL: Duration = Duration::from_secs(60);
 /// The connections of one worker thread.
 #[derive(Debug, Default)]
 pub(crate) struct SharedConnections {
-    /// Keyed by the backend's pointer, which is unique while the entry holds a reference.
-    by_backend: BTreeMap<usize, Arc<SharedBackend>>,
+    /// Keyed by the pointers of the backend and of the pool variant, which are unique while the
+    /// entry holds references.
+    by_backend: BTreeMap<(usize, usize), Arc<SharedBackend>>,
 }
 
 /// The connections to one backend.
@@ -85,7 +86,8 @@ impl SharedConnections {
         if !backend.allows_reuse() {
             return None;
         }
-        Some(self.by_backend.entry(Arc::as_ptr(backend).addr()).or_insert_with(|| {
+        let key = (Arc::as_ptr(backend).addr(), Arc::as_ptr(pool).addr());
+        Some(self.by_backend.entry(key).or_insert_with(|| {
             let (backend, pool) = (Arc::clone(backend), Arc::downgrade(pool));
             Arc::new(SharedBackend { backend, pool, state: Mutex::default() })
         }))

@@ -3,18 +3,20 @@
 //! ```text
 //! Config ─┐                        ┌─ IP address ──────────────┐
 //!         ├─→ listed backends ─────┤                           ├─→ one backend per address
-//! Admin  ─┘                        └─ host name ─→ Dns(name) ──┘
+//! Admin  ─┘                        └─ host name ─→ Lookup ─────┘
 //! ```
 //!
 //! Each source reports its complete list, which replaces only its own previous list. Any source may
-//! list host names: the pool starts a [`Source::Dns`] source for each of them. An SRV name is a host
+//! list host names: the pool starts a [`Source::Lookup`] source for each of them. An SRV name is a host
 //! name whose records also supply ports, weights and priorities, and a Unix socket is treated like
-//! an IP address.
+//! an IP address. A service is a name whose addresses come from [`super::discovery`].
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::discovery::{Instance, ServiceState};
 use super::plan::BackendPlan;
 use super::target::Target;
 use crate::base::{BackendSocket, Endpoint};
@@ -33,20 +35,22 @@ pub enum Source {
     Config,
     /// `tidegate backend add`.
     Admin,
-    /// The A and AAAA records of a name that another source lists. Only the addresses in the report
-    /// are used; weight, TLS and other settings come from the entry that lists the name.
-    Dns(Endpoint),
+    /// The DNS records or service instances of a name that another source lists. TLS and other
+    /// settings come from the entry that lists the name.
+    Lookup(Endpoint),
 }
 
-/// The latest report of every source.
+/// The latest report of every source. Reports are boxed, because most slots of the map are empty.
 #[derive(Debug, Default)]
-pub(super) struct Sources(HashMap<Source, Report>);
+pub(super) struct Sources(HashMap<Source, Box<Report>>);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Report {
     backends: Vec<BackendPlan>,
     /// Used instead of `backends` for an SRV name.
     srv_records: Vec<SrvRecord>,
+    /// Used instead of `backends` for a service.
+    instances: Arc<[Instance]>,
     /// The name under which the SRV records were found, including its search domain.
     srv_owner: Option<String>,
     /// The start of an unbroken series of lookups that denied the SRV records.
@@ -67,7 +71,30 @@ impl Sources {
         let error = srv_records.is_empty().then(unavailable);
         let srv_owner = self.srv_owner(name);
         let report = Report { srv_records, srv_owner, error, ..Report::default() };
-        self.replace(Source::Dns(name.clone()), report)
+        self.replace(Source::Lookup(name.clone()), report)
+    }
+
+    /// Stores the state of the service `name`. Returns whether this is its first report or its
+    /// instances have changed.
+    pub(super) fn set_service(&mut self, name: &Endpoint, state: ServiceState) -> bool {
+        if state == ServiceState::default() {
+            return false;
+        }
+        let is_first = self.is_pending(name);
+        let report = self.0.entry(Source::Lookup(name.clone())).or_default();
+        let changed = state.instances.filter(|instances| *instances != report.instances);
+        let has_changed = changed.is_some();
+        if let Some(instances) = changed {
+            report.instances = instances;
+        }
+        let no_instances = || "the service has no instances".to_owned();
+        report.error = state.error.or_else(|| report.instances.is_empty().then(no_instances));
+        is_first || has_changed
+    }
+
+    /// The last known instances of the service `name`.
+    pub(super) fn instances(&self, name: &Endpoint) -> &[Instance] {
+        self.lookup(name).map_or(&[], |report| &report.instances)
     }
 
     /// The name under which the records of the SRV name `name` were last found.
@@ -76,7 +103,7 @@ impl Sources {
     }
 
     pub(super) fn set_srv_owner(&mut self, name: &Endpoint, owner: String) {
-        if let Some(report) = self.0.get_mut(&Source::Dns(name.clone())) {
+        if let Some(report) = self.0.get_mut(&Source::Lookup(name.clone())) {
             report.srv_owner = Some(owner);
         }
     }
@@ -89,7 +116,7 @@ impl Sources {
         is_denied: bool,
         now: Instant,
     ) -> Option<Duration> {
-        let report = self.0.get_mut(&Source::Dns(name.clone()))?;
+        let report = self.0.get_mut(&Source::Lookup(name.clone()))?;
         let is_expiring = is_denied && !report.srv_records.is_empty();
         report.denied_since = is_expiring.then_some(report.denied_since.unwrap_or(now));
         Some((report.denied_since? + SRV_HOLD_TIME).saturating_duration_since(now))
@@ -101,6 +128,7 @@ impl Sources {
     }
 
     fn replace(&mut self, source: Source, report: Report) -> bool {
+        let report = Box::new(report);
         let changed = self.0.get(&source) != Some(&report);
         self.0.insert(source, report);
         changed
@@ -140,6 +168,9 @@ impl Sources {
         if plan.address.srv_name().is_some() {
             return Target::from_srv(plan, self.srv_records(&plan.address));
         }
+        if plan.address.service().is_some() {
+            return Target::from_instances(plan, self.instances(&plan.address));
+        }
         let addresses = self.addresses(&plan.address).into_iter();
         addresses.map(|address| Target::new(plan, BackendSocket::Tcp(address))).collect()
     }
@@ -155,25 +186,29 @@ impl Sources {
     ) -> Vec<(BackendPlan, Vec<Target>)> {
         let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
         let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
-        let mut retained = HashMap::new();
-        for (index, (plan, targets)) in merged.iter().enumerate() {
-            for Target { address, .. } in targets {
-                if owner(address) == Some(&plan.address) {
-                    retained.entry(address.clone()).or_insert(index);
-                }
-            }
+        // Large lists arrive sorted, so sorting finds duplicates faster than hashing would.
+        let mut claims = Vec::new();
+        for (index, (_, targets)) in merged.iter().enumerate() {
+            let numbered = targets.iter().enumerate();
+            claims.extend(numbered.map(|(offset, target)| (&target.address, (index, offset))));
         }
-        let mut assigned = HashSet::new();
+        claims.sort();
+        let mut duplicates = HashSet::new();
+        for claims in claims.chunk_by(|a, b| a.0 == b.0).filter(|claims| claims.len() > 1) {
+            let (address, first) = claims[0];
+            let positions = || claims.iter().map(|(_, position)| *position);
+            let owned =
+                positions().find(|(index, _)| owner(address) == Some(&merged[*index].0.address));
+            duplicates.extend(positions().filter(|position| *position != owned.unwrap_or(first)));
+        }
         for (index, (_, targets)) in merged.iter_mut().enumerate() {
-            targets.retain(|Target { address, .. }| {
-                retained.get(address).is_none_or(|owner| *owner == index)
-                    && assigned.insert(address.clone())
-            });
+            let mut offsets = 0..;
+            targets.retain(|_| offsets.next().is_some_and(|at| !duplicates.contains(&(index, at))));
         }
         merged
     }
 
-    /// The listed host names and SRV names.
+    /// The listed host names, SRV names and services.
     pub(super) fn names(&self) -> Vec<Endpoint> {
         let endpoints = self.listed().into_iter().map(|plan| &plan.address);
         endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect()
@@ -181,20 +216,21 @@ impl Sources {
 
     /// Drops the DNS results of all names except `names`.
     pub(super) fn retain_lookups(&mut self, names: &HashSet<Endpoint>) {
-        self.0.retain(|source, _| !matches!(source, Source::Dns(name) if !names.contains(name)));
+        self.0.retain(|source, _| !matches!(source, Source::Lookup(name) if !names.contains(name)));
     }
 
     /// The lists that a replacement pool starts with. Errors and empty lists are left out, so that
     /// a reload waits for a new lookup of each unresolved name.
     pub(super) fn inherited(&self) -> Sources {
-        let non_empty = self
-            .0
-            .iter()
-            .filter(|(_, report)| !report.backends.is_empty() || !report.srv_records.is_empty());
-        let copy = |(source, report): (&Source, &Report)| {
-            (source.clone(), Report { error: None, ..report.clone() })
-        };
-        Sources(non_empty.map(copy).collect())
+        let non_empty = self.0.iter().filter(|(_, report)| {
+            !report.backends.is_empty()
+                || !report.srv_records.is_empty()
+                || !report.instances.is_empty()
+        });
+        let copies = non_empty.map(|(source, report)| {
+            (source.clone(), Box::new(Report { error: None, ..Report::clone(report) }))
+        });
+        Sources(copies.collect())
     }
 
     /// The backends that the configuration and the admin API list, before DNS resolution. If both
@@ -214,6 +250,6 @@ impl Sources {
 
     /// The latest DNS result for `name`, or `None` if its first lookup has not finished.
     fn lookup(&self, name: &Endpoint) -> Option<&Report> {
-        self.0.get(&Source::Dns(name.clone()))
+        self.0.get(&Source::Lookup(name.clone())).map(Box::as_ref)
     }
 }

@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
+use super::checker::Subscription;
 use super::exclusions::Exclusions;
 use super::plan::{BackendPlan, PoolPlan};
 use super::probe_permit::ProbePermit;
@@ -41,8 +41,8 @@ pub(super) struct PoolState {
     pub(super) has_unmerged_lookups: bool,
     /// Counted on first use in each batch.
     pub(super) exclusions: Option<Exclusions>,
-    /// The task that resolves each listed host name.
-    pub(super) dns_tasks: HashMap<Endpoint, AbortOnDropTask>,
+    /// The task that follows each listed host name or service.
+    pub(super) lookup_tasks: HashMap<Endpoint, AbortOnDropTask>,
     /// Startup is over, so new backends begin with a slow start.
     pub(super) is_running: bool,
     /// The eligibility in the published backend set.
@@ -70,12 +70,13 @@ pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
     pub(super) health: BackendHealth,
+    /// Service discovery reports that the backend is about to stop.
+    pub(super) is_draining: bool,
     /// The health check does nothing but connect to the traffic port. A client's own connect then
     /// tests the same thing, and is more recent.
     pub(super) has_connect_check: bool,
-    /// Triggers an immediate health check.
-    pub(super) check_now: Arc<Notify>,
-    pub(super) _checker: Option<AbortOnDropTask>,
+    /// `None` if health checks are disabled.
+    pub(super) check: Option<Subscription>,
 }
 
 /// The health of an address, which persists across reloads.
@@ -112,6 +113,11 @@ impl Drop for AbortOnDropTask {
 impl BackendEntry {
     pub(super) fn address(&self) -> &BackendSocket {
         &self.backend.counters.address
+    }
+
+    /// Triggers a health check ahead of the interval.
+    pub(super) fn check_now(&self) {
+        self.check.iter().for_each(Subscription::check_now);
     }
 
     /// The state that a replacement for this entry starts with.
@@ -177,9 +183,11 @@ impl BackendEntry {
         };
         BackendStatus {
             name: self.backend.name.clone(),
+            label: self.backend.label.clone(),
             address: Some(counters.address.clone()),
             state: self.state(plan),
             weight: self.backend.weight,
+            zone: self.backend.zone.clone(),
             backup: self.backend.is_backup(),
             active: counters.active(),
             elsewhere: counters.load.elsewhere(),
@@ -249,6 +257,12 @@ impl PoolState {
         self.listed.get_mut(listed)?.entries.get_mut(entry)
     }
 
+    /// The listed backend to which `address` belongs.
+    pub(super) fn owner(&self, address: &BackendSocket) -> Option<&Endpoint> {
+        let (listed, _) = self.position(address)?;
+        Some(&self.listed.get(listed)?.plan.address)
+    }
+
     fn position(&self, address: &BackendSocket) -> Option<(usize, usize)> {
         let index = self.positions.binary_search_by_key(&address, |(address, _)| address).ok()?;
         Some(self.positions[index].1)
@@ -267,7 +281,7 @@ impl PoolState {
 
     /// Whether a backend is drained.
     pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
-        is_listed(&self.drained, entry)
+        entry.is_draining || is_listed(&self.drained, entry)
     }
 
     /// Returns the weight, backup flag and usability of each backend, in listed order. If no
@@ -409,12 +423,14 @@ impl PoolState {
                 let error = self.sources.lookup_error(&configured.address);
                 backends.push(BackendStatus {
                     name: configured.address.clone(),
+                    label: configured.name.clone(),
                     address: None,
                     state: match error {
                         Some(_) => BackendState::Down,
                         None => BackendState::Unchecked,
                     },
                     weight: configured.weight,
+                    zone: configured.zone.clone(),
                     backup: configured.backup,
                     active: 0,
                     elsewhere: 0,

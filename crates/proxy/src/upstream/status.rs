@@ -29,12 +29,16 @@ pub struct PoolStatus {
 pub struct BackendStatus {
     /// The endpoint as configured.
     pub name: Endpoint,
+    /// The backend's `name` in the configuration, if it has one.
+    pub label: Option<std::sync::Arc<str>>,
     /// The resolved address; `None` for an unresolved name.
     pub address: Option<BackendSocket>,
     /// Whether the backend receives traffic.
     pub state: BackendState,
     /// Configured weight.
     pub weight: u32,
+    /// The configured or discovered zone.
+    pub zone: Option<std::sync::Arc<str>>,
     /// Used only if no primary backend is usable.
     pub backup: bool,
     /// Open and opening connections on this node.
@@ -80,7 +84,7 @@ pub enum BackendState {
     Down,
     /// Temporarily excluded after failed connects or requests.
     Ejected,
-    /// Drained by an operator, and receives no new connections.
+    /// Drained by an operator or by service discovery, and receives no new connections.
     Draining,
     /// Has no health check result yet.
     Unchecked,

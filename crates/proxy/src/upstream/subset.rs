@@ -5,6 +5,7 @@
 //! exact among them. These orders are cached in the set and dropped with it.
 
 use std::collections::HashMap;
+use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::backend::PoolBackend;
 use super::selection_order::SelectionOrder;
-use crate::balance::Policy;
+use crate::balance::{Policy, ZoneDemand};
 use crate::base::{BackendSocket, Endpoint, Ratio};
 use crate::health::{BackupPolicy, Condition, Eligibility, select};
 
@@ -36,6 +37,8 @@ pub(super) struct SetInputs {
     pub(super) last_resort: Vec<bool>,
     /// Listed host names that have no backend in this set.
     pub(super) unresolved: Vec<Endpoint>,
+    /// Set with `prefer_zone`.
+    pub(super) zone_demand: Option<Arc<ZoneDemand>>,
 }
 
 impl SetInputs {
@@ -47,17 +50,17 @@ impl SetInputs {
 
     /// The selection order of all backends.
     pub(super) fn order(&self) -> SelectionOrder {
-        self.order_where(|_| true)
+        self.order_where(self.policy, |_| true)
     }
 
     /// The order of the backends that `mask` allows.
-    fn order_for_mask(&self, mask: &Mask) -> SelectionOrder {
-        self.order_where(|index| mask.allows(index))
+    fn order_for_mask(&self, policy: Policy, mask: &Mask) -> SelectionOrder {
+        self.order_where(policy, |index| mask.allows(index))
     }
 
     /// The order of the backends whose index `allows` accepts. If none of them is usable, the
     /// last-resort backends are treated as unchecked, so that they are tried.
-    fn order_where(&self, allows: impl Fn(usize) -> bool) -> SelectionOrder {
+    fn order_where(&self, policy: Policy, allows: impl Fn(usize) -> bool) -> SelectionOrder {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
         let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();
@@ -67,7 +70,7 @@ impl SetInputs {
         };
         let selection = select_from(&eligibility);
         if !selection.first.is_empty() {
-            return SelectionOrder::new(self.policy, &backends, &selection);
+            return SelectionOrder::new(policy, &backends, &selection, self.zone_demand.as_deref());
         }
         let as_unchecked = |index: usize| match self.last_resort[index] {
             true => Eligibility { condition: Condition::Unknown, ..self.eligibility[index] },
@@ -75,7 +78,7 @@ impl SetInputs {
         };
         let eligibility: Vec<_> = allowed().map(as_unchecked).collect();
         let selection = select_from(&eligibility);
-        let mut order = SelectionOrder::new(self.policy, &backends, &selection);
+        let mut order = SelectionOrder::new(policy, &backends, &selection, None);
         order.last_resort = !selection.first.is_empty();
         order
     }
@@ -108,7 +111,7 @@ impl Mask {
 
 /// The subsets that have been requested so far.
 #[derive(Debug, Default)]
-pub(super) struct SubsetCache(Mutex<HashMap<Mask, Subset>>);
+pub(super) struct SubsetCache(Mutex<HashMap<(Discriminant<Policy>, Mask), Subset>>);
 
 impl SubsetCache {
     /// The subset of `inputs` that `filter` allows. A new subset starts round robin at the random
@@ -118,26 +121,29 @@ impl SubsetCache {
         &self,
         inputs: &Arc<SetInputs>,
         filter: BackendFilter<'_>,
+        policy: Policy,
         start: u64,
     ) -> Subset {
-        let mask = Mask::new(&inputs.backends, filter);
+        let key = (discriminant(&policy), Mask::new(&inputs.backends, filter));
         // Build under the lock, so that two threads cannot create separate counters for one subset.
         let mut cache = self.0.lock();
-        if let Some(subset) = cache.get(&mask) {
+        if let Some(subset) = cache.get(&key) {
             return subset.clone();
         }
         if cache.len() >= MAX_CACHED_SUBSETS {
             cache.clear();
         }
+        let (_, mask) = &key;
         let count = mask.count();
-        let restricted = (count < inputs.backends.len()).then(|| SubsetOrder {
-            order: inputs.order_for_mask(&mask),
+        let needs_order = count < inputs.backends.len() || policy != inputs.policy;
+        let restricted = needs_order.then(|| SubsetOrder {
+            order: inputs.order_for_mask(policy, mask),
             dial_counter: AtomicU64::new(start),
             requesting_permits: AtomicBool::new(false),
         });
         let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };
         let subset = Subset(Arc::new(inner));
-        cache.insert(mask, subset.clone());
+        cache.insert(key, subset.clone());
         subset
     }
 
@@ -155,7 +161,7 @@ pub(super) struct Subset(Arc<SubsetInner>);
 #[derive(Debug)]
 struct SubsetInner {
     inputs: Arc<SetInputs>,
-    /// `None`: all backends are allowed.
+    /// `None`: all backends are allowed, and the set's policy applies.
     restricted: Option<SubsetOrder>,
     is_empty: bool,
 }

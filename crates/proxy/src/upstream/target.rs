@@ -1,7 +1,9 @@
 //! The addresses of a listed backend, each with its weight and rank.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use super::discovery::Instance;
 use super::plan::BackendPlan;
 use crate::base::BackendSocket;
 use crate::net::resolver::SrvRecord;
@@ -18,34 +20,60 @@ pub(super) struct Target {
     pub(super) weight: u32,
     /// 0 for a primary. A backup is used only if no backend with a lower rank is usable.
     pub(super) rank: u32,
+    pub(super) zone: Option<Arc<str>>,
+    pub(super) is_draining: bool,
 }
 
 impl Target {
     /// An address that has the settings of `plan`.
     pub(super) fn new(plan: &BackendPlan, address: BackendSocket) -> Target {
-        Target { address, weight: plan.weight, rank: base_rank(plan) }
+        Target {
+            address,
+            weight: plan.weight,
+            rank: base_rank(plan),
+            zone: plan.zone.clone(),
+            is_draining: false,
+        }
+    }
+
+    /// The addresses of the service `plan`.
+    pub(super) fn from_instances(plan: &BackendPlan, instances: &[Instance]) -> Vec<Target> {
+        let weight_of = |instance: &Instance| instance.weight.min(MAX_WEIGHT);
+        let factor = weight_factor(plan, instances.iter().map(weight_of));
+        let target = |instance: &Instance| Target {
+            address: BackendSocket::Tcp(instance.address),
+            weight: weight_of(instance) * factor,
+            rank: base_rank(plan),
+            zone: instance.zone.as_ref().or(plan.zone.as_ref()).cloned(),
+            is_draining: instance.draining,
+        };
+        instances.iter().map(target).collect()
     }
 
     /// The addresses in the sorted `records` of the SRV name `plan`. Each priority is one rank.
     pub(super) fn from_srv(plan: &BackendPlan, records: &[SrvRecord]) -> Vec<Target> {
         // In SRV, weight 0 means "no preference" rather than "no traffic".
         let weight_of = |record: &SrvRecord| u32::from(record.weight.max(1));
-        // Limit the factor instead of each product, so that the records keep their proportions.
-        let factor = plan.weight.min(MAX_WEIGHT / records.iter().map(weight_of).max().unwrap_or(1));
+        let factor = weight_factor(plan, records.iter().map(weight_of));
         // A priority without addresses keeps its rank, so that backups do not become primaries.
         let priorities = records.chunk_by(|left, right| left.priority == right.priority);
         let mut targets = Vec::new();
         for (rank, records) in (base_rank(plan)..).zip(priorities) {
             for record in records {
                 targets.extend(record.addresses.iter().map(|ip| Target {
-                    address: BackendSocket::Tcp(SocketAddr::new(*ip, record.port)),
                     weight: weight_of(record) * factor,
                     rank,
+                    ..Target::new(plan, BackendSocket::Tcp(SocketAddr::new(*ip, record.port)))
                 }));
             }
         }
         targets
     }
+}
+
+/// The factor for discovered `weights`. Limiting it instead of each product keeps their proportions.
+fn weight_factor(plan: &BackendPlan, weights: impl Iterator<Item = u32>) -> u32 {
+    plan.weight.min(MAX_WEIGHT / weights.fold(1, u32::max))
 }
 
 fn base_rank(plan: &BackendPlan) -> u32 {

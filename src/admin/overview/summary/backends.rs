@@ -1,8 +1,9 @@
 //! Problems caused by unavailable backends. A backend that several rules share is reported once.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{Problem, Severity};
+use crate::admin::humanize;
 use crate::admin::overview::BackendRow;
 use crate::http::groups::any_group_available;
 
@@ -14,7 +15,7 @@ type Pools<'a> = BTreeMap<&'a str, Vec<&'a BackendRow>>;
 
 /// Lists the dashboard's backend problems: one for each set of pools that share failed backends,
 /// and one for all pools whose backends are drained. `groups` has the pool weights of each route
-/// that splits its traffic. A pool has no outage while another pool of its route can serve.
+/// that splits its traffic. A pool has no outage while each of its routes has another usable pool.
 pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>]) -> Vec<Problem> {
     let mut pools = Pools::new();
     for backend in backends {
@@ -24,12 +25,15 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
         let members = pools.get(pool).into_iter().flatten();
         members.filter(|backend| backend.state == "up" && backend.weight > 0).count()
     };
-    let served_routes = groups.iter().filter(|route| {
-        any_group_available(route.iter().map(|(name, weight)| (*weight, usable_count(name))))
-    });
-    let covered: HashSet<&str> =
-        served_routes.flat_map(|route| route.keys()).map(String::as_str).collect();
-    let has_outage = |pool: &str| usable_count(pool) == 0 && !covered.contains(pool);
+    let mut covered: HashMap<&str, bool> = HashMap::new();
+    for route in groups {
+        let is_served =
+            any_group_available(route.iter().map(|(name, weight)| (*weight, usable_count(name))));
+        for pool in route.keys() {
+            *covered.entry(pool).or_insert(true) &= is_served;
+        }
+    }
+    let has_outage = |pool: &str| usable_count(pool) == 0 && covered.get(pool) != Some(&true);
     let mut problems: Vec<Problem> = group_incidents(&pools)
         .iter()
         .map(|failed| incident_problem(failed, &pools, &has_outage))
@@ -90,14 +94,15 @@ fn incident_problem(
     let (down, degraded): (Vec<&str>, Vec<&str>) =
         affected.into_iter().partition(|pool| has_outage(pool));
     let first = failed[0];
+    let name = humanize::backend(first.label.as_deref(), &first.address);
     let (description, reason) = match (addresses.len(), first.why.as_deref()) {
         (1, detail) => (
-            format!("{} is {}", first.address, first.state),
+            format!("{name} is {}", first.state),
             detail.map(|detail| format!(" ({detail})")).unwrap_or_default(),
         ),
         (count, detail) => (
             format!("{count} backends are unavailable"),
-            format!(" ({}: {})", first.address, detail.unwrap_or(&first.state)),
+            format!(" ({name}: {})", detail.unwrap_or(&first.state)),
         ),
     };
     if down.is_empty() {
@@ -184,6 +189,26 @@ mod tests {
             "No backend available for mail: all backends are drained or have weight 0",
         ];
         assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn failed_upstream_is_an_outage_if_any_route_has_no_alternative() {
+        let row = |pool: &str, state: &str| BackendRow {
+            rule: pool.into(),
+            address: "a:1".into(),
+            label: Some("app1".into()),
+            state: state.into(),
+            weight: 1,
+            ..BackendRow::default()
+        };
+        let rows = [row("upstream:app", "down"), row("upstream:next", "up")];
+        let canary: BTreeMap<_, _> = rows.iter().map(|row| (row.rule.clone(), 1)).collect();
+        let sole = BTreeMap::from([("upstream:app".to_owned(), 1)]);
+        assert_eq!(
+            problems(&rows, &[&canary])[0].text,
+            "Backend app1 (a:1) is down in upstream:app"
+        );
+        assert_eq!(problems(&rows, &[&canary, &sole])[0].level, Severity::Bad);
     }
 
     #[test]

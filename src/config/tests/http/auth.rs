@@ -21,6 +21,7 @@ fn realm_or_target(options: &HttpOptions) -> Option<&str> {
     match &options.auth.as_deref()?.by {
         AuthMethod::Basic { realm, .. } => Some(realm),
         AuthMethod::Forward(plan) => Some(&plan.target),
+        AuthMethod::Jwt(plan) => Some(&plan.realm),
     }
 }
 
@@ -132,7 +133,7 @@ fn reloads_user_file_and_warns_about_weak_hashes() {
     let http = new.rules[0].http.as_ref().unwrap();
     let has_carol = |auth: &AuthPlan| match &auth.by {
         AuthMethod::Basic { file, .. } => file.users.get("carol").is_some(),
-        AuthMethod::Forward(_) => false,
+        AuthMethod::Forward(_) | AuthMethod::Jwt(_) => false,
     };
     let [rule_auth, inherited] =
         [&http.options, &http.routes[0].options].map(|o| o.auth.clone().unwrap());

@@ -93,3 +93,31 @@ fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
             .is_cluster_wide
     );
 }
+
+#[test]
+fn invalid_names_and_statuses_are_explained() {
+    for (keys, expected) in [
+        ("ignore_query: [\"*_id\"]", "is not a name, or a prefix"),
+        ("ignore_cookies: [\"a=1\"]", "is not a name, or a prefix"),
+        ("ignore_query: [\"utm_.*\"]", "is not a name, or a prefix"),
+        ("ignore_query: true", "is a boolean"),
+        ("ignore_cookies: false", "is a boolean"),
+        ("default_ttl: { 2xx: 1h }", "is not a status code"),
+        ("default_ttl: { 401: 1h }", "never stored"),
+        ("default_ttl: { 200: soon }", "cache.default_ttl.200"),
+        ("wait_timeout: 0s", "cache.wait_timeout"),
+    ] {
+        let reported = errors(&format!("backends: [\"b:1\"]\ncache: {{ {keys} }}"));
+        assert!(reported.len() == 1 && reported[0].contains(expected), "{reported:?}");
+    }
+}
+
+#[test]
+fn cache_on_weighted_groups_warns_until_the_hint_is_followed() {
+    let groups = "groups: [{ backends: [\"a:1\"] }, { backends: [\"b:1\"] }]";
+    let warnings =
+        |keys: &str| load_rule(&format!("cache: true\nroutes: [{{ {groups}, {keys} }}]")).warnings;
+    let warning = warnings("").remove(0);
+    assert!(warning.message.contains("the cache mixes"), "{warning:?}");
+    assert!(warnings(warning.hint.split('`').nth(1).unwrap()).is_empty());
+}

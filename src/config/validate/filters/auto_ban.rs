@@ -14,12 +14,14 @@ const MAX_ENTRIES: usize = 4;
 const MAX_WINDOW_DAYS: u64 = 7;
 const MAX_DURATION_DAYS: u64 = 365;
 
-/// The trusted proxies, and the `exempt` networks of every entry in `file`.
+/// The trusted proxies, the CDNs, and the `exempt` networks of every entry in `file`.
 pub(super) fn exemptions(file: &File) -> Arc<Exemptions> {
     let lists = file.rules.iter().flatten().flat_map(|rule| {
         rule.routes.iter().flatten().map(|route| &route.auto_ban).chain([&rule.auto_ban])
     });
     let exempt = lists.flatten().flatten().flat_map(|entry| file::values(&entry.exempt));
+    let cdns = file.rules.iter().flatten().filter_map(|rule| rule.client_ip_header.as_ref());
+    let exempt = exempt.chain(cdns.flat_map(|header| file::values(&header.from)));
     Arc::new(exempt.chain(file::values(&file.trusted_proxies)).collect())
 }
 

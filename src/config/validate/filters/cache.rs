@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::config::error::quote;
-use crate::config::file::{self, Cache, CacheScope, File, LimitKey};
+use crate::config::file::{self, Cache, CacheScope, DefaultTtl, File, Items, LimitKey};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::cache::directives::Directives;
+use crate::http::cache::ignored::IgnoredNames;
 use crate::http::cache::storable::Defaults;
 use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::{CacheSettings, HeaderEdits, RoutePlan};
@@ -116,7 +118,14 @@ impl<'a> CacheContext<'a> {
         };
         let field =
             if route.cache.is_some() { context.field("cache") } else { context.path.to_owned() };
-        self.settings(config, &restrictions, &field, diagnostics)
+        let settings = self.settings(config, &restrictions, &field, diagnostics)?;
+        // A group with weight 0 counts too, because `tidegate split` can give it a share.
+        if groups.len() > 1 {
+            let message = "the cache mixes the responses of the route's `groups`: all clients get the \
+                           version that was stored first, whatever the weights";
+            diagnostics.warn(&field, message, "write `cache: false` on this route");
+        }
+        Some(settings)
     }
 
     /// Reports the errors in a section, wherever it applies.
@@ -179,16 +188,33 @@ impl<'a> CacheContext<'a> {
             );
         }
         let default_max_object = Cache::DEFAULT_MAX_OBJECT.min(self.max_size / 4);
+        let (ttl, status_ttls) = match &config.default_ttl {
+            DefaultTtl::Single(ttl) => (ttl.0, None),
+            DefaultTtl::ByStatus(ttls) => {
+                let ttls = ttls
+                    .iter()
+                    .filter_map(|(status, ttl)| Some((status.parse::<u16>().ok()?, ttl.0)));
+                (Duration::ZERO, Some(Arc::new(ttls.collect())))
+            }
+        };
+        let has_default_ttl = !ttl.is_zero() || status_ttls.is_some();
+        let ignored = |names: &Items<String>| {
+            IgnoredNames::new(names.iter().flatten().cloned()).map(Arc::new)
+        };
         Some(CacheSettings {
             max_object: config.max_object.as_ref().map_or(default_max_object, |size| size.0.0),
             defaults: Defaults {
-                ttl: config.default_ttl.0,
+                ttl,
                 stale_while_revalidate: config.stale_while_revalidate.0,
                 stale_if_error: config.stale_if_error.0,
             },
             is_cluster_wide: config.scope == CacheScope::Cluster && !is_bound_to_client,
             honors_client_directives: config.client_directives,
-            key_headers: self.key_headers.clone().filter(|_| !config.default_ttl.0.is_zero()),
+            key_headers: self.key_headers.clone().filter(|_| has_default_ttl),
+            status_ttls,
+            ignored_query: ignored(&config.ignore_query),
+            ignored_cookies: ignored(&config.ignore_cookies),
+            wait_timeout: config.wait_timeout.as_ref().map(|timeout| timeout.0),
         })
     }
 

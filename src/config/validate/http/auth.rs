@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::jwt::{self, UserSources};
 use crate::base::RuleName;
 use crate::config::file::{self, BackendTls};
 use crate::config::url::Url;
@@ -13,10 +14,14 @@ use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserF
 use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 
+const FORWARD_KEYS: &[&str] =
+    &["tls", "timeout", "backend_headers", "client_headers", "user_header", "sign_in"];
+
 /// Builds the auth plan from `config`, or inherits `base` if the section is absent.
 pub(super) fn plan(
     config: Option<&file::Auth>,
     base: Option<&Arc<AuthPlan>>,
+    user_sources: UserSources,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<AuthPlan>> {
@@ -26,10 +31,9 @@ pub(super) fn plan(
     }
     let field_path = context.field("auth");
     for (method, keys) in [
-        (
-            "basic",
-            &["tls", "timeout", "backend_headers", "client_headers", "user_header", "sign_in"][..],
-        ),
+        ("basic", FORWARD_KEYS),
+        ("jwt", FORWARD_KEYS),
+        ("jwt", &["basic", "forward"]),
         ("forward", &["realm"]),
     ] {
         let has = |key: &str| diagnostics.positions.has(&format!("{field_path}.{key}"));
@@ -40,6 +44,9 @@ pub(super) fn plan(
         }
     }
     let by = match (&config.basic, &config.forward) {
+        _ if !config.jwt.is_empty() => {
+            AuthMethod::Jwt(Box::new(jwt::plan(config, user_sources, context, diagnostics)?))
+        }
         (Some(_), Some(_)) => {
             let message = "cannot be combined with `basic`";
             let hint = "keep one of `basic` and `forward`, or write two routes";
@@ -166,18 +173,25 @@ pub(super) fn reserve_headers(http: &mut HttpPlan) {
     }
 }
 
-/// Reports headers that are set by both the configuration and an auth service.
+/// Reports headers that are set by both `request_headers` and authentication.
 pub(super) fn check_headers<'a>(
     headers: &file::Headers,
     auth: impl IntoIterator<Item = &'a Arc<AuthPlan>>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let names: Vec<_> = auth.into_iter().flat_map(|auth| auth.backend_headers()).collect();
+    let plans = Vec::from_iter(auth);
     for (key, edits) in [("set", &headers.set), ("add", &headers.add)] {
-        for name in edits.keys().filter(|name| names.iter().any(|known| names_equal(known, name))) {
-            let message =
-                format!("{name} is also set by the auth service through `auth.backend_headers`");
+        for name in edits.keys() {
+            let sets_header = |plan: &AuthPlan| {
+                plan.backend_headers().iter().any(|known| names_equal(known, name))
+            };
+            let Some(plan) = plans.iter().find(|plan| sets_header(plan)) else { continue };
+            let writer = match plan.jwt() {
+                Some(_) => "`auth.jwt.claim_headers`",
+                None => "the auth service through `auth.backend_headers`",
+            };
+            let message = format!("{name} is also set by {writer}");
             let field = context.field(&format!("request_headers.{key}"));
             diagnostics.error(&field, message, "keep one of them");
         }

@@ -1,11 +1,15 @@
 //! Validation of a route's match and action.
 
-use super::{RuleDefaults, auth, compression, headers, pages, retries, sticky};
+use std::collections::HashSet;
+use std::iter;
+use std::sync::Arc;
+
+use super::{RuleDefaults, auth, compression, headers, jwt, pages, retries, sticky};
 use crate::base::{LimitId, RuleName};
 use crate::config::file::{self, Items};
 use crate::config::validate::backends;
 use crate::config::validate::context::RuleContext;
-use crate::config::validate::{Diagnostics, authorization, limits, listeners, pool};
+use crate::config::validate::{Diagnostics, authorization, limits, listeners, pool, upstreams};
 use crate::http::path::replace_prefix;
 use crate::internal::proxy::http_plan::{
     Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
@@ -22,16 +26,12 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> RoutePlan {
     let bandwidth = limits::bandwidth(route.bandwidth_limit.as_ref(), context, diagnostics);
-    let mut action = route_action(route, base, bandwidth, context, diagnostics);
-    let matches = route_match(&route.matches, context, diagnostics);
+    let action = route_action(route, base, bandwidth, context, diagnostics);
+    let matches = route_match(&route.matches, &context.field("match"), diagnostics);
     let sticky = match &route.sticky {
         Some(config) => sticky::plan(config, route.balance, &matches.hosts, context, diagnostics),
         None => base.rule.options.sticky.clone(),
     };
-    if let RouteAction::Forward(groups) = &mut action {
-        let config = route.sticky.as_ref().or(context.rule.sticky.as_ref());
-        groups.iter_mut().for_each(|group| sticky::apply_sticky_policy(config, &mut group.pool));
-    }
     let (mut strip_prefix, mut rewrite_prefix) = prefixes(route, context, diagnostics);
     let has_path_conflict = !route.matches.path.is_empty() && !route.matches.path_prefix.is_empty();
     if let Some(prefix) = strip_prefix.as_ref().filter(|_| !has_path_conflict)
@@ -55,8 +55,16 @@ pub(super) fn plan(
         let backends: Vec<_> = groups.flat_map(|group| group.pool.backends.clone()).collect();
         authorization::plan(config, &backends, &[], &context.field("authorization"), diagnostics)
     });
-    let auth =
-        auth::plan(route.auth.as_ref(), base.rule.options.auth.as_ref(), context, diagnostics);
+    let auth = auth::plan(
+        route.auth.as_ref(),
+        base.rule.options.auth.as_ref(),
+        base.user_sources,
+        context,
+        diagnostics,
+    )
+    .map(|auth| jwt::require_claims(auth, &route.require_claims));
+    let auth_section = route.auth.as_ref().or(context.rule.auth.as_ref());
+    jwt::check_required_claims(&route.require_claims, auth_section, context, diagnostics);
     auth::check_headers(&route.request_headers, auth.as_ref(), context, diagnostics);
     let request_headers =
         headers::plan(&route.request_headers, "request_headers", context, diagnostics);
@@ -118,9 +126,9 @@ const MAX_MATCHES: usize = 10_000;
 
 /// Builds a route's match conditions. Reports conflicting path keys, and too many combinations
 /// of host and path.
-fn route_match(
+pub(in crate::config::validate) fn route_match(
     config: &file::Match,
-    context: RuleContext<'_>,
+    field: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RouteMatch {
     let to_matches = |paths: &Items<String>, kind: fn(String) -> PathMatch| -> Vec<_> {
@@ -136,21 +144,21 @@ fn route_match(
     if let (Some((first, _)), Some((other, _))) = (&first, found.next()) {
         let message = format!("cannot be combined with `{first}`");
         let hint = "keep one of `path`, `path_prefix` and `path_regex`, or write two routes";
-        diagnostics.error(&context.field(&format!("match.{other}")), message, hint);
+        diagnostics.error(&format!("{field}.{other}"), message, hint);
     }
     let mut methods: Vec<String> = config.method.iter().flatten().cloned().collect();
     methods.sort();
     methods.dedup();
     if methods.iter().any(|method| method == "CONNECT") {
         let message = "CONNECT never matches, because such requests are rejected before routing";
-        diagnostics.warn(&context.field("match.method"), message, "remove it");
+        diagnostics.warn(&format!("{field}.method"), message, "remove it");
     }
     let mut hosts: Vec<_> = config.host.iter().flatten().map(|host| host.0.clone()).collect();
     let mut paths = first.map_or(Vec::new(), |(_, paths)| paths);
     if hosts.len().saturating_mul(paths.len()) > MAX_MATCHES {
         let message = format!("{} hosts with {} paths each are too many", hosts.len(), paths.len());
         let hint = format!("keep at most {MAX_MATCHES} combinations, or write several routes");
-        diagnostics.error(&context.field("match"), message, &hint);
+        diagnostics.error(field, message, &hint);
         hosts.truncate(1);
         paths.truncate(1);
     }
@@ -169,18 +177,19 @@ fn route_action(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RouteAction {
-    const ACTION_KEYS: &[&str] = &["backends", "groups", "redirect", "respond"];
+    const ACTION_KEYS: &[&str] = &["backends", "upstream", "groups", "redirect", "respond"];
     let present: Vec<_> =
         ACTION_KEYS.iter().filter(|key| diagnostics.positions.has(&context.field(key))).collect();
     match &*present {
         [] => {
-            let hint = "add `backends:`, `groups:`, `redirect:` or `respond:`";
+            let hint = "add `backends:`, `upstream:`, `groups:`, `redirect:` or `respond:`";
             diagnostics.error(context.path, "has no action", hint);
         }
-        [_] => {}
+        // `upstreams::resolve` reports that pair.
+        [_] | &[&"backends", &"upstream"] => {}
         [first, .., other] => {
             let message = format!("cannot be combined with `{first}`");
-            let hint = "keep one of `backends`, `groups`, `redirect` and `respond`";
+            let hint = "keep one of `backends`, `upstream`, `groups`, `redirect` and `respond`";
             diagnostics.error(&context.field(other), message, hint);
         }
     }
@@ -229,8 +238,8 @@ fn warn_unused_backend_keys(context: RuleContext<'_>, diagnostics: &mut Diagnost
     }
 }
 
-/// Builds the weighted backend pools of a route: one for `backends`, or one per item of
-/// `groups`. Each pool starts from the rule's pool settings.
+/// Builds the weighted backend pools of a route: one for `backends` or `upstream`, or one per item
+/// of `groups`. Each inline pool starts from the rule's pool settings.
 fn backend_groups(
     route: &file::Route,
     base: &RuleDefaults<'_>,
@@ -250,38 +259,32 @@ fn backend_groups(
     if let Some(protocol) = route.http.backend_protocol {
         pool.protocol = protocol.into();
     }
+    let sticky = route.sticky.as_ref().or(context.rule.sticky.as_ref());
+    sticky::apply_sticky_policy(sticky, &mut pool);
+    let uses_hashing = sticky.is_some_and(sticky::uses_hashing);
     let mut groups = Vec::with_capacity(route.groups.as_ref().map_or(1, Vec::len));
-    let mut add_group =
-        |weight, backends: &Items<_>, path: &str, diagnostics: &mut Diagnostics<'_>| {
-            let list_path = format!("{path}.backends");
-            if backends.is_empty() {
-                diagnostics.error(&list_path, "the list is empty", "add at least one item");
+    let single = (1, &route.upstream, &route.backends, context.path.to_owned());
+    let listed = route.groups.iter().flatten().enumerate().filter_map(|(i, group)| {
+        let file::Group { weight, backends, upstream } = group.as_ref()?;
+        Some((*weight, upstream, backends, context.field(&format!("groups[{i}]"))))
+    });
+    let mut upstream_names = HashSet::new();
+    for (weight, upstream, backends, path) in iter::once(single).chain(listed) {
+        if let Some(name) = upstream {
+            if !upstream_names.insert(name) {
+                let message = format!("`{name}` appears twice in this route");
+                diagnostics.error(
+                    &format!("{path}.upstream"),
+                    message,
+                    "keep one, and add the weights",
+                );
             }
-            check_loops(context.rule, backends, &list_path, diagnostics);
-            let backends = backends::plans(backends, &tls, &list_path, diagnostics);
-            let name = match groups.len() {
-                0 => context.name.clone(),
-                count => RuleName::from(format!("{}#{}", context.name, count + 1).as_str()),
-            };
-            // Nodes share each group's state under the group's name.
-            let id = LimitId::of_rule(&name);
-            groups.push(Group {
-                weight,
-                pool: PoolPlan {
-                    rule: name,
-                    backends,
-                    shared_caps: pool.shared_caps.map(|_| id),
-                    shared_bandwidth: pool.shared_bandwidth.map(|_| id),
-                    ..pool.clone()
-                },
-            });
-        };
-    if let Some(backends) = &route.backends {
-        add_group(1, backends, context.path, diagnostics);
-    }
-    for (i, group) in route.groups.iter().flatten().enumerate() {
-        if let Some(file::Group { weight, backends: Some(backends) }) = group {
-            add_group(*weight, backends, &context.field(&format!("groups[{i}]")), diagnostics);
+            let pool = upstreams::resolve(name, &path, &pool, uses_hashing, diagnostics);
+            groups.extend(pool.map(|pool| Group { weight, pool }));
+        } else if let Some(backends) = backends {
+            let template = (&pool, &tls);
+            let pool = inline_pool(backends, (groups.len(), &path), template, context, diagnostics);
+            groups.push(Group { weight, pool: Arc::new(pool) });
         }
     }
     if route.groups.as_ref().is_some_and(Vec::is_empty) {
@@ -291,17 +294,46 @@ fn backend_groups(
         let message = "every weight is 0, so no group receives requests";
         diagnostics.error(&context.field("groups"), message, "set at least one weight above 0");
     }
+    let inline = || groups.iter().filter(|group| group.pool.upstream.is_none());
     // Skip an inherited circuit breaker, which may be useful for the rule's backends.
     if route.circuit_breaker.is_some() {
-        groups.iter().for_each(|group| pool::check_breaker(&group.pool, context, diagnostics));
+        inline().for_each(|group| pool::check_breaker(&group.pool, context, diagnostics));
     }
-    if let (Some(_), Some(group)) = (&route.health_check, groups.first()) {
+    if let (Some(_), Some(group)) = (&route.health_check, inline().next()) {
         pool::check_grpc_protocol(&group.pool, context, diagnostics);
     }
-    if let (Some(_), Some(group)) = (&route.backend_queue, groups.first()) {
+    if let (Some(_), Some(group)) = (&route.backend_queue, inline().next()) {
         pool::check_queue(&group.pool, context, diagnostics);
     }
     groups
+}
+
+/// Builds the pool of the group with `index` and `path` from its `backends` and the route's settings.
+fn inline_pool(
+    backends: &Items<file::Backend>,
+    (index, path): (usize, &str),
+    (template, tls): (&PoolPlan, &backends::DefaultTls),
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> PoolPlan {
+    let list_path = format!("{path}.backends");
+    if backends.is_empty() {
+        diagnostics.error(&list_path, "the list is empty", "add at least one item");
+    }
+    check_loops(context.rule, backends, &list_path, diagnostics);
+    let name = match index {
+        0 => context.name.clone(),
+        _ => RuleName::from(format!("{}#{}", context.name, index + 1).as_str()),
+    };
+    // Nodes share each group's state under the group's name.
+    let id = LimitId::of_rule(&name);
+    PoolPlan {
+        rule: name,
+        backends: backends::plans(backends, tls, &list_path, diagnostics),
+        shared_caps: template.shared_caps.map(|_| id),
+        shared_bandwidth: template.shared_bandwidth.map(|_| id),
+        ..template.clone()
+    }
 }
 
 /// Reports backends that point to the rule's own listeners.

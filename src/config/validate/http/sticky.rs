@@ -47,7 +47,7 @@ pub(super) fn plan(
 }
 
 /// Whether consistent hashing replaces `balance`.
-fn uses_hashing(config: &Sticky) -> bool {
+pub(in crate::config::validate) fn uses_hashing(config: &Sticky) -> bool {
     !matches!(config.by, StickyBy::Cookie | StickyBy::None)
 }
 

@@ -1,9 +1,11 @@
-//! Checks that the limit and sticky keys of an HTTP rule fit its authentication and header edits.
+//! Checks that the limit, sticky and hash keys of an HTTP rule fit its authentication and header edits.
 
 use crate::config::file::{Auth, Headers, Items, LimitKey, RateLimit, Sticky, StickyBy};
-use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
+use crate::config::validate::{Diagnostics, plans};
 use crate::http::field_name::is_alias;
+use crate::http::hash_by::HashBy;
+use crate::traffic::request_limits::PlanSource;
 
 /// A destination of requests: a route, or the rule's own backends.
 struct Destination<'a> {
@@ -46,6 +48,7 @@ impl Destination<'_> {
             | LimitKey::Rule
             | LimitKey::Identity
             | LimitKey::User
+            | LimitKey::Claim(_)
             | LimitKey::Combination(_) => return None,
         };
         is_written.then_some((name.as_str(), writer))
@@ -56,7 +59,9 @@ impl Destination<'_> {
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let rule = context.rule;
     let mut destinations = Vec::new();
-    if rule.backends.as_ref().is_some_and(|backends| !backends.is_empty()) {
+    if rule.upstream.is_some()
+        || rule.backends.as_ref().is_some_and(|backends| !backends.is_empty())
+    {
         let (name, path) = ("the rule".to_owned(), context.path.to_owned());
         destinations.push(Destination {
             name,
@@ -66,6 +71,7 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
             rewrite: None,
         });
         check_sticky(rule.sticky.as_ref(), &destinations[0], diagnostics);
+        check_hash_by(rule.hash_by.as_deref(), &destinations[0], diagnostics);
     }
     for (index, route) in rule.routes.iter().enumerate() {
         let Some(route) = route else { continue };
@@ -75,10 +81,13 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
         let rewrite = route.rewrite.as_deref();
         let route_only = [Destination { path: context.field(&name), name, auth, edits, rewrite }];
         check_sticky(route.sticky.as_ref().or(rule.sticky.as_ref()), &route_only[0], diagnostics);
+        let hash_by = route.hash_by.as_deref().or(rule.hash_by.as_deref());
+        check_hash_by(hash_by, &route_only[0], diagnostics);
         check_limits(&route.rate_limit, &route_only[0].path, &route_only, context, diagnostics);
         for name in route.use_limits.iter().flatten() {
             if let Some(Some(limit)) = rule.shared_limits.get(name) {
                 let field = format!("{}.use_limits", route_only[0].path);
+                check_source(plans::source(limit), &field, &route_only, context, diagnostics);
                 check_key(
                     &limit.key,
                     (&field, &route_only[0].path),
@@ -107,6 +116,8 @@ fn check_limits(
     for (index, limit) in limits.iter().enumerate() {
         let Some(limit) = limit else { continue };
         let index = if is_list { format!("[{index}]") } else { String::new() };
+        let field = format!("{path}.rate_limit{index}.plan");
+        check_source(plans::source(limit), &field, destinations, context, diagnostics);
         let field = format!("{path}.rate_limit{index}.key");
         check_key(&limit.key, (&field, path), destinations, context, diagnostics);
     }
@@ -122,6 +133,10 @@ fn check_key(
 ) {
     for part in key.parts() {
         match part {
+            LimitKey::Claim(claim) => {
+                let source = PlanSource::Claim(claim.as_str().into());
+                check_source(Some(source), field, destinations, context, diagnostics);
+            }
             LimitKey::User => {
                 // An invalid `auth` section has its own error.
                 let is_invalid =
@@ -145,7 +160,7 @@ fn check_key(
                     "the limit reads `{name}` before the auth service sets it, so it counts the \
                      client's own header or IP address"
                 );
-                let hint = "write `key: user`, and name the header in `auth.user_header`";
+                let hint = "write `key: user`, and name the header in `auth.user_header`; with `auth.jwt`, write `key: \"claim:NAME\"`";
                 diagnostics.warn(field, problem, hint);
             }
             _ => {
@@ -156,6 +171,42 @@ fn check_key(
                 }
             }
         }
+    }
+}
+
+/// Checks that the authentication of each destination supplies the attribute in `source`.
+fn check_source(
+    source: Option<PlanSource>,
+    field: &str,
+    destinations: &[Destination<'_>],
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let (prefix, method, is_supplied): (_, _, fn(&Auth) -> bool) = match source {
+        Some(PlanSource::Claim(_)) => ("claim:", "jwt", |auth| !auth.jwt.is_empty()),
+        Some(PlanSource::AuthHeader(_)) => {
+            ("auth_header:", "forward", |auth| auth.forward.is_some())
+        }
+        None => return,
+    };
+    // An invalid `auth` section has its own error.
+    let is_invalid = |path: &str| {
+        [format!("{path}.auth"), format!("{path}.auth.{method}")]
+            .iter()
+            .any(|field| diagnostics.positions.is_rejected(field))
+    };
+    let lacking = destinations.iter().find(|destination| {
+        !destination.auth.is_some_and(is_supplied)
+            && !is_invalid(&destination.path)
+            && !is_invalid(context.path)
+    });
+    if let Some(Destination { name, .. }) = lacking {
+        let message = format!("`{prefix}` requires `auth.{method}`, but {name} has none");
+        diagnostics.error(
+            field,
+            message,
+            "add it there, or move the limit to the routes that have it",
+        );
     }
 }
 
@@ -172,6 +223,23 @@ fn check_sticky(
     if let Some(written) = destination.writer(&key) {
         let field = format!("{}.sticky", destination.path);
         warn_read_before_set("`sticky`", written, &field, diagnostics);
+    }
+}
+
+fn check_hash_by(
+    text: Option<&str>,
+    destination: &Destination<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let Some(hash_by) = text.and_then(HashBy::parse) else { return };
+    let headers = hash_by.headers().map(|name| LimitKey::Header(name.to_ascii_lowercase()));
+    let cookies = hash_by.cookies().map(|name| LimitKey::Cookie(name.to_owned()));
+    let parameters = hash_by.parameters().map(|name| LimitKey::Query(name.to_owned()));
+    for key in headers.chain(cookies).chain(parameters) {
+        if let Some(written) = destination.writer(&key) {
+            let field = format!("{}.hash_by", destination.path);
+            warn_read_before_set("`hash_by`", written, &field, diagnostics);
+        }
     }
 }
 
@@ -214,7 +282,8 @@ fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(Strin
 /// Whether the auth service sets `header`. The client's own `Authorization` and `Cookie` are what the
 /// service verifies, so counting them is intended even if it replaces them.
 fn sets_header(auth: &Auth, header: &str) -> bool {
-    let mut names = auth.backend_headers.iter().flatten().chain(&auth.user_header);
+    let mut names =
+        auth.backend_headers.iter().flatten().chain(&auth.user_header).chain(auth.claim_headers());
     !matches!(header, "authorization" | "cookie") && names.any(|name| is_alias(name, header))
 }
 
@@ -280,6 +349,7 @@ mod tests {
     fn warns_about_every_kind_of_key_that_is_set_later() {
         let limit = |key: &str| LIMIT.replace("user", &format!("\"{key}\""));
         let sticky = |key: &str| format!("sticky: \"{key}\"");
+        let hash_by = |key: &str| format!("balance: consistent_hash, hash_by: '{key}'");
         let cookie = "request_headers: { add: { Cookie: 'a=1; id=2' } }";
         for (key, writer, count) in [
             (limit("cookie:id"), cookie, 1),
@@ -289,6 +359,10 @@ mod tests {
             (limit("query:d"), "rewrite: '/b?id=2'", 0),
             (limit("header:x-id"), "request_headers: { set: { X.Id: a } }", 1),
             (sticky("header:X-Tenant"), AUTH, 1),
+            (hash_by("header:X-Id"), "request_headers: { set: { X-Id: a } }", 1),
+            (hash_by("cookie:id"), cookie, 1),
+            (hash_by("cookie:d"), cookie, 0),
+            (hash_by("query:id"), "rewrite: '/b?id=2'", 1),
         ] {
             let keys =
                 route(&format!("{key}, {writer}")).replace("respond: 200", "backends: [b:1]");

@@ -21,7 +21,6 @@ fn start(timeout: Duration) -> Arc<Hooks> {
     hooks
 }
 
-#[track_caller]
 #[test]
 fn hooks_run_one_at_a_time_with_literal_arguments_and_skip_outdated_calls() {
     let (dir, hooks) = (tempfile::tempdir().unwrap(), start(HOOK_TIMEOUT));
@@ -57,11 +56,23 @@ fn slow_hook_is_killed_and_only_acquire_is_retried() {
 
 #[test]
 fn only_a_holder_that_never_got_the_route_is_demoted() {
-    let now = time::now();
-    let mut results = HookResults { unrouted_attempts: Some(0), ..HookResults::default() };
+    let (mut now, mut results) = (time::now(), HookResults::default());
+    results.start_tenure();
     let demotions = [true, true, true, false, true, true, true].map(|has_failed| {
+        now += RETRY_DELAY;
         results.record_acquire(now, has_failed);
         results.is_demoted(now)
     });
     assert_eq!(demotions, [false, false, true, false, false, false, false]);
+}
+
+#[test]
+fn frequent_failures_neither_hasten_nor_prevent_a_demotion() {
+    let (started, mut results) = (time::now(), HookResults::default());
+    results.start_tenure();
+    let demoted_after = (0..1000).map(|call| Duration::from_millis(40 * call)).find(|elapsed| {
+        results.record_acquire(started + *elapsed, true);
+        results.is_demoted(started + *elapsed)
+    });
+    assert_eq!(demoted_after, Some(Duration::from_secs(10)));
 }

@@ -22,6 +22,9 @@ pub(super) fn healthy(seconds: u32) -> History {
         has_state_files: true,
         state: STATE,
         backend_status: Some(200),
+        valid_token_status: Some(200),
+        invalid_token_status: Some(401),
+        flow_port: Some(40_000),
         certificates_left: Some(60.0),
         resources,
         ..Observation::default()

@@ -1,9 +1,11 @@
 //! The invariants, as pure functions of a history.
 
+mod authentication;
 mod commands;
 mod connections;
 mod examples;
 pub(super) mod floating_ip;
+mod flows;
 mod quotas;
 pub(super) mod recovery;
 
@@ -19,6 +21,8 @@ pub(super) enum Invariant {
     FloatingIp,
     Limits,
     Resources,
+    Authentication,
+    Flows,
 }
 
 #[derive(Debug, PartialEq)]
@@ -32,7 +36,13 @@ impl fmt::Display for Violation {
 
 /// Checks a finished round. [`recovery::progress`] checks the deadlines while it runs.
 pub(super) fn round(history: &History) -> Vec<Violation> {
-    let checks =
-        [commands::check, recovery::check_backends, floating_ip::check, connections::check];
+    let checks = [
+        commands::check,
+        recovery::check_backends,
+        floating_ip::check,
+        connections::check,
+        authentication::check,
+        flows::check,
+    ];
     checks.iter().filter_map(|check| check(history)).chain(quotas::check(history)).collect()
 }

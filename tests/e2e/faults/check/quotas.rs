@@ -14,7 +14,7 @@ const MAX_EXTRA_PERCENT: usize = 3;
 const UNSAVED_TIME: f64 = 10.0;
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
-    Key::ALL.into_iter().filter_map(|key| check_key(history, key)).collect()
+    history.keys().filter_map(|key| check_key(history, key)).collect()
 }
 
 fn check_key(history: &History, key: Key) -> Option<Violation> {
@@ -32,6 +32,8 @@ fn check_key(history: &History, key: Key) -> Option<Violation> {
         Key::Spent if !is_reset => (0, quota),
         // Each side can admit the remaining quota. The other keys last until the usage is summed.
         Key::Greedy if may_split(history) => (quota, quota * history.size),
+        // Each node's latest request may not be settled yet when the quota runs out.
+        Key::Metered => (quota, quota + history.size),
         _ => (quota, quota),
     };
     let at_risk = || requests(Some(true)).filter(|request| may_forget(history, request));
@@ -97,6 +99,12 @@ mod tests {
         let history = healthy(0).with_fault(0, Fault::Isolate, span(0, 9));
         assert_eq!(bounds(&history, Key::Steady, (50, 1.0)), (45, 53));
         assert_eq!(bounds(&history, Key::Greedy, (0, 1.0)), (95, 203));
+    }
+
+    #[test]
+    fn metered_key_can_exceed_its_quota_by_one_request_per_node() {
+        let history = healthy(0).with_fault(0, Fault::Isolate, span(0, 9));
+        assert_eq!(bounds(&history, Key::Metered, (50, 1.0)), (45, 55));
     }
 
     #[test]

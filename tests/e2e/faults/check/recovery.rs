@@ -91,6 +91,10 @@ fn find_problem(history: &History, seen: &Observation) -> Option<(f64, Violation
     let is_banned = seen.state.get(Register::Ban(0)) == Some(1);
     if !seen.is_ready || !responds || seen.backend_status != Some(200) {
         problem(RULES_DEADLINE, Invariant::Recovery, "is not ready or does not serve")
+    } else if !history.skips_jwt_and_udp && seen.valid_token_status != Some(200) {
+        problem(RULES_DEADLINE, Invariant::Recovery, "does not admit a valid token")
+    } else if !history.skips_jwt_and_udp && seen.flow_port.is_none() {
+        problem(RULES_DEADLINE, Invariant::Recovery, "does not forward datagrams")
     } else if !seen.is_settled {
         problem(RULES_DEADLINE, Invariant::Recovery, "lacks a peer or a confirmed revision")
     } else if let Some(message) = commands::find_stale(history, seen, |_| true) {
@@ -137,6 +141,8 @@ mod tests {
     fn each_problem_has_its_deadline() {
         assert_deadline(30, Invariant::Recovery, |seen| seen.is_ready = false);
         assert_deadline(30, Invariant::Recovery, |seen| seen.is_settled = false);
+        assert_deadline(30, Invariant::Recovery, |seen| seen.valid_token_status = Some(503));
+        assert_deadline(30, Invariant::Recovery, |seen| seen.flow_port = None);
         assert_deadline(90, Invariant::Recovery, |seen| seen.certificates_left = None);
         assert_deadline(30, Invariant::Durability, |seen| seen.state.rules = Some(0));
         assert_deadline(30, Invariant::Durability, |seen| seen.blocks_client = true);

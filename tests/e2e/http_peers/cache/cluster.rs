@@ -64,6 +64,28 @@ fn frozen_owner_fails_no_request_on_other_nodes() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn frozen_lease_holder_blocks_no_request_on_other_nodes() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let testbed = Testbed::start();
+    testbed.origin.hold();
+    let ((path, _request), _) = wait_until("the node holds a lease", TIMEOUT, || {
+        let (path, before) = (testbed.new_path(), testbed.peer_fetches(&[VICTIM], "ok"));
+        let request = testbed.send(VICTIM, &path);
+        wait_until("the origin has the request", TIMEOUT, || {
+            (testbed.origin.request_count(&path) > 0).then_some(())
+        });
+        (testbed.peer_fetches(&[VICTIM], "ok") > before).then_some((path, request))
+    });
+    let waiters = SURVIVORS.map(|node| testbed.send(node, &path));
+    testbed.nodes[VICTIM].signal(libc::SIGSTOP);
+    testbed.origin.release();
+    for waiter in waiters {
+        waiter.response().assert(200, &[], &body(&path, 0));
+    }
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn purge_is_effective_on_all_nodes_when_it_returns() {
     const PATHS: [&str; 5] = ["/a/red", "/a/red?page=2", "/a/blue", "/b/blue", "/b/green"];
     let Some(_permit) = acquire_permit(&[]) else { return };

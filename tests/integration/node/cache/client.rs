@@ -6,11 +6,10 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::support::TEST_TIMEOUT;
+use crate::support::{TEST_TIMEOUT, http3_gateway};
 
 /// A request on a connection of its own. Dropping it disconnects.
 pub(super) struct Pending(JoinHandle<http::Response<Incoming>>);
@@ -38,8 +37,9 @@ impl Pending {
             request = request.header(name, value);
         }
         let request = request.body(Empty::<Bytes>::new()).unwrap();
+        let connecting = http3_gateway::connect(address);
         Pending(tokio::spawn(async move {
-            let stream = TcpStream::connect(address).await.unwrap();
+            let stream = connecting.await;
             // A FIN right after a request could be a half-close, but a reset is unambiguous.
             stream.set_zero_linger().unwrap();
             let stream = TokioIo::new(stream);

@@ -1,5 +1,7 @@
 //! `scope: cluster`, and purges of responses that the data plane has stored.
 
+mod leases;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -16,7 +18,8 @@ use crate::node::purges::purge;
 
 /// Replaces the timeouts that are not under test, so that they do not expire on a stalled host.
 const LONG: Duration = Duration::from_secs(15);
-const CHUNKED_NO_STORE: &str = "Cache-Control: no-store|Transfer-Encoding: chunked";
+/// The headers of a response that must be revalidated after a second.
+const SHORT_LIVED: &str = "Cache-Control: max-age=1, stale-if-error=600|ETag: \"1\"";
 
 struct CacheCluster {
     nodes: Vec<TestNode>,
@@ -48,20 +51,14 @@ impl CacheCluster {
             nodes.push(TestNode::start(*host, &format!("{rule}{cluster}")).await);
         }
         let cluster = CacheCluster { nodes, origin, _dir: dir };
-        cluster.set_timeouts(PeerTimeouts::default().short_body);
+        let timeouts = PeerTimeouts { accept: LONG, silence: LONG, hold: LONG };
         for node in &cluster.nodes {
+            node.node.cache_peers().timeouts.store(Arc::new(timeouts));
             let owner_count = || node.node.cache_peers().owners.load().0.len();
             wait_until("the node knows all owners", || async { owner_count() == rules.len() })
                 .await;
         }
         cluster
-    }
-
-    fn set_timeouts(&self, short_body: Duration) {
-        let timeouts = PeerTimeouts { accept: LONG, silence: LONG, reopen: LONG, short_body };
-        for node in &self.nodes {
-            node.node.cache_peers().timeouts.store(Arc::new(timeouts));
-        }
     }
 
     /// A path that the first node does not own.
@@ -94,16 +91,36 @@ impl CacheCluster {
         }
     }
 
-    /// Finds a path that `node` fetches through another node. Its response is stored with `headers`.
-    async fn fetch_through_owner(&self, node: usize, prefix: &str, headers: &str) -> String {
+    /// Finds a path that the first node copies from the second. Its response is stored with `headers`.
+    async fn fetch_through_owner(&self, headers: &str) -> String {
         let next = AtomicU32::new(0);
-        let path = || format!("/{prefix}{}", next.load(Relaxed));
+        let path = || format!("/a{}", next.load(Relaxed));
         wait_until("a request goes through an owner", || async {
             next.fetch_add(1, Relaxed);
-            self.get(node, &path(), (headers, "old")).await.cache_status().ends_with("detail=peer")
+            self.get(1, &path(), (headers, "old")).await;
+            self.get(0, &path(), (headers, "old")).await.cache_status().ends_with("detail=peer")
         })
         .await;
         path()
+    }
+
+    /// Returns a path whose response only the second node has. That node revalidates it without a lease.
+    async fn store_stale_on_owner(&self) -> String {
+        let path = self.remote_path();
+        self.get(1, &path, (SHORT_LIVED, "old")).await;
+        self.wait_until_owner_has_stored().await;
+        let (owner, request) = (self.nodes[1].address(8001), format!("GET {path}"));
+        wait_until("the response has expired", || async {
+            let client = Pending::start(owner, &request, "Cache-Control: only-if-cached");
+            client.complete().await.status == 504
+        })
+        .await;
+        path
+    }
+
+    async fn wait_until_owner_has_stored(&self) {
+        let has_stored = || async { metric(&self.nodes[1], &["cache_responses"]).await > 0 };
+        wait_until("the owner has stored the response", has_stored).await;
     }
 
     /// Purges `path` through the first node, and waits until every node has confirmed that.
@@ -112,6 +129,16 @@ impl CacheCluster {
         let is_confirmed =
             || async { purge(&self.nodes[0], &request).await.nodes.len() == self.nodes.len() };
         wait_until("all nodes confirm the purge", is_confirmed).await;
+    }
+
+    /// Marks the `copies` of `url` as stale, and waits until every node has confirmed that.
+    async fn soft_purge(&self, url: &str, copies: u64) {
+        let request = PurgeRequest { urls: vec![url.to_owned()], soft: true, ..Default::default() };
+        wait_until("all copies are stale", || async {
+            let nodes = purge(&self.nodes[0], &request).await.nodes;
+            nodes.iter().map(|node| node.answer.removed).sum::<u64>() == copies
+        })
+        .await;
     }
 
     /// The number of fetches through an owner that ended with `result`.
@@ -162,7 +189,7 @@ async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_from_the_owner_keeps_its_age() {
     let cluster = CacheCluster::start(&["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", &format!("{FRESH}|Age: 500")).await;
+    let path = cluster.fetch_through_owner(&format!("{FRESH}|Age: 500")).await;
     let age: u32 = cluster.get(0, &path, ("", "")).await.header("age").parse().unwrap();
     assert!((500..600).contains(&age), "{age}");
 }
@@ -170,16 +197,16 @@ async fn copy_from_the_owner_keeps_its_age() {
 #[tokio::test(flavor = "multi_thread")]
 async fn owner_does_not_undo_an_invalidation() {
     let cluster = CacheCluster::start(&["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    let path = cluster.fetch_through_owner(FRESH).await;
     let write = Pending::start(cluster.nodes[0].address(8001), &format!("PUT {path}"), "");
     cluster.complete(write, (FRESH, "old")).await;
     assert_eq!(cluster.get(0, &path, (FRESH, "new")).await.text(), "new");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn private_response_passes_through_the_owner_without_being_stored() {
+async fn private_response_is_stored_on_no_node() {
     let cluster = CacheCluster::start(&["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
+    let path = cluster.fetch_through_owner(FRESH).await;
     cluster.purge(&path).await;
     let private = cluster.get(0, &path, (&format!("{FRESH}|Set-Cookie: id=1"), "mine")).await;
     assert_eq!((private.text(), &*private.header("set-cookie")), ("mine", "id=1"));
@@ -191,8 +218,7 @@ async fn private_response_passes_through_the_owner_without_being_stored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn losing_the_owner_before_the_body_fails_no_request() {
     let mut cluster = CacheCluster::start(&["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
-    cluster.purge(&path).await;
+    let path = cluster.store_stale_on_owner().await;
     let client = cluster.send(0, &path);
     let mut from_owner = cluster.origin.next().await;
     from_owner.send_head(200, &format!("{FRESH}|Content-Length: 5")).await;
@@ -217,62 +243,20 @@ async fn owner_with_other_settings_declines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_the_owner_cuts_no_stream_of_another_node() {
-    let page = "Content-Type: text/html; charset=utf-8";
-    for headers in ["Content-Type: text/event-stream", "Cache-Control: no-store", page, FRESH] {
-        let mut cluster = CacheCluster::start(&["", ""]).await;
-        let path = cluster.remote_path();
-        let (client, owner) = (cluster.send(0, &path), cluster.nodes.pop().unwrap());
-        let (stopped, has_stopped) = tokio::sync::watch::channel(false);
-        let origin = async {
-            loop {
-                let (mut request, mut has_stopped) =
-                    (cluster.origin.next().await, has_stopped.clone());
-                tokio::spawn(async move {
-                    request.send_head(200, &format!("{headers}|Transfer-Encoding: chunked")).await;
-                    request.send_chunk("first").await;
-                    let _ = has_stopped.wait_for(|has_stopped| *has_stopped).await;
-                    request.send_chunk("-last").await;
-                    request.send_chunk("").await;
-                });
-            }
-        };
-        let download = async {
-            let mut response = client.head().await;
-            assert!(response.read_to(5).await);
-            if headers == page {
-                // A page is not requested again, so the owner must finish it.
-                let address = owner.address(8001);
-                tokio::spawn(async move {
-                    owner.node.drain().await;
-                    drop(owner);
-                });
-                let is_closed = || async { tokio::net::TcpStream::connect(address).await.is_err() };
-                wait_until("the owner is shutting down", is_closed).await;
-            } else {
-                if headers != FRESH {
-                    owner.node.drain().await;
-                }
-                drop(owner);
-            }
-            stopped.send_replace(true);
-            assert_eq!(
-                (response.read_to_end().await, response.text()),
-                (true, "first-last"),
-                "{headers}"
-            );
-        };
-        tokio::select! {
-            () = download => {}
-            never = origin => never,
-        }
+async fn stale_response_of_the_owner_is_revalidated_or_covers_an_error() {
+    for status in [304, 503] {
+        let cluster = CacheCluster::start(&["", ""]).await;
+        let client = cluster.send(0, &cluster.store_stale_on_owner().await);
+        cluster.origin.next().await.respond(status, "", "").await;
+        let response = client.complete().await;
+        assert!(response.text() == "old" || cluster.peer_fetches("skipped").await > 0, "{status}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_uncacheable_response_is_relayed_by_the_owner() {
+async fn uncacheable_response_to_a_revalidation_is_relayed_by_the_owner() {
     let (cluster, body) = (CacheCluster::start(&["", ""]).await, "x".repeat(1_100_000));
-    let client = cluster.send(0, &cluster.remote_path());
+    let client = cluster.send(0, &cluster.store_stale_on_owner().await);
     // The origin responds only once, so a second request would fail the test.
     let origin = cluster.origin.next().await.respond(200, "Cache-Control: no-store", &body);
     let (response, ()) = tokio::join!(client.complete(), origin);
@@ -280,71 +264,20 @@ async fn long_uncacheable_response_is_relayed_by_the_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn short_uncacheable_response_of_unknown_length_is_requested_once() {
-    let cluster = CacheCluster::start(&["", ""]).await;
-    cluster.set_timeouts(LONG);
-    let client = cluster.send(0, &cluster.remote_path());
-    let mut request = cluster.origin.next().await;
-    request.send_head(200, CHUNKED_NO_STORE).await;
-    for chunk in ["first", "-last", ""] {
-        request.send_chunk(chunk).await;
-    }
-    assert_eq!(client.complete().await.text(), "first-last");
-    assert!(cluster.origin.is_idle().await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stream_with_a_single_use_url_is_relayed_by_the_owner() {
-    assert_stream_is_relayed(410, "already used").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stream_that_delivers_each_event_once_is_relayed_by_the_owner() {
-    for second_body in ["", "fir", "other"] {
-        assert_stream_is_relayed(200, second_body).await;
-    }
-}
-
-/// Checks that the client receives the first response if the second request gets this one.
-async fn assert_stream_is_relayed(second_status: u16, second_body: &str) {
-    let cluster = CacheCluster::start(&["", ""]).await;
-    let client = cluster.send(0, &cluster.remote_path());
-    let mut first = cluster.origin.next().await;
-    first.send_head(200, CHUNKED_NO_STORE).await;
-    first.send_chunk("first").await;
-    let origin = async {
-        loop {
-            cluster.origin.next().await.respond(second_status, "", second_body).await;
-        }
-    };
-    let mut response: Response = tokio::select! {
-        response = client.head() => response,
-        never = origin => never,
-    };
-    first.send_chunk("-last").await;
-    first.send_chunk("").await;
-    assert!(response.read_to_end().await);
-    assert_eq!((response.status, response.text()), (200, "first-last"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn request_for_an_event_stream_bypasses_the_owner() {
     let cluster = CacheCluster::start(&["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
-    cluster.purge(&path).await;
+    let path = cluster.remote_path();
     let (address, accept) = (cluster.nodes[0].address(8001), "Accept: a/b, Text/Event-Stream;q=1");
     let client = Pending::start(address, &format!("GET {path}"), accept);
-    // Only the status of a cacheable response shows where it came from.
-    let response = cluster.complete(client, (FRESH, "a")).await;
-    assert!(response.cache_status().ends_with("stored"), "{response:?}");
+    cluster.complete(client, (FRESH, "a")).await;
+    assert_eq!(cluster.peer_fetches("ok").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn download_above_max_object_continues_without_its_owner() {
     let mut cluster =
         CacheCluster::start_with("scope: cluster, max_object: 128KiB", &["", ""]).await;
-    let path = cluster.fetch_through_owner(0, "a", FRESH).await;
-    cluster.purge(&path).await;
+    let path = cluster.store_stale_on_owner().await;
     let (client, owner) = (cluster.send(0, &path), cluster.nodes.pop().unwrap());
     let (stopped, has_stopped) = tokio::sync::watch::channel(false);
     let origin = async {
@@ -373,13 +306,27 @@ async fn download_above_max_object_continues_without_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn personal_stream_is_requested_once() {
-    let cluster = CacheCluster::start(&["", ""]).await;
-    let request = format!("GET {}", cluster.remote_path());
-    let client = Pending::start(cluster.nodes[0].address(8001), &request, "Cookie: session=1");
-    let mut stream = cluster.origin.next().await;
-    stream.send_head(200, CHUNKED_NO_STORE).await;
-    stream.send_chunk("first").await;
-    assert!(client.head().await.read_to(5).await);
-    assert!(cluster.origin.is_idle().await);
+async fn soft_purge_of_a_filtered_url_is_revalidated_once_for_all_nodes() {
+    let cluster = CacheCluster::start_with("scope: cluster, ignore_query: [ref]", &["", ""]).await;
+    let path = cluster.fetch_through_owner(&format!("{FRESH}|ETag: \"v1\"")).await;
+    cluster.soft_purge(&format!("{path}?ref=1"), 2).await;
+    let client = cluster.send(0, &format!("{path}?ref=2"));
+    cluster.origin.next().await.respond(304, FRESH, "").await;
+    assert_eq!(client.complete().await.text(), "old");
+    let on_owner = cluster.get(1, &path, (FRESH, "new")).await;
+    assert!(on_owner.text() == "old" || cluster.peer_fetches("skipped").await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soft_purged_response_of_the_owner_covers_an_error_and_stays_stale() {
+    let cluster = CacheCluster::start_with("scope: cluster, stale_if_error: 1h", &["", ""]).await;
+    let path = cluster.remote_path();
+    cluster.get(1, &path, (FRESH, "old")).await;
+    cluster.wait_until_owner_has_stored().await;
+    cluster.soft_purge(&path, 1).await;
+    let client = cluster.send(0, &path);
+    cluster.origin.next().await.respond(503, "", "").await;
+    assert!(client.complete().await.text() == "old" || cluster.peer_fetches("skipped").await > 0);
+    let next = cluster.get(0, &path, (FRESH, "new")).await;
+    assert!(next.text() == "new" || next.cache_status().contains("ttl=-"), "{next:?}");
 }

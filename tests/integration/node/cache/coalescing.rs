@@ -233,3 +233,29 @@ async fn url_that_is_private_for_many_kinds_of_client_is_not_coalesced() {
     let _clients = [(); 2].map(|()| site.send("GET /a", "User-Agent: browser"));
     let _concurrent = [site.origin.next().await, site.origin.next().await];
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_fetches_for_itself_after_wait_timeout() {
+    let site = Site::start("cache: { wait_timeout: 10ms }").await;
+    let leader = site.send("GET /a", "");
+    let stalled = site.origin.next().await;
+    assert_eq!(site.miss("GET /a", "", (FRESH, "second")).await.text(), "second");
+    stalled.respond(200, FRESH, "first").await;
+    assert_eq!(leader.complete().await.text(), "first");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fetch_that_exceeds_wait_timeout_gets_no_further_waiters() {
+    let site = Site::start("cache: { wait_timeout: 10ms }").await;
+    let leader = site.send("GET /a", "");
+    let mut stalled = site.origin.next().await;
+    let _timed_out = (site.send("GET /a", ""), site.origin.next().await);
+    stalled.send_head(200, &format!("{FRESH}|Content-Length: 5")).await;
+    let _incomplete = leader.head().await;
+    assert_eq!(site.miss("GET /a", "", (FRESH, "later")).await.text(), "later");
+}
+
+crate::support::http3_gateway::also_over_http3!(
+    response_that_outgrows_max_object_continues_unstored,
+    event_stream_is_relayed_immediately_and_ends_with_its_client,
+);

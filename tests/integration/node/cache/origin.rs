@@ -45,6 +45,7 @@ impl Origin {
             "protocol: http, health_check: {{ type: none }},  \
              backends: [ORIGIN], {keys}"
         );
+        let keys = crate::support::http3_gateway::adapt_rule_keys(&keys);
         keys.replace("ORIGIN", &format!("\"{}\"", self.backend.address))
     }
 

@@ -223,3 +223,47 @@ async fn name_of_an_extension_is_not_a_restriction() {
         assert!(response.cache_status().contains("detail=private"), "{mistake}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn required_header_protects_stored_responses_and_preflights() {
+    let site =
+        Site::start("cache: true, cors: { origins: '*' }, require: { headers: { X-Cdn: a } }")
+            .await;
+    site.miss("GET /a", "X-Cdn: a", (FRESH, "a")).await;
+    site.hit("GET /a", "X-Cdn: a").await;
+    assert_eq!(site.send("GET /a", "").complete().await.status, 403);
+    let preflight = "Origin: https://a.test|Access-Control-Request-Method: GET";
+    assert_eq!(site.send("OPTIONS /a", preflight).complete().await.status, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn header_rewrites_apply_once_to_each_response() {
+    let site = Site::start(
+        "cache: true, response_headers: { cookie_flags: [secure], \
+         replace: [{ name: X-A, regex: a, with: aa }] }",
+    )
+    .await;
+    let miss = site.miss("GET /a", "", (&format!("{FRESH}|X-A: a"), "a")).await;
+    assert_eq!([miss.header("x-a"), site.hit("GET /a", "").await.header("x-a")], ["aa", "aa"]);
+    let login = site.miss("GET /b", "", ("Set-Cookie: a=1|Set-Cookie: b=2", "b")).await;
+    assert_eq!(login.header("set-cookie"), "a=1; Secure, b=2; Secure");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_that_varies_by_a_hidden_password_is_not_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let users = dir.path().join("users");
+    std::fs::write(&users, USERS.replace("HASH", &bcrypt::hash("secret", 4).unwrap())).unwrap();
+    let auth = format!("basic: '{}', hide_credentials: true", users.display());
+    let site = Site::start(&format!("cache: true, auth: {{ {auth} }}")).await;
+    let personal =
+        site.miss("GET /me", ANN, (&format!("{PUBLIC}|Vary: Authorization"), "Ann")).await;
+    assert!(personal.cache_status().ends_with("detail=vary_all"), "{personal:?}");
+    site.miss("GET /logo", ANN, (&format!("{PUBLIC}|Vary: Accept"), "logo")).await;
+    site.hit("GET /logo", ANN).await;
+}
+
+crate::support::http3_gateway::also_over_http3!(
+    cookie_from_the_backend_reaches_only_its_own_client,
+    hits_pass_authentication_and_limits_and_need_public,
+);

@@ -258,3 +258,27 @@ async fn default_ttl_starts_when_the_response_has_arrived() {
     let age: u64 = site.hit("GET /a", "").await.header("age").parse().unwrap();
     assert!(age <= before_arrival.elapsed().as_secs(), "{age}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn default_ttl_by_status_applies_to_exactly_the_listed_statuses() {
+    let site = Site::start("cache: { default_ttl: { 200: 1h, 302: 10m } }").await;
+    for (status, headers, expected) in [
+        (200, "Age: 900", "ttl="),
+        (302, "", "ttl="),
+        (302, "Age: 900", "expired"),
+        (404, "", "no_lifetime"),
+    ] {
+        let pending = site.send(&format!("GET /{status}/{expected}"), "");
+        site.origin.next().await.respond(status, headers, "").await;
+        let response = pending.complete().await;
+        assert!(response.cache_status().contains(expected), "{response:?}");
+    }
+}
+
+crate::support::http3_gateway::also_over_http3!(
+    second_request_is_a_hit_and_is_counted_and_logged,
+    empty_and_chunked_bodies_are_served_with_a_length,
+    conditional_miss_stores_the_whole_response,
+    range_miss_is_forwarded_and_the_whole_response_is_fetched_once,
+    compressed_form_is_stored_with_the_response,
+);

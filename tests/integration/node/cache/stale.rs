@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use tidegate::admin::purge::PurgeRequest;
+
 use super::*;
+use crate::node::purges::purge;
 
 fn stale(directives: &str) -> String {
     format!("Cache-Control: max-age=10, {directives}|Age: 20|ETag: \"v1\"|Content-Encoding: x")
@@ -171,3 +174,34 @@ async fn personal_response_keeps_the_stale_one_for_an_outage() {
     site.origin.next().await.respond(503, "", "").await;
     assert_eq!(pending.complete().await.text(), "old");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soft_purge_allows_revalidation_and_stale_use() {
+    for (directive, status, expected) in [
+        ("public", 304, "fwd=stale; fwd-status=304"),
+        ("stale-if-error=600", 503, "fwd=stale; fwd-status=503"),
+        ("stale-while-revalidate=600", 304, "ttl=-"),
+    ] {
+        let site = Site::start("cache: true").await;
+        let headers = format!("{FRESH}, {directive}|ETag: \"v1\"|Cache-Tag: t");
+        site.miss("GET /a", "", (&headers, "old")).await;
+        wait_for_stored(&site.node, 1).await;
+        let tags = vec!["t".to_owned()];
+        purge(&site.node, &PurgeRequest { tags, soft: true, ..Default::default() }).await;
+
+        let pending = site.send("GET /a", "");
+        let request = site.origin.next().await;
+        assert!(request.head.contains("if-none-match: \"v1\""), "{}", request.head);
+        request.respond(status, "", "").await;
+        let response = pending.complete().await;
+        assert!(
+            response.text() == "old" && response.cache_status().contains(expected),
+            "{response:?}"
+        );
+    }
+}
+
+crate::support::http3_gateway::also_over_http3!(
+    not_modified_refreshes_the_stored_response,
+    must_revalidate_passes_the_error_on,
+);

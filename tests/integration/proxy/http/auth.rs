@@ -441,3 +441,9 @@ async fn sticky_cookie_is_hidden_from_auth_service() {
     );
     assert!(!response.contains("Set-Cookie"), "the client keeps it: {response}");
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    auth_protects_fixed_responses_and_redirects,
+    auth_service_failure_returns_503,
+    preflight_skips_auth_if_allowed
+);

@@ -172,3 +172,8 @@ async fn max_requests_rejects_immediately_without_opening_circuit() {
     upstream.send(&ok("second")).await;
     assert!(second.read_response().await.ends_with("second"));
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    circuit_opens_on_500_but_not_on_404,
+    max_requests_rejects_immediately_without_opening_circuit,
+);

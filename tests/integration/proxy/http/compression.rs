@@ -426,3 +426,5 @@ async fn logs_encoding_and_compressed_size() {
         );
     }
 }
+
+crate::support::http3_gateway::also_over_http3!(flushes_compressed_data_when_backend_pauses);

@@ -41,3 +41,5 @@ async fn error_page_follows_original_accept_header() {
     let response = Client::connect(&proxy).await.request(request).await;
     assert!(response.contains("\r\n\r\n{\"status\":502,"), "{response}");
 }
+
+crate::support::http3_gateway::also_over_http3!(error_page_follows_original_accept_header);

@@ -173,3 +173,5 @@ async fn backend_receives_no_unevaluated_host_or_path() {
     let response = client.request(&get_request("/open", "X-Forwarded-Host: other\r\n")).await;
     assert!(response.contains("X-Forwarded-Host: other\r\n"), "{response}");
 }
+
+crate::support::http3_gateway::also_over_http3!(backend_receives_path_that_auth_service_allowed);

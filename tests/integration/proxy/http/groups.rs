@@ -114,3 +114,5 @@ async fn restarted_backend_serves_all_requests_when_all_groups_are_down() {
         assert!(client.request(request).await.ends_with("back"));
     }
 }
+
+crate::support::http3_gateway::also_over_http3!(failed_request_is_retried_in_another_group);

@@ -60,3 +60,5 @@ async fn route_with_several_hosts_shares_counters() {
     })
     .await;
 }
+
+crate::support::http3_gateway::also_over_http3!(route_with_several_hosts_shares_counters);

@@ -56,6 +56,9 @@ async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: boo
         limit,
         header: None,
         per_user: false,
+        claim: None,
+        plans: None,
+        charge: None,
         advertise_quota: advertise,
         status: 429,
     };

@@ -15,7 +15,7 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const LONG: Duration = Duration::from_secs(60);
 
 /// A concurrency limit of one with a queue of two, on the backend or on its route.
-fn single_slot_plan(backend: SocketAddr, on_route: bool, timeout: Duration) -> RulePlan {
+pub(super) fn single_slot_plan(backend: SocketAddr, on_route: bool, timeout: Duration) -> RulePlan {
     let mut plan = http_plan(&[backend]);
     // Each request uses a new backend connection, regardless of its worker.
     let options = HttpOptions { reuse_backends: false, ..HttpOptions::default() };
@@ -184,3 +184,10 @@ async fn request_timeout_applies_in_queue() {
         assert_eq!(queue_len(&proxy), 0);
     }
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    queue_is_fifo_and_overflow_gets_retry_after,
+    disconnected_client_leaves_queue,
+    queue_timeout_returns_503,
+    in_flight_request_holds_slot_until_it_ends,
+);

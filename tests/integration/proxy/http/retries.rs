@@ -541,3 +541,8 @@ async fn failed_attempt_is_not_logged_as_wait_time() {
     let ms = |field: &str| line[field].as_f64().unwrap();
     assert!(ms("first_byte_ms") >= 500.0 && ms("wait_ms") < 500.0, "{line}");
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    retries_502_503_504_but_not_500_or_404,
+    retry_after_prevents_retry_on_same_backend,
+);

@@ -51,6 +51,9 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
         limit,
         header,
         per_user: false,
+        claim: None,
+        plans: None,
+        charge: None,
         advertise_quota: false,
         status: 429,
     };

@@ -425,3 +425,8 @@ async fn cookie_names_responding_backend_after_failed_retry() {
         assert_eq!(backend_name(&browser.get(&proxy, "/").await), "answers");
     }
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    cookie_moves_to_new_backend_after_failure,
+    reordering_backends_keeps_clients_pinned
+);

@@ -329,3 +329,5 @@ async fn request_timeout_during_response_is_logged() {
     proxy.wait_for_outcome("request_timeout", 1).await;
     assert_eq!(only_log_line(proxy, dir.path())["reason"], "request_timeout");
 }
+
+crate::support::http3_gateway::also_over_http3!(first_byte_timeout_returns_504);

@@ -227,7 +227,7 @@ impl<'a> AgentLoop<'a> {
                 || time::now() >= *deadline
         };
         let Some((_, sender)) = self.suspending.take_if(is_ready) else { return false };
-        let _ = sender.send(self.agent.suspend(&self.machine));
+        let _ = sender.send(self.agent.suspend(&mut self.machine));
         true
     }
 

@@ -43,7 +43,7 @@ pub struct SuspendedState {
 
 impl Agent {
     /// Stops all writes to `state_dir`, and returns the state of `machine`.
-    pub(super) fn suspend(&self, machine: &GossipMachine) -> SuspendedState {
+    pub(super) fn suspend(&self, machine: &mut GossipMachine) -> SuspendedState {
         if let Some(writer) = &self.state_writer {
             writer.suspend();
         }
@@ -54,6 +54,7 @@ impl Agent {
             sleep(Duration::from_millis(1));
         }
         let (now, mut snapshot) = (time::now(), Snapshot::default());
+        machine.keep_unreported_costs(now);
         while !machine.extend_snapshot(now, &mut snapshot) {}
         SuspendedState { state: machine.state(now), usage: snapshot.file.finish() }
     }

@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use crate::cluster::limits::sync::Snapshot;
-use crate::cluster::limits::usage_store::UsageStore;
+use crate::cluster::limits::usage_store::{SAVE_INTERVAL, UsageStore};
 use crate::cluster::machine::GossipMachine;
 use crate::traffic::UsageSource;
 
-/// Time between the starts of two saves. It leaves 3 s to write the file within the documented 10 s.
-const SAVE_INTERVAL: Duration = Duration::from_secs(7);
 /// Pause between two steps of a snapshot.
 const STEP_PAUSE: Duration = Duration::from_millis(4);
 

@@ -27,6 +27,8 @@ const MAX_HOLD: Duration = Duration::from_secs(2);
 const FORCE_AFTER: Duration = Duration::from_millis(400);
 /// Held tokens are claimed again at this interval, which keeps their reservation alive.
 const RENEW_INTERVAL: Duration = Duration::from_millis(100);
+/// The same interval for the holds of metered requests, which last much longer.
+const METERED_RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_RETRY: Duration = Duration::from_millis(1);
 const MAX_RETRY: Duration = Duration::from_millis(10);
 /// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
@@ -61,6 +63,8 @@ pub(super) struct Claim {
     pub(super) waiting: VecDeque<Waiter>,
     /// When each undecided request received its tokens, and their number.
     held: VecDeque<(Instant, u32)>,
+    /// The tokens that admitted requests of a metered limit hold until they are settled.
+    unsettled: u64,
     /// A request was granted only part of its cost, and the grantor has not responded since.
     is_probing: bool,
     /// Tokens admitted since the claim was created.
@@ -99,6 +103,7 @@ impl Claim {
             report,
             waiting: VecDeque::new(),
             held: VecDeque::new(),
+            unsettled: 0,
             is_probing: false,
             admitted: 0,
             replicated: 0,
@@ -138,18 +143,43 @@ impl Claim {
     /// Records whether a request was admitted or released its token. The outcome is reported to the
     /// key's owners by `report_at`.
     pub(super) fn record_outcome(&mut self, outcome: TokenOutcome, report_at: Instant) {
-        if outcome.token != TokenUse::Unreserved
+        let was_granted = match outcome.token {
+            TokenUse::Taken | TokenUse::Released => true,
+            TokenUse::Unreserved => false,
+            TokenUse::HoldStarted { was_granted } => {
+                self.unsettled += u64::from(outcome.cost);
+                was_granted
+            }
+            TokenUse::HoldEnded => {
+                self.unsettled = self.unsettled.saturating_sub(outcome.cost.into());
+                false
+            }
+        };
+        if was_granted
             && let Some(index) = self.held.iter().position(|(_, cost)| *cost == outcome.cost)
         {
             self.held.remove(index);
         }
-        if outcome.token != TokenUse::Released {
+        if outcome.token.adds_usage() {
             self.admitted += u64::from(outcome.cost);
             if outcome.report.total >= self.report.total {
                 self.report = outcome.report;
             }
         }
         self.report_at = Some(self.report_at.map_or(report_at, |at| at.min(report_at)));
+    }
+
+    /// The used tokens that an owner has not acknowledged yet.
+    pub(super) fn unreplicated(&self) -> u32 {
+        (self.admitted - self.replicated) as u32
+    }
+
+    /// Whether the claim only renews holds. They can last for minutes, and contain no usage.
+    pub(super) fn has_only_holds(&self) -> bool {
+        self.unsettled > 0
+            && self.waiting.is_empty()
+            && self.held.is_empty()
+            && self.unreplicated() == 0
     }
 
     /// Drops tokens and requests that have timed out, and returns those requests.
@@ -182,11 +212,14 @@ impl Claim {
         let may_request = now >= self.retry_at && !self.is_probing;
         let needed = self.waiting.iter().map(|waiter| waiter.cost).fold(0, u32::saturating_add);
         let held = self.held.iter().map(|(_, cost)| *cost).fold(0, u32::saturating_add);
+        let unsettled = u32::try_from(self.unsettled).unwrap_or(u32::MAX);
+        let renew_interval = if held > 0 { RENEW_INTERVAL } else { METERED_RENEW_INTERVAL };
         let mut rows = Vec::new();
         for replica in &mut self.replicas {
             let is_grantor = Some(replica.node) == targets.grantor;
             let wanted = if is_grantor && may_request { needed } else { 0 };
             let held = if is_grantor || replica.reserved > 0 { held } else { 0 };
+            let held = held.saturating_add(if is_grantor { unsettled } else { 0 });
             let row = ClaimRow {
                 key: self.report.key.0.to_be_bytes(),
                 total: self.report.total as u32,
@@ -200,7 +233,7 @@ impl Claim {
             let outdated = row.unacked > 0
                 || row.forward
                 || row.held != replica.reserved
-                || (row.held > 0 && now >= replica.updated_at + RENEW_INTERVAL);
+                || (row.held > 0 && now >= replica.updated_at + renew_interval);
             // A request for tokens may replace a pure report, but never another request for tokens.
             let send = match replica.in_flight {
                 Some(in_flight) => wanted > 0 && in_flight.row.wanted == 0,
@@ -235,7 +268,7 @@ impl Claim {
     pub(super) fn record_failure(&mut self, node: Actor, seq: u32) {
         if let Some((replica, InFlight { row, .. })) = take_in_flight(&mut self.replicas, node, seq)
         {
-            replica.reserved = replica.reserved.max(row.held + row.wanted);
+            replica.reserved = replica.reserved.max(row.held.saturating_add(row.wanted));
         }
     }
 
@@ -254,7 +287,7 @@ impl Claim {
         };
         let granted = grant.granted.min(sent.row.wanted);
         replica.admitted = sent.admitted;
-        replica.reserved = sent.row.held + granted;
+        replica.reserved = sent.row.held.saturating_add(granted);
         replica.updated_at = now;
         if sent.row.forward {
             self.replicated = self.replicated.max(sent.admitted);
@@ -294,6 +327,7 @@ impl Claim {
         let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.waiting.is_empty());
         let is_open = !self.waiting.is_empty()
             || !self.held.is_empty()
+            || self.unsettled > 0
             || self.report_at.is_some()
             || self.replicas.iter().any(unfinished);
         let timers = retry_at.into_iter().chain(self.report_at);

@@ -16,7 +16,7 @@ mod reservations;
 mod reset_log;
 pub mod sync;
 pub mod usage_file;
-pub(in crate::cluster) mod usage_store;
+pub mod usage_store;
 
 use crate::base::{KeyHash, LimitId};
 

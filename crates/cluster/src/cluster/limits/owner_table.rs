@@ -6,7 +6,7 @@
 //!
 //!   entry (32 B per key)     key 8, used 8, first row 4, adopting since 4, low warned at 4,
 //!                            excess 2, changed 1
-//!   row (28 B per reporter)  total 4, share 4, next 4, sent level 4, reported at 4, reporter 2,
+//!   row (32 B per reporter)  total 4, share 8, next 4, sent level 4, reported at 4, reporter 2,
 //!                            rate 2, sent at 2
 //! ```
 //!

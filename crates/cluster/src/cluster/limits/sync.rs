@@ -17,6 +17,7 @@
 //! limit that this node lacks is counted with the reporter's parameters, so nodes with different
 //! configurations still agree.
 
+mod alignment;
 mod catalog;
 mod catch_up;
 mod claims;
@@ -28,6 +29,7 @@ mod legacy;
 mod levels;
 mod limit_tables;
 mod outbox;
+mod plans;
 mod records;
 mod resets;
 mod tiers;
@@ -109,6 +111,7 @@ pub struct LimitSync {
     tables: BTreeMap<LimitId, LimitTable>,
     foreign: ForeignLimits,
     former: FormerUsage,
+    alignment: alignment::Alignment,
     /// The node's limits, once they are loaded.
     catalog: Option<Arc<LimitCatalog>>,
     /// Whether a legacy peer was running when the placement of keys was last chosen.
@@ -119,6 +122,8 @@ pub struct LimitSync {
     moves: Moves,
     resets: Resets,
     tier_keys: TierKeys,
+    /// When each tier became one of the plans of its limit.
+    plans_since: BTreeMap<LimitId, Instant>,
     legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     reservations: Reservations,
     catch_up: CatchUp,
@@ -172,6 +177,7 @@ impl LimitSync {
             tables: BTreeMap::new(),
             foreign: ForeignLimits::default(),
             former: FormerUsage::default(),
+            alignment: alignment::Alignment::default(),
             catalog: None,
             placed_for_legacy: None,
             peers: Links::new(local, now),
@@ -179,6 +185,7 @@ impl LimitSync {
             moves: Moves::default(),
             resets: Resets::default(),
             tier_keys: TierKeys::default(),
+            plans_since: BTreeMap::new(),
             legacy_requests: BTreeMap::new(),
             reservations: Reservations::default(),
             catch_up: CatchUp::default(),
@@ -254,7 +261,7 @@ impl LimitSync {
         !self.has_peers()
             || !self.has_backlog
                 && self.handover.is_done()
-                && self.claims.is_empty()
+                && self.claims.are_reported()
                 && self.peers_agree()
                 && !self.peers.peers().any(|peer| self.has_resets_for(peer))
     }
@@ -320,6 +327,7 @@ impl LimitSync {
         if interval_elapsed {
             // Reports that exceeded the budget are sent at the next poll.
             self.next_interval = now + if has_more { BUSY_POLL_INTERVAL } else { self.interval };
+            self.realign_windows(now, levels);
             self.send_periodic_levels(now, levels);
             self.sweep(now, levels);
         }

@@ -16,7 +16,7 @@ use crate::base::{KeyHash, LimitId};
 use crate::cluster::wire::encoding::{decode, encode};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::{LimitInfo, MAX_RESET_ROWS, ResetRow, UsageRecords, UsageRow};
-use crate::traffic::cluster_api::SavedBuckets;
+use crate::traffic::cluster_api::{LevelSink, SavedBuckets};
 
 const MAGIC: &[u8] = b"tidegate usage 1\n";
 /// The table number of a block of resets.
@@ -85,11 +85,8 @@ impl UsageFile {
             window_left_ms: window_left,
         };
         for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
-            let rows = chunk.iter().map(|(key, used)| UsageRow {
-                key: key.0.to_be_bytes(),
-                used: *used,
-                totals: Vec::new(),
-            });
+            let rows =
+                chunk.iter().map(|(key, used)| UsageRow::new(key.0.to_be_bytes(), *used, &[]));
             let records = UsageRecords { limit, actors: Vec::new(), rows: rows.collect() };
             self.push(Table::Local, unix_ms, &records);
         }
@@ -114,6 +111,22 @@ pub fn read(
     restore: impl FnMut(Table, UsageRecords),
 ) -> Result<(), UsageFileError> {
     read_with_resets(bytes, unix_ms, restore).map(drop)
+}
+
+/// Merges all blocks into the local tables of `levels`.
+///
+/// # Errors
+/// The file is damaged or has another format.
+pub fn restore_locally(
+    (now, unix_ms): (Instant, u64),
+    bytes: &[u8],
+    levels: &dyn LevelSink,
+) -> Result<(), UsageFileError> {
+    read(bytes, unix_ms, |_, records| {
+        if let Some(buckets) = local_buckets(now, &records) {
+            levels.restore_buckets(buckets);
+        }
+    })
 }
 
 /// Like [`read`], and returns the resets that have not expired.
@@ -164,7 +177,11 @@ pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBucket
         algorithm: records.limit.algorithm.to_algorithm()?,
         at: now,
         window_left: Duration::from_millis(records.limit.window_left_ms),
-        used: records.rows.iter().map(|row| (KeyHash::from_be_bytes(row.key), row.used)).collect(),
+        used: records
+            .rows
+            .iter()
+            .map(|row| (KeyHash::from_be_bytes(row.key), row.exact_used()))
+            .collect(),
     })
 }
 
@@ -172,8 +189,11 @@ pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBucket
 fn age_records(mut records: UsageRecords, elapsed: Duration) -> Option<UsageRecords> {
     match records.limit.algorithm {
         WireAlgorithm::Bucket { rate, .. } => {
-            let refill = (rate * elapsed.as_secs_f64()) as f32;
-            records.rows.iter_mut().for_each(|row| row.used -= refill);
+            let refill = rate * elapsed.as_secs_f64();
+            for row in &mut records.rows {
+                let totals = Vec::from_iter(row.exact_totals());
+                *row = UsageRow::new(row.key, row.exact_used() - refill, &totals);
+            }
         }
         WireAlgorithm::Window { .. } => {
             let remaining_ms =

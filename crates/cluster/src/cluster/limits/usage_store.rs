@@ -13,7 +13,11 @@ use tokio::sync::oneshot;
 use super::usage_file::UsageFile;
 use crate::base::whole_file::{self, Access};
 use crate::base::{file, time};
+use crate::cluster::state::WriterStatus;
 use crate::traffic::UsageSource;
+
+/// Time between the starts of two saves. It leaves 3 s to write the file within the documented 10 s.
+pub const SAVE_INTERVAL: Duration = Duration::from_secs(7);
 
 const LOG_TARGET: &str = "tidegate::cluster::limits::usage_store";
 
@@ -27,17 +31,22 @@ const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The owner tables to write, and the channels to notify afterward.
 type Job = (UsageFile, Vec<oneshot::Sender<()>>);
 
+/// The usage file of a node, and the thread that writes it.
 #[derive(Debug)]
-pub(in crate::cluster) struct UsageStore {
+pub struct UsageStore {
     path: PathBuf,
     jobs: SyncSender<Job>,
     pending_jobs: Arc<AtomicUsize>,
     failing: Arc<AtomicBool>,
+    status: Arc<WriterStatus>,
 }
 
 impl UsageStore {
     /// Starts the writer thread, which adds the local buckets of `usage` to each file.
-    pub(in crate::cluster) fn start(dir: &Path, usage: Arc<dyn UsageSource>) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// The thread cannot be created.
+    pub fn start(dir: &Path, usage: Arc<dyn UsageSource>) -> io::Result<Self> {
         // There is room for the final save behind a periodic one.
         let (jobs, queue) = sync_channel::<Job>(2);
         let pending_jobs = Arc::new(AtomicUsize::new(0));
@@ -47,8 +56,10 @@ impl UsageStore {
             jobs,
             pending_jobs: Arc::clone(&pending_jobs),
             failing: Arc::clone(&failing),
+            status: Arc::default(),
         };
         let (path, temp_path) = (dir.join(FILE_NAME), dir.join(TEMP_FILE_NAME));
+        let status = store.status();
         let mut existed = path.exists();
         std::thread::Builder::new().name("usage writer".to_owned()).spawn(move || {
             loop {
@@ -66,6 +77,7 @@ impl UsageStore {
                 usage.save_buckets(time::now(), &mut |saved| file.push_local(unix_ms, &saved));
                 let result =
                     whole_file::replace_by(&temp_path, &path, &file.finish(), Access::PRIVATE);
+                status.record(&result);
                 existed |= result.is_ok();
                 let path = path.display();
                 let was_failing = failing.swap(result.is_err(), Ordering::Relaxed);
@@ -88,10 +100,7 @@ impl UsageStore {
     }
 
     /// Passes the saved file to `restore`, if there is one.
-    pub(in crate::cluster) fn load<E: std::fmt::Display>(
-        &self,
-        restore: impl FnOnce(&[u8]) -> Result<(), E>,
-    ) {
+    pub fn load<E: std::fmt::Display>(&self, restore: impl FnOnce(&[u8]) -> Result<(), E>) {
         let error = match self.read() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => error.to_string(),
@@ -104,19 +113,24 @@ impl UsageStore {
         tracing::warn!(target: LOG_TARGET, %path, %error, "cannot restore rate limit usage; starting without it");
     }
 
+    /// Counts of writes, and the last error.
+    pub fn status(&self) -> Arc<WriterStatus> {
+        Arc::clone(&self.status)
+    }
+
     /// Whether a file is still being written.
-    pub(in crate::cluster) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.pending_jobs.load(Ordering::Relaxed) > 0
     }
 
     /// Whether the last write failed, or its file has been deleted.
-    pub(in crate::cluster) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.failing.load(Ordering::Relaxed)
     }
 
     /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is
     /// stuck.
-    pub(in crate::cluster) fn save(&self, file: UsageFile, done: Vec<oneshot::Sender<()>>) {
+    pub fn save(&self, file: UsageFile, done: Vec<oneshot::Sender<()>>) {
         self.pending_jobs.fetch_add(1, Ordering::Relaxed);
         if self.jobs.try_send((file, done)).is_err() {
             self.pending_jobs.fetch_sub(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::balance::{BackendLoad, LoadEntry};
-use crate::base::{Actor, RuleName};
+use crate::base::{Actor, BackendKey};
 use crate::cluster::wire::records::{LoadRows, Record};
 
 /// Minimum interval between rounds. Each peer beyond [`SMALL_CLUSTER_PEERS`] adds 10%, so that a
@@ -120,6 +120,8 @@ pub(super) struct LoadReceiver {
     peers: BTreeMap<Actor, Peer>,
     /// This node's backends, by id.
     backends: HashMap<u64, RemoteLoad>,
+    /// The same backends with their IDs, in the order of the load table.
+    ids: Vec<(BackendKey, u64)>,
 }
 
 #[derive(Debug)]
@@ -139,7 +141,7 @@ struct PeerLoad {
 }
 
 /// The peers' connections to one backend.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RemoteLoad {
     sum: u64,
     /// This node's share of all connections of the rule.
@@ -182,18 +184,26 @@ impl LoadReceiver {
 
     /// Recomputes the sums for `local_backends`. Removes the peers that `keep` rejects, and rows
     /// that have not been refreshed for three intervals. After two intervals a row counts half,
-    /// because its connections may or may not still be open.
+    /// because its connections may or may not still be open. `local_backends` is sorted by rule.
     pub(super) fn refresh(
         &mut self,
         now: Instant,
         local_backends: &[LoadEntry],
         keep: impl Fn(Actor) -> bool,
     ) {
-        let mut sums: HashMap<u64, u64> = local_backends.iter().map(|b| (b.key.id(), 0)).collect();
+        // The IDs only have to be computed again when the set of backends has changed.
+        let known = self.ids.iter().map(|(key, _)| key);
+        if !known.eq(local_backends.iter().map(|backend| &backend.key)) {
+            self.ids = local_backends.iter().map(|b| (b.key.clone(), b.key.id())).collect();
+            self.backends = self.ids.iter().map(|(_, id)| (*id, RemoteLoad::default())).collect();
+        }
+        self.backends.values_mut().for_each(|remote_load| remote_load.sum = 0);
         self.peers.retain(|actor, peer| {
             let interval = peer.interval;
             peer.rows.retain(|backend, row| {
-                let Some(sum) = sums.get_mut(backend) else { return false };
+                let Some(RemoteLoad { sum, .. }) = self.backends.get_mut(backend) else {
+                    return false;
+                };
                 let fresh = keep(*actor) && now < row.received_at + 3 * interval;
                 if fresh {
                     let stale = now >= row.received_at + 2 * interval;
@@ -204,22 +214,21 @@ impl LoadReceiver {
             !peer.rows.is_empty()
         });
         // Compute the share per rule, because each rule has its own clients.
-        let mut rules: HashMap<&RuleName, (u64, u64)> = HashMap::new();
-        for backend in local_backends {
-            let (local_total, remote_total) = rules.entry(&backend.key.rule).or_default();
-            *local_total += u64::from(backend.own);
-            *remote_total += sums[&backend.key.id()];
-        }
-        self.backends.clear();
-        for backend in local_backends {
-            let (local_total, remote_total) = rules[&backend.key.rule];
+        let mut remaining_ids = &self.ids[..];
+        for backends in local_backends.chunk_by(|a, b| a.key.rule == b.key.rule) {
+            let (ids, rest) = remaining_ids.split_at(backends.len());
+            remaining_ids = rest;
+            let local_total: u64 = backends.iter().map(|backend| u64::from(backend.own)).sum();
+            let remote_total: u64 = ids.iter().map(|(_, id)| self.backends[id].sum).sum();
             // Include the connection that is about to be assigned.
             let share = (local_total + 1) as f64 / (local_total + remote_total + 1) as f64;
-            let id = backend.key.id();
-            let loads = backend.loads.iter().map(Arc::downgrade).collect();
-            let remote_load = RemoteLoad { sum: sums[&id], share, loads };
-            remote_load.publish();
-            self.backends.insert(id, remote_load);
+            for (backend, (_, id)) in backends.iter().zip(ids) {
+                let remote_load = self.backends.entry(*id).or_default();
+                remote_load.share = share;
+                remote_load.loads.clear();
+                remote_load.loads.extend(backend.loads.iter().map(Arc::downgrade));
+                remote_load.publish();
+            }
         }
     }
 
@@ -233,7 +242,7 @@ impl LoadReceiver {
 mod tests {
     use super::*;
     use crate::balance::{LoadTable, PARTS};
-    use crate::base::{BackendKey, BootId, NodeId, time};
+    use crate::base::{BootId, NodeId, time};
 
     fn actor(node: u64) -> Actor {
         Actor { node: NodeId(node), boot: BootId::new(1) }

@@ -32,6 +32,11 @@ impl GossipMachine {
         keys.iter().for_each(|key| self.limit_sync.reset(now, id, *key, &*self.deps.levels));
     }
 
+    /// Prepares the owner tables for a snapshot from which another process continues.
+    pub fn keep_unreported_costs(&mut self, now: Instant) {
+        self.limit_sync.keep_unreported_costs(now, &*self.deps.usage, &*self.deps.levels);
+    }
+
     /// Releases tokens whose grant could not be delivered, because the client has disconnected.
     pub fn release_token(&mut self, now: Instant, report: UsageReport, cost: u32) {
         self.limit_sync.release_token(now, report, cost);

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::entry::{Override, OverrideKey, OverrideValue, format_client};
+use super::split::Split;
 
 const LOG_TARGET: &str = "tidegate::cluster::overrides::change_log";
 
@@ -29,7 +30,8 @@ impl ChangeLog {
         issuer: &str,
         now: Instant,
     ) {
-        if before.is_none() && after.is_none() {
+        // Lifting the row of a split changes nothing.
+        if after.is_none() && (before.is_none() || Split::from_key(key).is_some()) {
             return;
         }
         if self.lines.len() == MAX_LOGGED_CHANGES {
@@ -52,6 +54,9 @@ impl ChangeLog {
 /// Returns the log text for the new state of `key`. `after` is `None` if no override applies
 /// now.
 fn describe(key: &OverrideKey, after: Option<&Override>, now: Instant) -> String {
+    if let Some(split) = Split::from_key(key) {
+        return split.to_string();
+    }
     let remaining =
         after.and_then(|entry| entry.expires_at).map(|ends| ends.saturating_duration_since(now));
     let value = after.map_or(OverrideValue::Lifted, |entry| entry.value);

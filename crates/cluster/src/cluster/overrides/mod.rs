@@ -1,5 +1,5 @@
 //! Overrides are cluster-wide changes that operators make at run time on top of the configuration:
-//! bans, drains, added or removed backends, and weight changes.
+//! bans, drains, added or removed backends, weight changes and traffic splits.
 //!
 //! An override is a last-writer-wins register, ordered by version and then by writer. Conflicting
 //! writes on two nodes therefore converge, whatever order they arrive in. Undoing an override
@@ -20,6 +20,7 @@ mod entry;
 mod protocol;
 mod row;
 mod shared;
+mod split;
 mod store;
 mod sums;
 
@@ -27,9 +28,10 @@ pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client}
 pub(super) use protocol::OverrideProtocol;
 pub use row::OverrideRow;
 pub use shared::Overrides;
+pub use split::{MAX_SPLIT_GROUPS, Split};
 pub use store::{
-    AutomaticBan, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull, TOMBSTONE_RETENTION,
-    issued_at_ms,
+    AutomaticBan, IssuedSplit, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull,
+    TOMBSTONE_RETENTION, issued_at_ms,
 };
 pub use sums::Digest;
 

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::OverrideRow;
-use super::store::{AutomaticBan, OverrideStore, StoreFull};
+use super::split::Split;
+use super::store::{AutomaticBan, IssuedSplit, OverrideStore, StoreFull};
 use super::sums::Digest;
 use crate::base::{Actor, BootId, NodeId, NodeName};
 
@@ -77,6 +78,33 @@ impl Overrides {
         }
         self.notify_changed();
         result
+    }
+
+    /// Issues `split` for the whole cluster. It replaces the route's previous split.
+    ///
+    /// # Errors
+    /// The store has no room for the split.
+    pub fn issue_split(&self, now: Instant, unix_ms: u64, split: &Split) -> Result<(), StoreFull> {
+        let keys = self.store.lock().issue_split(now, unix_ms, split)?;
+        keys.into_iter().for_each(|key| self.queue_unsent(key, MAX_UNSENT));
+        self.notify_changed();
+        Ok(())
+    }
+
+    /// Resets the route of `issued`, and returns whether that split was still the latest. The reset
+    /// gets the lowest possible version, so that it cannot undo a command that is still in transit.
+    pub fn end_split(&self, now: Instant, issued: &IssuedSplit) -> bool {
+        let (mut store, route) = (self.store.lock(), &issued.split.route);
+        if store.splits().get(route).is_none_or(|latest| latest.since_ms != issued.since_ms) {
+            return false;
+        }
+        let Ok(keys) = store.issue_split(now, 0, &Split::reset(route.clone())) else {
+            return false;
+        };
+        drop(store);
+        keys.into_iter().for_each(|key| self.queue_unsent(key, MAX_UNSENT));
+        self.notify_changed();
+        true
     }
 
     /// Issues an automatic ban for the whole cluster. Returns `false` if an operator has banned the

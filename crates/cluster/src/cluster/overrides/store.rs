@@ -2,6 +2,7 @@
 
 mod automatic;
 mod reissue;
+mod splits;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,12 +10,14 @@ use std::time::{Duration, Instant};
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::{OverrideRow, shorten_name};
+use super::split::Split;
 use super::sums::{BucketSums, Digest, EntryHash};
 use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
 
 pub use automatic::{AutomaticBan, issued_at_ms};
+pub use splits::IssuedSplit;
 
 /// Maximum stored bans, including lifted and expired bans that are still retained.
 pub const MAX_BANS: usize = 65_536;
@@ -280,7 +283,7 @@ impl OverrideStore {
 
     /// Returns all overrides with their versions, including lifted and expired ones.
     pub fn iter(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        self.clients().chain(self.backends())
+        self.clients().chain(self.backends.iter().map(|(key, existing, _)| (key, existing)))
     }
 
     /// Returns the client overrides (bans).
@@ -288,9 +291,10 @@ impl OverrideStore {
         self.clients.iter().map(|(key, existing, _)| (key, existing))
     }
 
-    /// Returns the backend overrides, including drains.
+    /// Returns the backend overrides, including drains but not splits.
     pub fn backends(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        self.backends.iter().map(|(key, existing, _)| (key, existing))
+        let entries = self.backends.iter().map(|(key, existing, _)| (key, existing));
+        entries.filter(|(key, _)| Split::from_key(key).is_none())
     }
 
     /// The override of `key`, if it is in effect.

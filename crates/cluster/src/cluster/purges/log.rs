@@ -105,7 +105,8 @@ impl PurgeLog {
         let mut has_new_purges = false;
         for (number, row) in (batch.first..).zip(&batch.rows) {
             if !self.origins.get(&origin).is_some_and(|log| log.has_received(number)) {
-                let (purge, issued_at) = (from_row(row), issued_at(now, row.age_ms));
+                let purge = from_row(row).soft_if(batch.is_soft);
+                let issued_at = issued_at(now, row.age_ms);
                 self.insert(origin, Position { number, issued_at }, purge.clone());
                 self.queue.push(
                     purge,
@@ -215,17 +216,18 @@ impl PurgeLog {
     pub(super) fn next_batch(&self, now: Instant, range: &mut PurgeRange) -> Option<PurgeBatch> {
         let entries = self.origins.get(&range.origin)?.entries.range(range.first..);
         let mut entries = entries.take_while(|(number, _)| **number <= range.last).peekable();
-        let first = *entries.peek()?.0;
+        let (first, is_soft) =
+            entries.peek().map(|(number, (purge, _))| (**number, purge.is_soft()))?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for (expected, (number, (purge, issued_at))) in (first..).zip(entries) {
             bytes += row_size(purge);
-            if *number != expected || bytes > MAX_BATCH_BYTES {
+            if *number != expected || purge.is_soft() != is_soft || bytes > MAX_BATCH_BYTES {
                 break;
             }
             rows.push(to_row(purge, age_ms(now, *issued_at)));
         }
         range.first = first + rows.len() as u64;
-        Some(PurgeBatch { origin: range.origin, first, rows })
+        Some(PurgeBatch { origin: range.origin, first, rows, is_soft })
     }
 
     /// Adds a purge that this node did not have, and evicts the oldest arrivals if necessary.

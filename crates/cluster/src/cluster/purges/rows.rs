@@ -29,6 +29,7 @@ pub(super) fn fit_in_row(purge: &Purge) -> Purge {
         }
         Purge::Tag(tag) if tag.len() > MAX_PURGE_TEXT => Purge::All,
         Purge::Tag(_) | Purge::All => purge.clone(),
+        Purge::Soft(purge) => fit_in_row(purge).soft_if(true),
     }
 }
 
@@ -71,5 +72,6 @@ fn parts(purge: &Purge) -> (u8, &str, &str) {
         Purge::Prefix(url) => (PREFIX, url.host().unwrap_or_default(), url.target()),
         Purge::Tag(tag) => (TAG, "", tag),
         Purge::All => (ALL, "", ""),
+        Purge::Soft(purge) => parts(purge),
     }
 }

@@ -194,13 +194,13 @@ impl Results {
 
 /// Peers log at debug level, because a node that starts receives the whole log.
 fn log_purge(purge: &Purge, cause: Cause, removed: u64) {
-    let kind = purge.kind().label();
+    let (kind, soft) = (purge.kind().label(), purge.is_soft().then_some(true));
     match cause {
         Cause::Issued { is_local: true, .. } => {
-            tracing::info!(target: LOG_TARGET, kind, selector = %purge, removed, "cache purged");
+            tracing::info!(target: LOG_TARGET, kind, selector = %purge, removed, soft, "cache purged");
         }
         Cause::Issued { .. } => {
-            tracing::debug!(target: LOG_TARGET, kind, selector = %purge, removed, "cache purged by a peer");
+            tracing::debug!(target: LOG_TARGET, kind, selector = %purge, removed, soft, "cache purged by a peer");
         }
         // This is normal for a node that has just started.
         Cause::Gap if removed == 0 => {

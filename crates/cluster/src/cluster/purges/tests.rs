@@ -8,8 +8,9 @@ use super::rows::{fit_in_row, from_row, to_row};
 use crate::base::time;
 use crate::cache::{Purge, UrlPattern};
 use crate::cluster::wire::MAX_PAYLOAD;
+use crate::cluster::wire::encoding::{decode, encode};
 use crate::cluster::wire::records::{
-    MAX_PURGE_TEXT, PurgeOrigin, PurgeRange, PurgeSummary, Record, decode_records,
+    MAX_PURGE_TEXT, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Record, decode_records,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -162,4 +163,24 @@ fn purge_known_only_under_a_retired_origin_flushes_both_sides_once() {
     let mut restarted = new_log(3);
     synchronize(now, &majority, &mut restarted);
     assert_eq!((restarted.sum(), restarted.take_unsent()), (majority.sum(), None));
+}
+
+#[test]
+fn soft_purges_reach_peers_and_are_hard_for_older_versions() {
+    let (now, mut issuer, mut peer) = (time::now(), new_log(1), new_log(2));
+    let purges = vec![url("/a").soft_if(true), url("/b"), Purge::All.soft_if(true)];
+    let mut range = issuer.issue(now, purges.clone());
+    synchronize(now, &issuer, &mut peer);
+    assert_eq!(Vec::from_iter(peer.queue.take().into_iter().map(|queued| queued.purge)), purges);
+
+    #[derive(serde::Deserialize)]
+    struct OlderBatch {
+        _origin: PurgeOrigin,
+        _first: u64,
+        rows: Vec<PurgeRow>,
+    }
+    let (batch, mut bytes) = (issuer.next_batch(now, &mut range).unwrap(), Vec::new());
+    encode(&batch, &mut bytes);
+    assert_eq!(decode(&bytes), Ok(batch));
+    assert_eq!(from_row(&decode::<OlderBatch>(&bytes).unwrap().rows[0]), url("/a"));
 }

@@ -38,6 +38,14 @@ pub struct WriterStatus {
 }
 
 impl WriterStatus {
+    /// Records a write. Returns whether the previous write had failed.
+    pub(in crate::cluster) fn record(&self, result: &io::Result<()>) -> bool {
+        let counter = if result.is_ok() { &self.written } else { &self.errors };
+        counter.fetch_add(1, Relaxed);
+        let error = result.as_ref().err().map(ToString::to_string);
+        std::mem::replace(&mut *self.last_error.lock(), error).is_some()
+    }
+
     /// Number of successful writes.
     pub fn written(&self) -> u64 {
         self.written.load(Relaxed)
@@ -188,19 +196,17 @@ fn run_write_loop(
         let result = write(state);
         shared.pending.lock().is_writing = false;
         shared.changed.notify_all();
+        let was_failing = shared.status.record(&result);
         let delay = match result {
             Ok(()) => {
-                shared.status.written.fetch_add(1, Relaxed);
-                if shared.status.last_error.lock().take().is_some() {
+                if was_failing {
                     tracing::info!(target: LOG_TARGET, "writes to `cluster.state_dir` recovered");
                 }
                 retry_delay = INITIAL_RETRY_DELAY;
                 MIN_WRITE_INTERVAL
             }
             Err(error) => {
-                shared.status.errors.fetch_add(1, Relaxed);
-                let previous_error = shared.status.last_error.lock().replace(error.to_string());
-                if previous_error.is_none() {
+                if !was_failing {
                     tracing::error!(target: LOG_TARGET, %error, "cannot write to `cluster.state_dir`; the node keeps running and will retry");
                 }
                 shared.pending.lock().newest.get_or_insert_with(|| state.clone());

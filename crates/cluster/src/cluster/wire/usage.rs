@@ -2,8 +2,11 @@
 //!
 //! Nodes that predate this protocol skip its record. See `docs/internals/limits.md`.
 
+mod row;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::row::UsageRow;
 use super::limits::WireAlgorithm;
 use crate::base::Actor;
 
@@ -198,17 +201,6 @@ pub struct UsageRecords {
     pub rows: Vec<UsageRow>,
 }
 
-/// The usage of one key.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct UsageRow {
-    /// The key's hash.
-    pub key: [u8; 8],
-    /// Tokens used across the cluster.
-    pub used: f32,
-    /// For each actor: its index, its cumulative total, and its share of `used`.
-    pub totals: Vec<(u8, u32, f32)>,
-}
-
 /// Fills one [`UsageRecords`] up to a size.
 #[derive(Debug)]
 pub struct RecordsBuilder {
@@ -220,6 +212,7 @@ pub struct RecordsBuilder {
 const ACTOR_BYTES: usize = 18;
 const ROW_BYTES: usize = 13;
 const TOTAL_BYTES: usize = 10;
+const REMAINDER_BYTES: usize = 6;
 
 impl RecordsBuilder {
     /// Maximum totals in one row, so that any row fits an empty builder.
@@ -234,10 +227,15 @@ impl RecordsBuilder {
     /// Adds a row for the rate limit key `key`, with `used` tokens spent cluster-wide. `totals` has
     /// each node's cumulative total and its share of `used`. Returns `false` if the row does not
     /// fit.
-    pub fn push(&mut self, key: u64, used: f32, totals: &[(Actor, u32, f32)]) -> bool {
+    pub fn push(&mut self, key: u64, used: f64, totals: &[(Actor, u32, f64)]) -> bool {
         let actors = &mut self.records.actors;
         let new_actors = totals.iter().filter(|(actor, ..)| !actors.contains(actor)).count();
-        let size = ROW_BYTES + totals.len() * TOTAL_BYTES + new_actors * ACTOR_BYTES;
+        let values = totals.iter().map(|&(.., share)| share).chain([used]);
+        let remainders = values.filter_map(row::remainder).count();
+        let size = ROW_BYTES
+            + remainders * REMAINDER_BYTES
+            + totals.len() * TOTAL_BYTES
+            + new_actors * ACTOR_BYTES;
         let Some(bytes_left) = self.bytes_left.checked_sub(size) else { return false };
         self.bytes_left = bytes_left;
         let totals = totals.iter().map(|&(actor, total, share)| {
@@ -247,8 +245,8 @@ impl RecordsBuilder {
             });
             (index as u8, total, share)
         });
-        let totals = totals.collect();
-        self.records.rows.push(UsageRow { key: key.to_be_bytes(), used, totals });
+        let totals: Vec<_> = totals.collect();
+        self.records.rows.push(UsageRow::new(key.to_be_bytes(), used, &totals));
         true
     }
 
@@ -279,10 +277,10 @@ mod tests {
 
     /// Returns usage records filled to the size limit, with totals from `actors` nodes in every
     /// row.
-    fn full_records(actors: u64) -> UsageRecords {
-        let totals: Vec<_> = (0..actors).map(|n| (actor(n), MAX, 1.0)).collect();
+    fn full_records(actors: u64, tokens: f64) -> UsageRecords {
+        let totals: Vec<_> = (0..actors).map(|n| (actor(n), MAX, tokens)).collect();
         let mut builder = RecordsBuilder::new(LIMIT, MAX_RECORD_BYTES);
-        while builder.push(u64::MAX, 1.0, &totals) {}
+        while builder.push(u64::MAX, tokens, &totals) {}
         builder.finish().expect("one row always fits")
     }
 
@@ -290,9 +288,10 @@ mod tests {
     fn largest_messages_fit_in_datagram_and_round_trip() {
         let row =
             ClaimRow { total: MAX, unacked: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
-        let stores =
-            [0, 1, RecordsBuilder::MAX_TOTALS as u64].map(full_records).map(Request::Store);
-        for request in stores.into_iter().chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
+        let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].into_iter().flat_map(|actors| {
+            [1.0, 4_000_000_001.0].map(|tokens| Request::Store(full_records(actors, tokens)))
+        });
+        for request in stores.chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
             let record = Record::Usage(UsageMessage {
                 relay: Some(Relay { from: actor(0), to: actor(1) }),
                 seq: MAX,

@@ -9,12 +9,15 @@ use tidegate_cluster::cluster::limits::requests::RequestId;
 use tidegate_cluster::cluster::limits::sync::Snapshot;
 use tidegate_cluster::cluster::machine::Input;
 use tidegate_core::base::LimitId;
+use tidegate_core::traffic::request_limits::charge::ChargePlan;
 use tidegate_core::traffic::request_limits::{
-    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, RequestDecision,
-    RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
+    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, Plans,
+    RequestDecision, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits, Reservation,
+    load_limits,
 };
 use tidegate_core::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
 
+use super::plans::OnPlan;
 use crate::fabric::{EPOCH_MS, Fabric, Links};
 
 pub(super) const STEP: Duration = Duration::from_millis(1);
@@ -37,6 +40,31 @@ pub(super) struct Harness {
     requests: usize,
     /// The overrides that a reload gives to every limit.
     overrides: Option<Arc<OverridePlan>>,
+    /// The plans that a reload gives to every limit.
+    pub(super) plans: Option<Arc<Plans>>,
+    /// The plans that requests have in turn.
+    pub(super) request_plans: &'static [&'static str],
+    /// If set, a reload makes every limit metered.
+    pub(super) charge: Option<Arc<ChargePlan>>,
+    /// The time from the admission of a metered request to its settlement.
+    pub(super) request_duration: Duration,
+    unsettled: Vec<Unsettled>,
+    /// The sum of each client's settled costs.
+    pub(super) charged: BTreeMap<Client, u64>,
+}
+
+struct Unsettled {
+    node: usize,
+    client: Client,
+    cost: u32,
+    ends_at: Instant,
+    reservation: Reservation,
+}
+
+struct Admission {
+    pending: PendingAdmission<'static>,
+    limits: &'static RequestLimits,
+    keys: RequestKeys,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +96,7 @@ struct PendingRequest {
     client: Client,
     cost: u32,
     since: Instant,
-    request: PendingAdmission<'static>,
+    request: Admission,
     query: (usize, OwnerRequest),
 }
 
@@ -88,6 +116,12 @@ impl Harness {
             costs: &[1],
             requests: 0,
             overrides: None,
+            plans: None,
+            request_plans: &[""],
+            charge: None,
+            request_duration: STEP,
+            unsettled: Vec::new(),
+            charged: BTreeMap::new(),
         };
         (0..nodes).for_each(|_| _ = harness.add_node());
         harness.run_until("the cluster forms", |harness| harness.is_fully_serving());
@@ -127,7 +161,8 @@ impl Harness {
         let at = self.fabric.now;
         let origin = ClockOrigin {
             at,
-            unix_ms: EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64,
+            unix_ms: (EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64)
+                .saturating_add_signed(self.fabric.hosts[node].clock_offset_ms),
         };
         let previous = std::mem::take(&mut self.nodes[node].limits);
         let previous = previous.iter().flatten().collect();
@@ -141,6 +176,9 @@ impl Harness {
                 limit: LimitPlan { id: LimitId((100 * route + position) as u64), ..limit },
                 header: None,
                 per_user: false,
+                claim: None,
+                plans: self.plans.clone(),
+                charge: self.charge.clone(),
                 advertise_quota: false,
                 status: 429,
             };
@@ -166,6 +204,21 @@ impl Harness {
         self.nodes[node].limits = limits;
     }
 
+    pub(super) fn reload_all(&mut self) {
+        self.fabric.running_hosts().into_iter().for_each(|node| self.reload(node, false));
+        (0..100).for_each(|_| self.step());
+    }
+
+    /// The highest usage of `client` in any owner table of its route's first limit.
+    pub(super) fn usage(&mut self, client: Client) -> f64 {
+        let limiter = self.nodes[self.serving_nodes()[0]].limits[client.0][0].limiter();
+        let key = (limiter.plan().id, limiter.key(IpAddr::V4(client.1.into())).unwrap());
+        let machines = self.fabric.hosts.iter_mut().filter_map(|host| host.machine.as_mut());
+        machines
+            .map(|machine| machine.key_usage(self.fabric.now, &[key], false)[0])
+            .fold(0.0, f64::max)
+    }
+
     /// Makes later reloads give the first `clients` clients an override with `algorithm`.
     pub(super) fn set_overrides(&mut self, clients: u32, algorithm: Algorithm) {
         let quota = Some(Arc::new(OverrideQuota { algorithm, text: String::new() }));
@@ -177,6 +230,7 @@ impl Harness {
             window: STEP,
             is_address: vec![true],
             ipv6_prefix: 64,
+            reserve: 0,
         };
         let plan =
             OverridePlan { inline: inline.collect(), file: None, from_file: Vec::new(), syntax };
@@ -187,6 +241,7 @@ impl Harness {
         self.fabric.kill(node);
         self.nodes[node].serving = false;
         self.waiting.retain(|_, waiting| waiting.node != node);
+        self.unsettled.retain(|request| request.node != node);
     }
 
     pub(super) fn freeze(&mut self, node: usize, duration: Duration) {
@@ -201,7 +256,8 @@ impl Harness {
         if self.fabric.hosts[node].machine.is_none() {
             return true;
         }
-        let is_idle = self.waiting.values().all(|waiting| waiting.node != node);
+        let is_idle = self.waiting.values().all(|waiting| waiting.node != node)
+            && self.unsettled.iter().all(|request| request.node != node);
         if !is_idle || !self.fabric.machine(node).limits_synced() {
             return false;
         }
@@ -263,7 +319,10 @@ impl Harness {
             limits = Box::leak(Box::new(limits.clone().with_cost(cost)));
         }
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
-        let (request, decision) = (limits.wait_for_owners(&keys, now), limits.admit(&keys, now));
+        let plan = OnPlan(self.request_plans[self.requests % self.request_plans.len()]);
+        let keys = limits.keys_for_principal(&keys, &plan);
+        let request = Admission { pending: limits.wait_for_owners(&keys, now), limits, keys };
+        let decision = limits.admit(&keys, now);
         move |harness| harness.handle_decision((node, client, cost, now), request, decision)
     }
 
@@ -274,6 +333,15 @@ impl Harness {
 
     /// Advances the simulation by one step, and passes the owners' replies to their requests.
     pub(super) fn step(&mut self) {
+        let now = self.fabric.now;
+        let has_ended = |request: &mut Unsettled| {
+            request.ends_at <= now && !self.nodes[request.node].is_paused(now)
+        };
+        for request in self.unsettled.extract_if(.., has_ended) {
+            request.reservation.settle(request.cost.into(), now);
+            *self.charged.entry(request.client).or_default() += u64::from(request.cost);
+            self.fabric.wake_if_urgent(request.node);
+        }
         self.fabric.run(STEP);
         let now = self.fabric.now;
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
@@ -282,7 +350,7 @@ impl Harness {
             } else if let Some(PendingRequest { client, cost, since, mut request, query, .. }) =
                 self.waiting.remove(&id)
             {
-                let decision = request.apply_reply(query.0, query.1, reply, now);
+                let decision = request.pending.apply_reply(query.0, query.1, reply, now);
                 self.handle_decision((node, client, cost, since), request, decision);
             }
         }
@@ -315,17 +383,25 @@ impl Harness {
     fn handle_decision(
         &mut self,
         (node, client, cost, since): (usize, Client, u32, Instant),
-        request: PendingAdmission<'static>,
+        request: Admission,
         decision: RequestDecision,
     ) {
         if let RequestDecision::QueryOwner { limit, request: query } = decision {
             self.last_id += 1;
-            let id = RequestId(self.last_id);
+            let (id, tokens) = (RequestId(self.last_id), request.limits.cost_of(limit));
             self.waiting.insert(
                 id,
                 PendingRequest { node, client, cost, since, request, query: (limit, query) },
             );
-            return self.fabric.input(node, Input::WeightedRequest { id, request: query, cost });
+            return self
+                .fabric
+                .input(node, Input::WeightedRequest { id, request: query, cost: tokens });
+        }
+        if decision == RequestDecision::Admit {
+            let ends_at = self.fabric.now + self.request_duration;
+            for reservation in request.limits.take_reservations(&request.keys) {
+                self.unsettled.push(Unsettled { node, client, cost, ends_at, reservation });
+            }
         }
         drop(request);
         self.fabric.wake_if_urgent(node);
@@ -365,7 +441,7 @@ impl Harness {
             // The owner decides slightly before the request learns the result.
             let tolerance = rate * 0.2 + 0.01;
             // A rejection is correct if less than the whole cost is left.
-            let margin = if admitted { tolerance } else { -tolerance - f64::from(cost - 1) };
+            let margin = if admitted { tolerance } else { -tolerance - f64::from(cost) + 1.0 };
             remaining.push((quota - *used + margin, quota));
         }
         let (inexact, violation) = if admitted {
@@ -385,7 +461,8 @@ impl Harness {
             self.totals.falsely_rejected += u64::from(has_remaining(0.0));
             (has_remaining(0.0), has_remaining(0.05))
         };
-        if inexact {
+        // The reference counter knows no holds.
+        if inexact && self.charge.is_none() {
             let text = format!(
                 "{:?}: node {node}, client {client:?}, admitted {admitted}, left {remaining:.2?}",
                 now - self.fabric.started_at

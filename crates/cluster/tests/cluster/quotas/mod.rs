@@ -2,9 +2,12 @@
 //! used quota is not handed out again. `QUOTA_SEEDS=100` runs more random schedules.
 
 mod changes;
+mod clocks;
 mod costs;
 mod harness;
+mod metered;
 mod overrides;
+mod plans;
 mod resets;
 
 use std::num::NonZeroU32;

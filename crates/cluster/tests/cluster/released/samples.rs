@@ -255,7 +255,15 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             "other-time",
             Record::ClockSkew(ClockSkew { to: LOCAL, unix_ms: 7, sender_name: "n2".to_owned() }),
         ),
-        ("purges", Record::Purges(PurgeBatch { origin: ORIGIN, first: 300, rows: purge_rows() })),
+        (
+            "purges",
+            Record::Purges(PurgeBatch {
+                origin: ORIGIN,
+                first: 300,
+                rows: purge_rows(),
+                is_soft: false,
+            }),
+        ),
         ("purge-digest", Record::PurgeDigest(PurgeDigest { sum: 7, is_reply: false })),
         (
             "pull-purge-summary",

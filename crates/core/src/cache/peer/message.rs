@@ -2,14 +2,19 @@
 //!
 //! ```text
 //!   node ── Fetch ──▶ owner
-//!        ◀─ Heartbeat …, then Declined, TimedOut, or Head, Data …, End
+//!        ◀─ Heartbeat …, then Declined, TimedOut, Lease, or Head, Data …, End
+//!
+//!   after Lease:
+//!   node ── Heartbeat …, then Release, or Head, Data …, End ──▶ owner
+//!        ◀─ Heartbeat
 //! ```
 //!
 //! A frame is a type byte, a 32-bit length and a payload. Type 0 is body data, and type 1 is any
-//! other message in JSON. The owner aborts a response by closing the connection.
+//! other message in JSON. The sender aborts a response by closing the connection.
 
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,12 +35,22 @@ const JSON: u8 = 1;
 pub enum Message {
     /// Requests a response from the owner's cache, or else from its backends.
     Fetch(Box<PeerRequest>),
-    /// The owner has accepted the request, or is still working on it.
+    /// The sender is working on the request. It also acknowledges the end of a lease.
     Heartbeat,
     /// The owner has no response for this request, which must go to a backend.
     Declined,
     /// The owner's backend did not respond in time.
     TimedOut,
+    /// The requesting node must fetch the response, and upload it if it is storable.
+    Lease,
+    /// Ends a lease without an upload.
+    Release {
+        /// See [`FillOutcome::Personal`](crate::cache::FillOutcome::Personal).
+        is_personal: bool,
+        /// The owner applies this result to its own stale response.
+        #[serde(default)]
+        revalidation: Revalidation,
+    },
     /// The head of the response.
     Head(Box<PeerResponse>),
     /// Part of the body.
@@ -60,6 +75,9 @@ pub struct PeerRequest {
     pub requester: Requester,
     /// The client, for load balancing.
     pub client: SocketAddr,
+    /// The result of `hash_by`, which replaces the client in consistent hashing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_key: Option<NonZeroU64>,
     /// The path for the backend.
     pub path: String,
     /// The query for the backend.
@@ -67,6 +85,34 @@ pub struct PeerRequest {
     /// The headers for the backend.
     #[serde(with = "header_list")]
     pub fields: HeaderList,
+    /// The node understands [`Message::Lease`]. Older nodes omit and ignore this field.
+    #[serde(default)]
+    pub accepts_lease: bool,
+    /// The uses of the node's own stale response.
+    #[serde(default)]
+    pub stale_uses: StaleUses,
+}
+
+/// How a stale response can help a fetch. The default describes a node that has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleUses {
+    /// A 304 can confirm the response.
+    pub has_validator: bool,
+    /// The response can be served if the backend fails.
+    pub covers_errors: bool,
+}
+
+/// The effect of a fetch that stored nothing on the lease holder's stale response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Revalidation {
+    /// The holder has kept its stale response, or had none.
+    #[default]
+    Inconclusive,
+    /// The backend failed.
+    Failed,
+    /// An uncacheable response has superseded the stale response.
+    Superseded,
 }
 
 /// The head of a response.
@@ -82,7 +128,7 @@ pub struct PeerResponse {
     /// How the backend delimited the body.
     #[serde(with = "FramingDef")]
     pub framing: Framing,
-    /// How many microseconds before the request arrived the owner had sent its own request to a
+    /// How many microseconds before the fetch or lease arrived the sender had sent its request to a
     /// backend. It is a duration, so that the nodes' clocks need not agree.
     pub fetched_ago_us: u64,
     /// The same for the request that returned the body, which a 304 may have confirmed since.
@@ -92,9 +138,12 @@ pub struct PeerResponse {
     /// [`Entry::age_offset`](crate::cache::Entry::age_offset) in microseconds.
     #[serde(default)]
     pub age_offset_us: u64,
-    /// The owner is still receiving the body.
+    /// The sender is still receiving the body.
     #[serde(default)]
     pub is_arriving: bool,
+    /// See [`Entry::purged_at_age_us`](crate::cache::Entry::purged_at_age_us).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purged_at_age_us: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

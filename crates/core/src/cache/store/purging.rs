@@ -2,35 +2,86 @@
 //! continue meanwhile.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::MutexGuard;
 
 use super::{FillId, Index, Store};
-use crate::cache::purge::{Purge, UrlRange, hash_tag};
+use crate::cache::key::{HOST_SEPARATOR, KeyPrefix};
+use crate::cache::purge::{Purge, UrlPattern, UrlRange, hash_tag};
+use crate::http::cache::ignored::IgnoredNames;
 
 /// How many URLs a purge handles before it lets a fetch store its response.
 const BATCH_SIZE: usize = 128;
 
+/// The effect of a purge on each URL that it selects.
+#[derive(Clone, Copy)]
+struct Action<'a> {
+    issued_at: Instant,
+    is_soft: bool,
+    /// Limits the purge to the URLs that were stored by a route with this `ignore_query` list.
+    ignored_query: Option<&'a IgnoredNames>,
+}
+
 impl Store {
-    /// Removes all responses for a resource URL, because a request has changed the resource.
-    pub fn invalidate(&self, url: &str, now: Instant) {
-        self.history.record_invalidation(url, now);
-        self.remove_url(&mut self.index.lock(), &url.into());
+    /// Makes purges and invalidations take a route's `ignore_query` list into account, for as long as
+    /// the returned list exists.
+    pub fn register_ignored_query(&self, names: &Arc<IgnoredNames>) -> Arc<IgnoredNames> {
+        let mut lists = self.ignored_queries.lock();
+        lists.get(names.id()).and_then(Weak::upgrade).unwrap_or_else(|| {
+            if lists.len() == lists.capacity() {
+                lists.retain(|_, list| list.strong_count() > 0);
+            }
+            lists.insert(names.id().to_owned(), Arc::downgrade(names));
+            Arc::clone(names)
+        })
     }
 
-    /// Applies `purge`, and returns the number of responses that it removed.
-    pub(in crate::cache) fn purge(&self, purge: &Purge) -> u64 {
-        match purge {
-            Purge::Url(url) => self.purge_range(&url.exact()),
-            Purge::Prefix(prefix) => self.purge_range(&prefix.prefix()),
-            Purge::All => self.purge_range(&UrlRange::default()),
-            Purge::Tag(tag) => self.purge_tag(hash_tag(tag.as_bytes())),
+    /// Removes all responses for a resource URL, because a request has changed the resource.
+    pub fn invalidate(&self, url: &str, now: Instant) {
+        let action = Action { issued_at: now, is_soft: false, ignored_query: None };
+        self.history.record_invalidation(url, now);
+        self.purge_url(&mut self.index.lock(), &url.into(), action);
+        if url.contains('?')
+            && !self.ignored_queries.lock().is_empty()
+            && let Some((target, host)) = url.rsplit_once(HOST_SEPARATOR)
+        {
+            let purge = Purge::Url(UrlPattern::from_normalized(Some(host), target));
+            self.apply_without_parameters(&purge, action);
         }
     }
 
-    fn purge_range(&self, range: &UrlRange) -> u64 {
+    /// Applies `purge`, and returns the number of responses that it removed or marked as stale.
+    pub(in crate::cache) fn purge(&self, purge: &Purge, issued_at: Instant) -> u64 {
+        let action = Action { issued_at, is_soft: false, ignored_query: None };
+        self.apply(purge, action) + self.apply_without_parameters(purge, action)
+    }
+
+    /// Applies `purge` to the keys that routes with `ignore_query` derive from its URL.
+    fn apply_without_parameters(&self, purge: &Purge, action: Action<'_>) -> u64 {
+        let lists = Vec::from_iter(self.ignored_queries.lock().values().filter_map(Weak::upgrade));
+        let mut removed = 0;
+        for names in &lists {
+            for purge in purge.without_parameters(names) {
+                self.history.record(&purge, action.issued_at);
+                removed += self.apply(&purge, Action { ignored_query: Some(names), ..action });
+            }
+        }
+        removed
+    }
+
+    fn apply(&self, purge: &Purge, action: Action<'_>) -> u64 {
+        match purge {
+            Purge::Url(url) => self.purge_range(&url.exact(), action),
+            Purge::Prefix(prefix) => self.purge_range(&prefix.prefix(), action),
+            Purge::All => self.purge_range(&UrlRange::default(), action),
+            Purge::Tag(tag) => self.purge_tag(hash_tag(tag.as_bytes()), action),
+            Purge::Soft(purge) => self.apply(purge, Action { is_soft: true, ..action }),
+        }
+    }
+
+    fn purge_range(&self, range: &UrlRange, action: Action<'_>) -> u64 {
         let start = Arc::<str>::from(&*range.start);
         let mut index = self.index.lock();
         let fills = index.fills.range((Arc::clone(&start), FillId::Unshared(0))..);
@@ -46,13 +97,13 @@ impl Store {
             let Some(last) = batch.last() else { return removed };
             from = Excluded(Arc::clone(last));
             for url in batch.iter().filter(|url| range.contains(url)) {
-                removed += self.remove_url(&mut index, url);
+                removed += self.purge_url(&mut index, url, action);
             }
             MutexGuard::bump(&mut index);
         }
     }
 
-    fn purge_tag(&self, tag: u64) -> u64 {
+    fn purge_tag(&self, tag: u64, action: Action<'_>) -> u64 {
         let mut index = self.index.lock();
         let (mut from, mut removed) = (Included((tag, Arc::from(""))), 0);
         loop {
@@ -61,19 +112,32 @@ impl Store {
             let Some(last) = batch.last() else { return removed };
             from = Excluded(last.clone());
             for (_, url) in &batch {
-                removed += self.remove_url(&mut index, url);
+                removed += self.purge_url(&mut index, url, action);
             }
             MutexGuard::bump(&mut index);
         }
     }
 
-    /// Removes the responses for `url`, and returns their number. It also removes the URL's fills,
-    /// one of which may be revalidating a removed response.
-    fn remove_url(&self, index: &mut Index, url: &Arc<str>) -> u64 {
+    /// Purges the responses for `url`, and returns their number. It also removes the URL's fills,
+    /// one of which may be revalidating a purged response.
+    fn purge_url(&self, index: &mut Index, url: &Arc<str>, action: Action<'_>) -> u64 {
         for id in Vec::from_iter(index.fill_ids(url).cloned()) {
             index.fills.remove(&(Arc::clone(url), id));
         }
-        let Some((_, resource)) = self.resources.remove(&**url) else { return 0 };
+        let Some(resource) = self.peek(url) else { return 0 };
+        let entries = resource.variants().iter().map(|stored| &stored.entry);
+        let mut keys = entries.clone().filter_map(|entry| KeyPrefix::decode(entry.context()));
+        if action
+            .ignored_query
+            .is_some_and(|names| keys.all(|(key, _)| key.ignored_query != names.id()))
+        {
+            return 0;
+        }
+        if action.is_soft {
+            entries.for_each(|entry| entry.mark_stale(action.issued_at));
+            return resource.variants().len() as u64;
+        }
+        self.resources.remove(&**url);
         index.remove(url, &resource);
         let removed = resource.variants().len() as u64;
         index.purged += removed;

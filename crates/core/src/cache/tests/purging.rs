@@ -1,6 +1,9 @@
 //! Purges, and their races with fetches.
 
 use super::*;
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::Usability;
+use crate::http::cache::ignored::IgnoredNames;
 
 const URLS: [&str; 6] = ["a/p", "a/p?q", "a/p/1", "a/page", "ab/p", "b/p"];
 
@@ -170,5 +173,47 @@ fn fetch_that_is_no_longer_shared_is_stored_unless_it_is_purged() {
         }
         get("a/p").complete(&stalled, time::now(), "", 1);
         assert_eq!(get("a/p").is_stored(&store), !is_purged);
+    }
+}
+
+#[test]
+fn soft_purge_ends_the_lifetime_once() {
+    for purge in each_kind().map(|purge| purge.soft_if(true)) {
+        let ((caches, store), now) = (new_store(MIB), time::now());
+        get("a/p").complete(&get("a/p").lead(&store), now, "Cache-Tag: t", 1);
+        assert_eq!([5, 9].map(|delay| caches.purge(&purge, now + seconds(delay))), [1, 1]);
+        let entry = get("a/p").find(&store, now).unwrap().entry;
+        assert_eq!(entry.current_freshness().lifetime, seconds(5));
+        assert_eq!(entry.usability(now + seconds(5), &Directives::default()), Usability::Expired);
+    }
+}
+
+#[test]
+fn soft_purge_covers_fills_and_peer_copies_until_they_are_revalidated() {
+    let (resource, tags, now) = (get("a/p").key().url, fields("Cache-Tag: t"), time::now());
+    for purge in each_kind() {
+        let (caches, store) = new_store(MIB);
+        let fill = get("a/p").lead(&store);
+        caches.purge(&purge.soft_if(true), now + seconds(1));
+        get("a/p").complete(&fill, now, "Cache-Tag: t", 1);
+        assert!(!get("a/p").is_stored(&store));
+        assert!(store.is_soft_purged(&resource, tags.iter(), now));
+        assert!(!store.is_soft_purged(&resource, tags.iter(), now + seconds(2)));
+        assert!(!store.is_purged(&resource, tags.iter(), now));
+    }
+}
+
+#[test]
+fn purge_extends_to_the_url_without_ignored_parameters() {
+    let names = IgnoredNames::new(["ref".to_owned()]).unwrap();
+    for (purge, expected) in [
+        (url("a/p?ref=1&q"), vec![url("a/p?q")]),
+        (url("/p?ref").soft_if(true), vec![url("/p").soft_if(true)]),
+        (url("/p?re"), vec![]),
+        (prefix("/p?q=1&re"), vec![prefix("/p?q=1")]),
+        (prefix("/p?ref=1"), vec![url("/p"), prefix("/p?")]),
+        (prefix("/p?q"), vec![]),
+    ] {
+        assert_eq!(purge.without_parameters(&names), expected, "{purge:?}");
     }
 }

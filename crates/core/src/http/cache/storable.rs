@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::directives::{Directives, delta_seconds};
-use super::freshness::Freshness;
+use super::freshness::{Freshness, is_error_status};
 use super::request::{Audience, Requester};
 use super::stored_head::StoredHead;
 use super::{date, parse_digits, values, vary};
@@ -52,7 +52,8 @@ uncacheable! {
     NoStore = "no_store": "the response has the `no-store` directive",
     Private = "private": "the response has the `private` directive",
     SetCookie = "set_cookie": "the response sets a cookie",
-    VaryAll = "vary_all": "the response has `Vary: *`, or an invalid `Vary` header",
+    VaryAll = "vary_all":
+        "`Vary` is `*`, is invalid, or names credentials that the backend does not receive",
     RequestNoStore = "request_no_store": "the request has the `no-store` directive",
     Authorization = "authorization":
         "the request has an `Authorization` header, and the response is not marked `public`",
@@ -81,6 +82,8 @@ pub struct Exchange<'a> {
     pub request_fields: Fields<'a>,
     /// When the response arrived, in Unix seconds.
     pub unix_now: u64,
+    /// The lifetime that the route lists for the response's status. It replaces [`Defaults::ttl`].
+    pub status_ttl: Option<Duration>,
 }
 
 /// Evaluates the response to a GET request.
@@ -101,12 +104,12 @@ pub fn evaluate(
     let expires = || expires_lifetime(head, exchange.unix_now).filter(|_| targeted.is_none());
     let stated_lifetime = directives.s_maxage.or(directives.max_age).or_else(expires);
     let lifetime = match stated_lifetime {
-        None if !is_heuristically_cacheable(head.status) => {
+        None if exchange.status_ttl.is_none() && !is_heuristically_cacheable(head.status) => {
             return Err(Uncacheable::NoLifetime);
         }
         _ if directives.no_cache => Duration::ZERO,
         Some(lifetime) => lifetime,
-        None => default_lifetime(head, defaults)?,
+        None => default_lifetime(head, exchange.status_ttl.unwrap_or(defaults.ttl))?,
     };
     let lifetime = directives.max_lifetime.map_or(lifetime, |max| max.min(lifetime));
     // Applications often send personal pages without a lifetime of their own. A validation does not
@@ -124,9 +127,11 @@ pub fn evaluate(
     let forbids_stale =
         directives.no_cache || directives.must_revalidate || directives.proxy_revalidate;
     // `s-maxage` implies `proxy-revalidate`, but frameworks send it together with the `stale-*`
-    // directives and expect them to apply.
-    let allows_implicit_stale =
-        !forbids_stale && directives.s_maxage.is_none() && !lifetime.is_zero();
+    // directives and expect them to apply. A stale error would hide the backend's recovery.
+    let allows_implicit_stale = !forbids_stale
+        && directives.s_maxage.is_none()
+        && !lifetime.is_zero()
+        && !is_error_status(head.status);
     let stale_window = |stated: Option<Duration>, default: Duration| {
         let window = stated.or(allows_implicit_stale.then_some(default));
         window.filter(|_| !forbids_stale).unwrap_or_default()
@@ -191,7 +196,7 @@ fn expires_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
 }
 
 /// The route's lifetime for a response that states none.
-fn default_lifetime(head: &StoredHead, defaults: &Defaults) -> Result<Duration, Uncacheable> {
+fn default_lifetime(head: &StoredHead, ttl: Duration) -> Result<Duration, Uncacheable> {
     // `CDN-Cache-Control` overrides these directives only if it states a lifetime itself.
     let general = Directives::from_cache_control(head.fields.iter());
     let mut pragmas = values(head.fields.iter(), "pragma").flat_map(elements);
@@ -199,11 +204,7 @@ fn default_lifetime(head: &StoredHead, defaults: &Defaults) -> Result<Duration, 
         || general.no_store
         || general.no_cache
         || pragmas.any(|pragma| pragma.eq_ignore_ascii_case(b"no-cache"));
-    if defaults.ttl.is_zero() || is_discouraged {
-        Err(Uncacheable::NoLifetime)
-    } else {
-        Ok(defaults.ttl)
-    }
+    if ttl.is_zero() || is_discouraged { Err(Uncacheable::NoLifetime) } else { Ok(ttl) }
 }
 
 /// Whether the response is a stream of events, each of which is only for the clients of its time.
@@ -225,7 +226,7 @@ fn reported_age(fields: Fields<'_>) -> Duration {
 
 /// Excludes the responses to a particular client's conditions, range or credentials, and the
 /// statuses that RFC 6585 forbids storing.
-fn is_storable_status(status: u16) -> bool {
+pub fn is_storable_status(status: u16) -> bool {
     status >= 200
         && !matches!(status, 206 | 226 | 304 | 401 | 407 | 412 | 416 | 428 | 429 | 431 | 511)
 }

@@ -102,12 +102,7 @@ pub fn write_response(
     // In other responses, `Upgrade` only advertises protocols, which some clients treat as an
     // error.
     if forwards_upgrade {
-        let stays_open = keep_alive || is_upgrade;
-        let options: &[u8] = if stays_open { b"Upgrade" } else { b"Upgrade, close" };
-        out.add("Connection", options);
-        for field in head.fields.iter().filter(|field| Role::of(field.name) == Role::Upgrade) {
-            out.add("Upgrade", field.value);
-        }
+        write_upgrade(out, head, keep_alive || is_upgrade);
     } else {
         write_connection(out, hop.version, keep_alive);
     }
@@ -123,10 +118,21 @@ pub fn write_response(
     ClientFraming { framing, keep_alive }
 }
 
+/// Forwards the `Upgrade` headers of `head`, with the `Connection` option that they require.
+#[cold]
+fn write_upgrade(out: &mut impl FieldSink, head: &ResponseHead<'_>, stays_open: bool) {
+    let options: &[u8] = if stays_open { b"Upgrade" } else { b"Upgrade, close" };
+    out.add("Connection", options);
+    for field in head.fields.iter().filter(|field| Role::of(field.name) == Role::Upgrade) {
+        out.add("Upgrade", field.value);
+    }
+}
+
 /// Writes `Connection` if `keep_alive` differs from the default for `version`.
+#[inline]
 pub(crate) fn write_connection(out: &mut impl FieldSink, version: Version, keep_alive: bool) {
     match (version, keep_alive) {
-        (Version::Http11, true) | (Version::Http2, _) => {}
+        (Version::Http11, true) | (Version::Http2 | Version::Http3, _) => {}
         (Version::Http10, true) => out.add("Connection", b"keep-alive"),
         (_, false) => out.add("Connection", b"close"),
     }

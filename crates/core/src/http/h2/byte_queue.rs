@@ -8,7 +8,7 @@ const CHUNK_SIZE: usize = 16 * 1024;
 /// A FIFO of bytes. Frame boundaries are not kept, so its memory does not depend on the size of the
 /// frames. An empty queue allocates nothing.
 #[derive(Debug, Default)]
-pub(super) struct ByteQueue {
+pub(in crate::http) struct ByteQueue {
     /// The oldest chunk. Short messages need no other.
     front: Vec<u8>,
     /// Bytes of `front` that were already read.
@@ -19,20 +19,20 @@ pub(super) struct ByteQueue {
 }
 
 impl ByteQueue {
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::http) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::http) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Bytes of heap memory in use.
-    pub(super) fn allocated(&self) -> usize {
+    pub(in crate::http) fn allocated(&self) -> usize {
         self.front.capacity() + self.rest.len() * CHUNK_SIZE
     }
 
-    pub(super) fn push(&mut self, mut bytes: &[u8]) {
+    pub(in crate::http) fn push(&mut self, mut bytes: &[u8]) {
         self.len += bytes.len();
         while !bytes.is_empty() {
             let chunk = self.rest.back_mut().unwrap_or(&mut self.front);
@@ -50,7 +50,7 @@ impl ByteQueue {
     }
 
     /// Moves the oldest bytes to `out`, and returns their number.
-    pub(super) fn pop(&mut self, out: &mut [u8]) -> usize {
+    pub(in crate::http) fn pop(&mut self, out: &mut [u8]) -> usize {
         let total = out.len().min(self.len);
         let mut filled = 0;
         while filled < total {

@@ -10,6 +10,8 @@ use super::hpack::{DecodedField, Decoder};
 
 /// A block that decodes to more than this is a compression bomb rather than an oversized message.
 const MAX_DECODED_SIZE: usize = 1024 * 1024;
+/// The limit on trailers, if the limit on a head is lower.
+pub(in crate::http) const MIN_TRAILER_LIMIT: usize = 64 * 1024;
 
 /// The pseudo-headers of a request.
 #[derive(Clone, Copy, Debug)]
@@ -53,28 +55,13 @@ impl FieldBlock {
     /// # Errors
     /// The connection must be closed with this code.
     pub fn decode(decoder: &mut Decoder, bytes: &[u8], max_size: usize) -> Result<Self, ErrorCode> {
-        let capacity = (4 * bytes.len()).clamp(256, 4096);
-        let fields = HeaderList {
-            names: String::with_capacity(capacity / 2),
-            values: Vec::with_capacity(capacity),
-        };
-        let (mut block, mut cookies) = (FieldBlock { fields, ..Self::default() }, None);
-        let decoded = decoder.decode(bytes, |field| {
-            block.size += field.size;
-            block.is_too_large = block.size > max_size;
-            if !block.is_too_large {
-                block.is_malformed |= block.add(field, &mut cookies).is_none();
-            }
-            block.size <= MAX_DECODED_SIZE
-        });
+        let mut builder = BlockBuilder::new(bytes.len(), max_size);
+        let decoded = decoder.decode(bytes, |field| builder.push(field) <= MAX_DECODED_SIZE);
         decoded.map_err(|_| ErrorCode::COMPRESSION_ERROR)?;
-        if block.size > MAX_DECODED_SIZE {
+        if builder.block.size > MAX_DECODED_SIZE {
             return Err(ErrorCode::ENHANCE_YOUR_CALM);
         }
-        if let Some(cookies) = cookies {
-            block.fields.add("cookie", &cookies);
-        }
-        Ok(block)
+        Ok(builder.finish())
     }
 
     /// The regular fields.
@@ -203,6 +190,54 @@ impl FieldBlock {
         self.pseudo_text.push_str(str::from_utf8(value).ok()?);
         let range = start..self.pseudo_text.len() as u32;
         self.pseudo_ranges[pseudo as usize].replace(range).is_none().then_some(())
+    }
+}
+
+/// Collects the fields from an HPACK or QPACK decoder.
+pub(in crate::http) struct BlockBuilder {
+    block: FieldBlock,
+    cookies: Option<Vec<u8>>,
+    max_size: usize,
+}
+
+impl BlockBuilder {
+    #[inline]
+    pub(in crate::http) fn new(encoded_len: usize, max_size: usize) -> Self {
+        let capacity = (4 * encoded_len).clamp(256, 4096);
+        let fields = HeaderList {
+            names: String::with_capacity(capacity / 2),
+            values: Vec::with_capacity(capacity),
+        };
+        BlockBuilder {
+            block: FieldBlock { fields, ..FieldBlock::default() },
+            cookies: None,
+            max_size,
+        }
+    }
+
+    /// Adds `field`, unless the block is too large. Returns the size of all fields so far.
+    #[inline]
+    pub(in crate::http) fn push(&mut self, field: DecodedField<'_>) -> usize {
+        let block = &mut self.block;
+        block.size += field.size;
+        block.is_too_large = block.size > self.max_size;
+        if !block.is_too_large {
+            block.is_malformed |= block.add(field, &mut self.cookies).is_none();
+        }
+        block.size
+    }
+
+    /// Records that the remaining fields were not decoded.
+    pub(in crate::http) fn mark_too_large(&mut self) {
+        self.block.is_too_large = true;
+    }
+
+    #[inline]
+    pub(in crate::http) fn finish(mut self) -> FieldBlock {
+        if let Some(cookies) = self.cookies {
+            self.block.fields.add("cookie", &cookies);
+        }
+        self.block
     }
 }
 

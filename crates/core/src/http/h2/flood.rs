@@ -10,34 +10,32 @@ const INITIAL_TOKENS: i64 = 1000;
 
 /// The limits of one client connection.
 #[derive(Debug)]
-pub(super) struct FloodLimits {
+pub struct FloodLimits {
     /// Frames that carry no part of a message, such as PING. Messages in either direction earn
     /// tokens, so clients that send a few such frames per message frame never run out. Many can be
     /// saved, because a client may buffer megabytes of responses before it updates its windows.
-    pub(super) overhead: TokenBucket<1000, 100, 1_000_000>,
+    pub overhead: TokenBucket<1000, 100, 1_000_000>,
     /// Streams that ended before they were started: malformed, refused or reset immediately. If the
     /// worker stalls, ordinary cancellations arrive together with their requests and count here, so
     /// the capacity covers 2 s at the refill rate.
-    pub(super) unstarted_streams: TokenBucket<5000, 2500>,
+    pub unstarted_streams: TokenBucket<5000, 2500>,
     /// Requests that were reset after they were started, but before their response. A backend may
     /// still be working on them, although they no longer count toward the stream limit. Without
     /// tokens, new requests wait. The connection is not closed.
-    pub(super) cancellations: TokenBucket<1000, 1000>,
+    pub cancellations: TokenBucket<1000, 1000>,
 }
 
 /// A token bucket that can go into debt. Time refills it to `CAPACITY`, and work to `MAX_EARNED`.
 #[derive(Debug)]
-pub(super) struct TokenBucket<
-    const CAPACITY: i64,
-    const PER_SECOND: i64,
-    const MAX_EARNED: i64 = CAPACITY,
-> {
+pub struct TokenBucket<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64 = CAPACITY>
+{
     tokens: i64,
     refilled_at: Instant,
 }
 
 impl FloodLimits {
-    pub(super) fn new(now: Instant) -> Self {
+    /// The limits of a connection that starts at `now`.
+    pub fn new(now: Instant) -> Self {
         FloodLimits {
             overhead: TokenBucket::new(now),
             unstarted_streams: TokenBucket::new(now),
@@ -56,12 +54,12 @@ impl<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64>
     }
 
     /// Adds tokens for useful work.
-    pub(super) fn earn(&mut self, tokens: u32) {
+    pub fn earn(&mut self, tokens: u32) {
         self.tokens = (self.tokens + i64::from(tokens)).min(MAX_EARNED);
     }
 
     /// Takes `tokens`, and returns whether the bucket had that many.
-    pub(super) fn spend(&mut self, tokens: u32, now: Instant) -> bool {
+    pub fn spend(&mut self, tokens: u32, now: Instant) -> bool {
         let elapsed = now.saturating_duration_since(self.refilled_at).as_nanos() as u64;
         let refill = elapsed / Self::NANOS_PER_TOKEN;
         self.refilled_at += Duration::from_nanos(refill * Self::NANOS_PER_TOKEN);
@@ -71,7 +69,7 @@ impl<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64>
     }
 
     /// When the debt will be repaid, or `None` if there is no debt at `now`.
-    pub(super) fn in_debt_until(&self, now: Instant) -> Option<Instant> {
+    pub fn in_debt_until(&self, now: Instant) -> Option<Instant> {
         let debt = u64::try_from(-self.tokens).ok().filter(|debt| *debt > 0)?;
         let repaid_at = self.refilled_at + Duration::from_nanos(debt * Self::NANOS_PER_TOKEN);
         (repaid_at > now).then_some(repaid_at)

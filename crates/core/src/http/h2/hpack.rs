@@ -3,11 +3,13 @@
 mod decoder;
 mod encoder;
 mod huffman;
-mod integer;
+pub(in crate::http) mod integer;
 mod static_table;
 
 pub use decoder::{DecodedField, Decoder};
+pub(in crate::http) use decoder::{decode_string, is_valid_value, validate_name};
 pub use encoder::{BlockEncoder, Encoder};
+pub(in crate::http) use encoder::{NEVER_INDEXED_NAMES, encode_value, hash_name};
 
 /// The default size of a dynamic table. Neither of our tables is ever larger.
 const MAX_TABLE_SIZE: usize = 4096;

@@ -185,6 +185,16 @@ fn dot_dot_cannot_escape_replacement_prefix() {
     assert_eq!(replace_prefix("/..", "/", "/v2").as_deref(), Some("/v2/"));
 }
 
+#[test]
+fn fast_path_agrees_with_slow_path_on_all_short_paths() {
+    const PIECES: [&str; 10] = ["", "/", ".", ";", "a", "%", "20", "%2F", "%2E", "\\"];
+    for number in 0..100_000 {
+        let pieces = [1, 10, 100, 1000, 10_000].map(|unit| PIECES[number / unit % 10]);
+        let path = format!("/{}", pieces.concat());
+        assert_eq!(normalize(&path).map(String::from), normalize_slow(&path), "{path}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 

@@ -47,7 +47,7 @@ pub enum ValueTest {
 
 /// A compiled regular expression, which is identified by its text.
 #[derive(Clone)]
-pub struct ValueRegex(Regex);
+pub struct ValueRegex(pub(in crate::http) Regex);
 
 impl Condition {
     /// Creates a condition on a header. The test ignores case if the header's value does.
@@ -65,6 +65,11 @@ impl Condition {
     /// The name of the header, if this is a header condition.
     pub fn header_name(&self) -> Option<&str> {
         (self.subject == Subject::Header).then_some(&self.name)
+    }
+
+    /// Whether this is a condition on a header whose value ignores case.
+    pub fn ignores_case(&self) -> bool {
+        self.header_name().is_some_and(has_case_insensitive_value)
     }
 
     pub(super) fn matches(&self, head: &RequestHead<'_>) -> bool {
@@ -117,9 +122,7 @@ impl Condition {
     /// Whether `value` counts as an occurrence. [`ValueTest::Absent`] requires that none does.
     fn accepts(&self, value: &[u8]) -> bool {
         match &self.test {
-            ValueTest::OneOf(values)
-                if self.header_name().is_some_and(has_case_insensitive_value) =>
-            {
+            ValueTest::OneOf(values) if self.ignores_case() => {
                 values.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(value))
             }
             ValueTest::OneOf(values) => values.iter().any(|known| known.as_bytes() == value),

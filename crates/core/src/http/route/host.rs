@@ -137,8 +137,8 @@ impl<'h> RequestHost<'h> {
 
 /// Splits host and port. Colons inside a bracketed IPv6 address are part of the host.
 pub(in super::super) fn split_port(host: &str) -> (&str, Option<&str>) {
-    match host.rsplit_once(':') {
-        Some((name, port)) if !port.contains(']') => (name, Some(port)),
+    match host.bytes().enumerate().rfind(|(_, byte)| matches!(byte, b':' | b']')) {
+        Some((colon, b':')) => (&host[..colon], Some(&host[colon + 1..])),
         _ => (host, None),
     }
 }

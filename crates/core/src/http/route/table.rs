@@ -1,21 +1,20 @@
 //! The routes of one host, by path.
 
-use std::collections::HashMap;
-
 use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
 use super::condition::has_case_insensitive_value;
+use super::name_map::NameMap;
 use super::rank::Rank;
 use super::{Condition, MAX_REGEXES, MatchPlan, PathPattern, ValueTest};
 
 /// Routes must be inserted in order of precedence, which each list preserves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathTable {
-    exact: HashMap<String, Vec<Conditions>>,
+    exact: NameMap<Vec<Conditions>>,
     regexes: Vec<(Regex, Conditions)>,
     /// The empty prefix matches every path.
-    prefixes: HashMap<String, Vec<Conditions>>,
+    prefixes: NameMap<Vec<Conditions>>,
     /// Number of segments in the longest prefix. A request needs at most `max_depth + 1` lookups.
     max_depth: usize,
 }
@@ -45,18 +44,23 @@ impl PathTable {
         let new_list = || Vec::with_capacity(1);
         match path {
             PathPattern::Any => {
-                self.prefixes.entry(String::new()).or_insert_with(new_list).push(conditions)
+                self.prefixes.get_or_insert_with(String::new(), new_list).push(conditions)
             }
             PathPattern::Exact(path) => {
-                self.exact.entry(path).or_insert_with(new_list).push(conditions)
+                self.exact.get_or_insert_with(path, new_list).push(conditions)
             }
             PathPattern::Prefix(path) => {
                 self.max_depth = self.max_depth.max(path.matches('/').count());
-                self.prefixes.entry(path).or_insert_with(new_list).push(conditions);
+                self.prefixes.get_or_insert_with(path, new_list).push(conditions);
             }
             PathPattern::Regex(regex) => self.regexes.push((regex.0, conditions)),
         }
         self.regexes.len() <= MAX_REGEXES
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.regexes.is_empty() && self.prefixes.is_empty()
     }
 
     /// Finds the most specific route for `path` whose conditions `accepts` approves.
@@ -65,10 +69,7 @@ impl PathTable {
         path: &str,
         accepts: impl Fn(&Conditions) -> bool + Copy,
     ) -> Option<&Conditions> {
-        let exact = || match self.exact.is_empty() {
-            true => None,
-            false => first_match(self.exact.get(path)?, accepts),
-        };
+        let exact = || first_match(self.exact.get(path)?, accepts);
         let regex = || {
             let mut found = self.regexes.iter().filter(|(regex, conditions)| {
                 accepts(conditions) && regex.is_match(path.as_bytes())
@@ -87,7 +88,9 @@ impl PathTable {
         if self.prefixes.is_empty() {
             return None;
         }
-        let last_slash = path.match_indices('/').nth(self.max_depth);
+        // Segments are short, so a byte search is cheaper than a `char` search.
+        let last_slash =
+            path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').nth(self.max_depth);
         let mut end = last_slash.map_or(path.len(), |(slash, _)| slash);
         loop {
             let found =
@@ -95,7 +98,7 @@ impl PathTable {
             if found.is_some() || end == 0 {
                 return found;
             }
-            end = path[..end].rfind('/').unwrap_or(0);
+            end = path.as_bytes()[..end].iter().rposition(|byte| *byte == b'/').unwrap_or(0);
         }
     }
 }

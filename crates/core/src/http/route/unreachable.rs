@@ -7,6 +7,7 @@ mod shadowed;
 use std::collections::HashMap;
 
 use super::{Condition, MatchPlan, PathPattern};
+use path_search::PathSearch;
 
 pub use bypass::{Bypass, bypasses};
 
@@ -44,6 +45,14 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
         shadowed_by.map(|shadowed_by| Unreachable { route, shadowed_by })
     };
     plans.iter().enumerate().filter_map(find).collect()
+}
+
+impl PathPattern {
+    /// Whether the pattern provably matches neither a normalized path nor the `*` of OPTIONS.
+    pub fn matches_no_path(&self) -> bool {
+        matches!(self, PathPattern::Regex(regex) if !regex.0.is_match(b"*"))
+            && PathSearch::default().find("/", &[self], &[]) == Ok(None)
+    }
 }
 
 /// The sort key for the routes of one host. Lower keys are tried first: exact paths, regexes, then

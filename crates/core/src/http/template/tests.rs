@@ -42,6 +42,15 @@ fn expands_placeholders_and_escaped_braces() {
 }
 
 #[test]
+fn only_a_template_without_placeholders_is_constant() {
+    for (text, is_constant) in [("//a; {{b}}", true), ("a{host}", false), ("{path}", false)] {
+        let template = Template::parse(text).unwrap();
+        let expected = is_constant.then(|| render(template.clone(), &VALUES));
+        assert_eq!(template.as_constant(), expected.as_deref(), "{text}");
+    }
+}
+
+#[test]
 fn encodes_unsafe_path_and_query_characters() {
     let raw = Values { path: "/\"<>^`{|}", query: Some("\"<>\\^`{|}"), ..VALUES };
     let (path, query) = ("/%22%3C%3E%5E%60%7B%7C%7D", "?%22%3C%3E%5C%5E%60%7B%7C%7D");

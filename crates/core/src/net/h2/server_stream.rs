@@ -32,11 +32,6 @@ impl ServerStream {
     pub(super) fn new(connection: Arc<Mutex<Connection<Server>>>, id: StreamId) -> Self {
         ServerStream { io: StreamIo::new(connection, id), grpc_messages: None }
     }
-
-    /// Enables [`InboundStream::abort_call`]. Call this before the response starts.
-    pub fn mark_as_grpc_call(&mut self) {
-        self.grpc_messages = Some(MessageBoundary::default());
-    }
 }
 
 impl Drop for ServerStream {
@@ -46,6 +41,10 @@ impl Drop for ServerStream {
 }
 
 impl InboundStream for ServerStream {
+    fn mark_as_grpc_call(&mut self) {
+        self.grpc_messages = Some(MessageBoundary::default());
+    }
+
     fn abort_call(&mut self, status: GrpcStatus, trailers: HeaderList) {
         let (Some(messages), Sending::Body) = (self.grpc_messages, self.io.sending) else { return };
         // Clients report trailers in the middle of a message as INTERNAL.

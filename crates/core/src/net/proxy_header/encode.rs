@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use super::HeaderVersion;
 use super::v2::{FIXED_LEN, LOCAL, PROXY, SIGNATURE, TCP4, TCP6, UNSPECIFIED};
 
+const UDP4: u8 = 0x12;
+const UDP6: u8 = 0x22;
+
 const TLV_ALPN: u8 = 0x01;
 const TLV_AUTHORITY: u8 = 0x02;
 const TLV_TLS: u8 = 0x20;
@@ -60,6 +63,13 @@ pub fn write_header(version: HeaderVersion, info: &ProxyInfo<'_>) -> Vec<u8> {
     }
 }
 
+/// Encodes the version 2 header that precedes each datagram of a UDP flow.
+pub fn write_datagram_header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
+    let (source, destination) = to_same_family(source, destination);
+    let family = if source.is_ipv4() { UDP4 } else { UDP6 };
+    encode_v2_frame(PROXY, family, &encode_v2_addresses(source, destination))
+}
+
 /// Encodes a header for a connection that has no client, such as a health check. Some backends
 /// reject the version 1 form, so prefer [`write_header`] with the socket's own addresses there.
 pub fn write_local(version: HeaderVersion) -> Vec<u8> {
@@ -98,7 +108,7 @@ fn encode_v1(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
         .into_bytes()
 }
 
-fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) -> Vec<u8> {
+fn encode_v2_addresses(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut payload = Vec::with_capacity(128);
     for address in [source, destination] {
         match address.ip() {
@@ -108,6 +118,11 @@ fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) 
     }
     payload.extend_from_slice(&source.port().to_be_bytes());
     payload.extend_from_slice(&destination.port().to_be_bytes());
+    payload
+}
+
+fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) -> Vec<u8> {
+    let mut payload = encode_v2_addresses(source, destination);
     push_optional_tlv(&mut payload, TLV_ALPN, info.alpn);
     push_optional_tlv(&mut payload, TLV_AUTHORITY, info.server_name.map(str::as_bytes));
     if let Some(tls) = &info.tls {

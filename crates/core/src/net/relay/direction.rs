@@ -11,20 +11,26 @@ use std::task::{Context, Poll, ready};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
+use crate::net::write_size::{DEFAULT_WRITE_SIZE, write_size};
+
 use super::batch::Batching;
-use super::buffer::with_shared_buffer;
+use super::buffer::with_sized_buffer;
 use super::pace::{Pacers, Throttle};
 use super::splice::{self, PIPE_SIZE, Pipe};
 use super::transport::RelayIo;
 
 /// Bytes to transfer before yielding to the thread's other connections.
 pub(super) const YIELD_BUDGET: usize = 512 * 1024;
-/// Bytes that a direction must transfer before it may switch to `splice`.
-const SPLICE_THRESHOLD: u64 = 1024 * 1024;
-/// Minimum read size for switching to `splice`. Small messages are cheaper to copy.
-const SPLICE_MIN_READ: usize = 32 * 1024;
+/// Bytes after which a stream of unknown length may switch to bulk mode.
+const BULK_THRESHOLD: u64 = 1024 * 1024;
+/// Minimum remainder of a body for bulk mode. Below it, `splice` saves little.
+const BULK_MIN_REMAINING: u64 = 64 * 1024;
+/// Minimum read size for switching to bulk mode. Small messages are cheaper to copy.
+const BULK_MIN_READ: usize = 32 * 1024;
 /// Bytes that a direction must transfer before it batches wakeups.
 const BATCHING_THRESHOLD: u64 = 16 * 1024 * 1024;
+/// Minimum remainder of a body for batching wakeups.
+const BATCHING_MIN_REMAINING: u64 = 1024 * 1024;
 /// A splice smaller than this switches back to copying.
 const MIN_SPLICE_LEN: usize = 8 * 1024;
 
@@ -44,11 +50,6 @@ pub enum TransferError {
 /// reports a reset only once, and later reads look like a clean EOF.
 pub(super) fn is_reset(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::NotConnected)
-}
-
-/// Whether a transfer of this size is large enough to splice.
-fn is_bulk(bytes: u64) -> bool {
-    bytes >= SPLICE_THRESHOLD
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +73,8 @@ pub(super) struct Direction<'a> {
     source_reset: bool,
     /// Whether data is waiting for the destination to become writable.
     write_blocked: bool,
-    use_splice: bool,
+    /// Bulk mode: plain sockets are spliced, and other streams are copied in larger chunks.
+    is_bulk: bool,
     bytes_transferred: u64,
     pending_write: Option<Box<PendingWrite>>,
     throttle: Option<Box<Throttle<'a>>>,
@@ -86,7 +88,7 @@ impl<'a> Direction<'a> {
             read_eof: false,
             source_reset: false,
             write_blocked: false,
-            use_splice: false,
+            is_bulk: false,
             bytes_transferred: 0,
             pending_write: None,
             throttle: Throttle::new(pacers).map(Box::new),
@@ -103,7 +105,7 @@ impl<'a> Direction<'a> {
     /// Announces that `length` bytes will follow, so that a large transfer is spliced from the
     /// start.
     pub(super) fn expect_length(&mut self, length: u64) {
-        self.use_splice = is_bulk(length);
+        self.is_bulk = length >= BULK_MIN_REMAINING;
     }
 
     /// Whether this direction has finished.
@@ -231,7 +233,7 @@ impl<'a> Direction<'a> {
             usize::try_from(remaining).map_or(max_len, |n| n.min(max_len))
         });
         let read = match (from.plain_socket(), to.plain_socket()) {
-            (Some(from), Some(to)) if self.use_splice => {
+            (Some(from), Some(to)) if self.is_bulk => {
                 ready!(self.poll_splice(cx, from, to, max_len, remaining))?
             }
             _ => ready!(self.poll_copy(cx, from, to, max_len, remaining))?,
@@ -272,15 +274,22 @@ impl<'a> Direction<'a> {
         remaining: Option<u64>,
     ) -> Poll<Result<usize, TransferError>> {
         let max_len = max_len.min(to.preferred_write_len());
-        with_shared_buffer(|buffer| {
+        let buffer_size = match self.is_bulk.then(|| to.socket()).flatten() {
+            // A TLS source needs room for a full record, however small `max_len` is.
+            Some(socket) => write_size(socket, max_len).max(DEFAULT_WRITE_SIZE),
+            None => DEFAULT_WRITE_SIZE,
+        };
+        with_sized_buffer(buffer_size, |buffer| {
             let read = ready!(from.poll_read(cx, buffer, max_len)).map_err(TransferError::Read)?;
             if read == 0 {
                 return Poll::Ready(Ok(0));
             }
             self.write_or_buffer(cx, to, &buffer[..read]).map_err(TransferError::Write)?;
-            let is_large =
-                self.bytes_transferred >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
-            self.use_splice = is_large && read >= SPLICE_MIN_READ;
+            let is_large = match remaining {
+                Some(remaining) => remaining >= read as u64 + BULK_MIN_REMAINING,
+                None => self.bytes_transferred >= BULK_THRESHOLD,
+            };
+            self.is_bulk = is_large && read >= BULK_MIN_READ;
             Poll::Ready(Ok(read))
         })
     }
@@ -344,7 +353,7 @@ impl<'a> Direction<'a> {
                         self.maybe_start_batch(from, remaining);
                         continue;
                     }
-                    if splice::is_unsupported(&error) {
+                    if splice::requires_copy(&error) {
                         self.stop_batching(from);
                         return self.poll_copy(cx, from, to, max_len, remaining);
                     }
@@ -352,7 +361,7 @@ impl<'a> Direction<'a> {
                 }
             };
             if read < MIN_SPLICE_LEN {
-                self.use_splice = false;
+                self.is_bulk = false;
                 self.stop_batching(from);
             }
             match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
@@ -373,7 +382,7 @@ impl<'a> Direction<'a> {
     /// the task wakes for large batches only. Bandwidth-limited transfers read too little at a time
     /// for this.
     fn maybe_start_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
-        if remaining.is_some_and(|remaining| !is_bulk(remaining)) {
+        if remaining.is_some_and(|remaining| remaining < BATCHING_MIN_REMAINING) {
             // The remaining data may not fill a batch.
             self.stop_batching(from);
         } else if self.bytes_transferred >= BATCHING_THRESHOLD && self.throttle.is_none() {

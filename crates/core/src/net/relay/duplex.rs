@@ -14,6 +14,7 @@ use crate::net::Keepalive;
 use crate::traffic::Pacer;
 
 use super::closing::{STALL_TIMEOUT, reset_aborted_sockets};
+use super::corked::Corked;
 use super::direction::{Direction, TransferError, is_reset};
 use super::liveness::{self, Liveness};
 use super::transport::RelayIo;
@@ -129,10 +130,10 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
         let mut active = false;
         let is_last = self.down.is_finished() && self.write_failure.is_none();
-        let up = self.up.poll(cx, client, upstream, is_last, &mut active);
+        let up = poll_direction(&mut self.up, cx, client, upstream, is_last, &mut active);
         let up = self.record_write_failure(Side::Upstream, up);
         let is_last = self.up.is_finished() && self.write_failure.is_none();
-        let down = self.down.poll(cx, upstream, client, is_last, &mut active);
+        let down = poll_direction(&mut self.down, cx, upstream, client, is_last, &mut active);
         let down = self.record_write_failure(Side::Client, down);
         if active {
             self.record_activity();
@@ -395,6 +396,21 @@ impl<M: ByteCounter> Drop for Duplex<'_, M> {
     fn drop(&mut self) {
         self.report_bytes();
     }
+}
+
+/// Calls [`Direction::poll`], with `to` corked if the end of the input has already arrived.
+fn poll_direction(
+    direction: &mut Direction<'_>,
+    cx: &mut Context<'_>,
+    from: &mut impl RelayIo,
+    to: &mut impl RelayIo,
+    is_last: bool,
+    active: &mut bool,
+) -> Poll<Result<(), TransferError>> {
+    if let Some(mut corked) = Corked::if_ending(from, to) {
+        return direction.poll(cx, from, &mut corked, is_last, active);
+    }
+    direction.poll(cx, from, to, is_last, active)
 }
 
 /// Converts `timeout` to milliseconds. Rounds up, because 0 would mean "disabled".

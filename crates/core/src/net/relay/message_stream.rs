@@ -43,28 +43,19 @@ const MAX_READ_AHEAD: usize = 16 * 1024;
 const MIN_WRITE_LEN: usize = 16 * 1024;
 
 thread_local! {
-    /// The buffers for reading a head. A nested read allocates its own.
-    static HEAD_BUFFERS: Cell<Option<Box<HeadBuffers>>> = const { Cell::new(None) };
+/// The buffer for reading a head. A nested read allocates its own.
+static HEAD_BUFFER: Cell<Option<Box<[u8]>>> = const { Cell::new(None) };
 }
 
-struct HeadBuffers {
-    read: Box<[u8]>,
-    outgoing: Vec<u8>,
-}
-
-impl HeadBuffers {
-    /// Calls `f` with the thread's buffers. They hold no data between calls.
-    fn with_borrowed<T>(f: impl FnOnce(&mut HeadBuffers) -> T) -> T {
-        let mut buffers = HEAD_BUFFERS.take().unwrap_or_else(|| {
-            let read = vec![0; READ_BUFFER_SIZE].into_boxed_slice();
-            Box::new(HeadBuffers { read, outgoing: Vec::with_capacity(4096) })
-        });
-        let result = f(&mut buffers);
-        buffers.outgoing.clear();
-        buffers.outgoing.shrink_to(2 * READ_BUFFER_SIZE);
-        HEAD_BUFFERS.set(Some(buffers));
-        result
-    }
+/// Calls `f` with the thread's buffer. It holds no data between calls.
+#[inline]
+fn with_head_buffer<T>(f: impl FnOnce(&mut Box<[u8]>) -> T) -> T {
+    // Unlike `take` and `set`, `try_with` is inlined. It fails only while the thread exits.
+    let buffer = HEAD_BUFFER.try_with(Cell::take).ok().flatten();
+    let mut buffer = buffer.unwrap_or_else(|| vec![0; READ_BUFFER_SIZE].into_boxed_slice());
+    let result = f(&mut buffer);
+    let _ = HEAD_BUFFER.try_with(|slot| slot.set(Some(buffer)));
+    result
 }
 
 /// A connection and the bytes that are buffered between its messages.
@@ -86,12 +77,14 @@ pub struct MessageStream {
 }
 
 impl From<MaybeTlsStream> for MessageStream {
+    #[inline]
     fn from(stream: MaybeTlsStream) -> Self {
         MessageStream::new(stream, Vec::new())
     }
 }
 
 impl From<Box<dyn SharedStream>> for MessageStream {
+    #[inline]
     fn from(stream: Box<dyn SharedStream>) -> Self {
         MessageStream::with_transport(MessageTransport::Multiplexed(stream), Vec::new())
     }
@@ -99,10 +92,12 @@ impl From<Box<dyn SharedStream>> for MessageStream {
 
 impl MessageStream {
     /// Creates a stream. `read_ahead` contains the bytes already read from `stream`.
+    #[inline]
     pub fn new(stream: MaybeTlsStream, read_ahead: Vec<u8>) -> Self {
         MessageStream::with_transport(MessageTransport::Dedicated(stream), read_ahead)
     }
 
+    #[inline]
     fn with_transport(stream: MessageTransport, read_ahead: Vec<u8>) -> Self {
         let unsent = Vec::new();
         MessageStream {
@@ -118,6 +113,7 @@ impl MessageStream {
 
     /// Returns the connection and its read-ahead bytes, or `None` for a multiplexed stream. The
     /// connection can carry another message only if [`MessageStream::is_reusable`] was true.
+    #[inline]
     pub fn into_connection(self) -> Option<(MaybeTlsStream, Vec<u8>)> {
         match self.stream {
             MessageTransport::Dedicated(stream) => Some((stream, self.read_ahead)),
@@ -181,8 +177,9 @@ impl MessageStream {
     }
 
     /// Appends more input from the connection to `read_ahead`. Returns the byte count, or 0 at EOF.
+    #[cold]
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        HeadBuffers::with_borrowed(|HeadBuffers { read, .. }| {
+        with_head_buffer(|read| {
             let bytes_read =
                 ready!(self.stream.poll_read(cx, &mut read[..MAX_RECORD_SIZE], usize::MAX))?;
             self.read_ahead.extend_from_slice(&read[..bytes_read]);
@@ -245,6 +242,7 @@ impl MessageStream {
 
     /// Whether the connection can carry another request: all output is written, and the peer has
     /// neither closed nor sent unsolicited data. See [`MaybeTlsStream::is_reusable`].
+    #[inline]
     pub fn is_reusable(&mut self, query_kernel: bool) -> bool {
         self.read_ahead.is_empty()
             && self.unsent.is_empty()
@@ -253,6 +251,7 @@ impl MessageStream {
     }
 
     /// Whether all output is known to have been written to the socket. Does not attempt a write.
+    #[inline]
     pub fn is_flushed(&self) -> bool {
         let transport_flushed = match &self.stream {
             MessageTransport::Dedicated(stream) => stream.is_flushed(),
@@ -272,8 +271,8 @@ impl MessageStream {
         self.close_signals_end() && self.is_reusable(false)
     }
 
-    /// Calls `parse` with the input so far and an empty buffer for output. There is room for a head
-    /// of about 46 KiB. `parse` returns the number of bytes that it consumed, and the rest is kept.
+    /// Calls `parse` with the input so far. There is room for a head of about 46 KiB.
+    /// `parse` returns the number of bytes that it consumed, and the rest is kept.
     /// If it consumes nothing, the next call waits for more input and passes all of it again.
     ///
     /// Ready with `None` at EOF. [`MessageStream::has_read_ahead`] then reports whether the peer
@@ -287,11 +286,11 @@ impl MessageStream {
     pub fn poll_head<T>(
         &mut self,
         cx: &mut Context<'_>,
-        parse: impl FnOnce(&mut Context<'_>, &mut [u8], &mut Vec<u8>) -> (usize, T),
+        parse: impl FnOnce(&mut Context<'_>, &mut [u8]) -> (usize, T),
     ) -> Poll<io::Result<Option<T>>> {
         // A write error is recorded, and the input received before it is still valid.
         let _ = self.poll_flush(cx);
-        HeadBuffers::with_borrowed(|HeadBuffers { read, outgoing }| {
+        with_head_buffer(|read| {
             let mut length = self.read_ahead.len();
             if length == 0 || self.needs_more_input {
                 if read.len().saturating_sub(length) < MAX_RECORD_SIZE {
@@ -306,8 +305,10 @@ impl MessageStream {
                 // Only bytes passed to `MessageStream::new` can exceed the read buffer.
                 *read = vec![0; length + READ_BUFFER_SIZE].into_boxed_slice();
             }
-            read[..self.read_ahead.len()].copy_from_slice(&self.read_ahead);
-            let (consumed, parsed) = parse(cx, &mut read[..length], outgoing);
+            if self.has_read_ahead() {
+                read[..self.read_ahead.len()].copy_from_slice(&self.read_ahead);
+            }
+            let (consumed, parsed) = parse(cx, &mut read[..length]);
             let rest = &read[consumed.min(length)..length];
             if rest.is_empty() {
                 self.read_ahead = Vec::new();
@@ -365,12 +366,14 @@ impl MessageStream {
     /// then holds its last segment back and sends it with the FIN, which saves a packet and its
     /// acknowledgment. Call [`MessageStream::finish_last_write`] before the task next waits, or
     /// the kernel delays that segment.
+    #[inline]
     pub fn set_last_write(&mut self, is_last: bool) {
         self.is_last_write = is_last && self.stream.plain_socket().is_some();
     }
 
     /// Sends the segment that [`MessageStream::set_last_write`] held back, if any, with the FIN.
     /// Closing the socket is not enough: with unread input, that would discard the segment.
+    #[inline]
     pub fn finish_last_write(&mut self) {
         if std::mem::take(&mut self.is_last_write)
             && self.unsent.is_empty()
@@ -412,7 +415,17 @@ impl MessageStream {
     ///
     /// # Errors
     /// The connection is broken.
+    #[inline]
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.stream {
+            MessageTransport::Dedicated(MaybeTlsStream::Bare(_)) if self.unsent.is_empty() => {
+                Poll::Ready(Ok(()))
+            }
+            _ => self.poll_flush_buffers(cx),
+        }
+    }
+
+    fn poll_flush_buffers(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut sent = 0;
         while sent < self.unsent.len() {
             match self.stream.poll_write(cx, &self.unsent[sent..]) {
@@ -454,12 +467,14 @@ impl MessageStream {
     }
 
     /// Records a write error, because the kernel reports a reset only once.
+    #[cold]
     pub(super) fn record_write_error(&mut self, error: &io::Error) {
         self.was_reset |= is_reset(error);
         self.write_failed = true;
     }
 
     /// Returns the number of bytes written, or records the error. Zero bytes count as an error.
+    #[inline]
     fn check_write_result(&mut self, written: io::Result<usize>) -> io::Result<usize> {
         let written = match written {
             Ok(0) => Err(io::ErrorKind::WriteZero.into()),

@@ -164,6 +164,7 @@ impl MaybeTlsStream {
     }
 
     /// Whether all accepted bytes have been written to the socket.
+    #[inline]
     pub(crate) fn is_flushed(&self) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => true,

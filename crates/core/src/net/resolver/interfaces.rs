@@ -17,7 +17,7 @@ const IPV6_TABLE: &str = "/proc/thread-self/net/if_inet6";
 ///
 /// # Errors
 /// The addresses of a supported family cannot be listed, for example because `/proc` is not mounted.
-pub(super) fn addresses() -> io::Result<Vec<IpAddr>> {
+pub fn addresses() -> io::Result<Vec<IpAddr>> {
     let mut addresses = Vec::new();
     if let Some(socket) = open_socket(Domain::IPV4)? {
         addresses.extend(ipv4_addresses(&socket)?.into_iter().map(IpAddr::V4));

@@ -41,7 +41,7 @@ pub struct SocketGroup {
 #[derive(Debug, Default)]
 pub(super) struct InheritedSockets {
     /// In the order in which they were bound, which distinguishes several requests for port 0.
-    unclaimed: Vec<SocketGroup>,
+    pub(super) unclaimed: Vec<SocketGroup>,
     /// New sockets whose address overlaps an unclaimed one. They receive nothing until they are
     /// activated, because the kernel would prefer them to a wildcard socket of the predecessor.
     inactive: Vec<(Transport, Socket)>,
@@ -133,7 +133,11 @@ impl InheritedSockets {
         Ok(socket.into())
     }
 
-    fn take(&mut self, transport: Transport, address: SocketAddr) -> Option<Vec<OwnedFd>> {
+    pub(super) fn take(
+        &mut self,
+        transport: Transport,
+        address: SocketAddr,
+    ) -> Option<Vec<OwnedFd>> {
         let index = self.unclaimed.iter().position(|SocketGroup { description, .. }| {
             description.transport == transport
                 && (description.requested == address || description.bound == address)

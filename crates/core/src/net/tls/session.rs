@@ -23,9 +23,8 @@ use tokio::net::TcpStream;
 
 use super::unbuffered::{self, Outgoing, Stage};
 use crate::net::ReceivedData;
+use crate::net::write_size::{DEFAULT_WRITE_SIZE, MAX_WRITE_SIZE, write_size};
 
-/// Maximum plaintext encrypted per write.
-const MAX_WRITE_SIZE: usize = 64 * 1024;
 /// Maximum plaintext per record. Encryption adds at most `RECORD_OVERHEAD` bytes to it.
 const MAX_RECORD_PLAINTEXT: usize = 16 * 1024;
 const RECORD_OVERHEAD: usize = 64;
@@ -39,8 +38,13 @@ thread_local! {
     static CIPHERTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; CIPHERTEXT_SIZE].into_boxed_slice());
 }
 
-const CIPHERTEXT_SIZE: usize =
-    MAX_WRITE_SIZE + (MAX_WRITE_SIZE / MAX_RECORD_PLAINTEXT + 1) * RECORD_OVERHEAD;
+const CIPHERTEXT_SIZE: usize = max_ciphertext_len(MAX_WRITE_SIZE);
+/// Maximum ciphertext per read. It also bounds the incomplete input that a session stores.
+const MAX_READ_SIZE: usize = max_ciphertext_len(DEFAULT_WRITE_SIZE);
+
+const fn max_ciphertext_len(plaintext_len: usize) -> usize {
+    plaintext_len + (plaintext_len / MAX_RECORD_PLAINTEXT + 1) * RECORD_OVERHEAD
+}
 
 /// A client or server TLS session.
 pub struct Session {
@@ -323,7 +327,7 @@ impl Session {
             .saturating_add(self.partial_input.len())
             .max(MAX_RECORD_SIZE)
             .min(buf.len())
-            .min(CIPHERTEXT_SIZE);
+            .min(MAX_READ_SIZE);
         loop {
             if let Some(read_error) = self.read_error.take() {
                 return Poll::Ready(Err(read_error));
@@ -394,7 +398,7 @@ impl Session {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush(cx, stream))?;
-        let bytes = &bytes[..bytes.len().min(MAX_WRITE_SIZE)];
+        let bytes = &bytes[..write_size(stream, bytes.len())];
         self.encrypt_and_send(cx, stream, Outgoing::Bytes(bytes))?;
         Poll::Ready(Ok(bytes.len()))
     }

@@ -1,11 +1,13 @@
 //! TLS termination: the server side of client connections.
 
+mod quic;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ProducesTickets, UnbufferedServerConnection};
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
@@ -180,8 +182,24 @@ impl Terminator {
     #[doc(hidden)]
     pub fn verify_established(&self, session: &Session) -> Result<bool, HandshakeFault> {
         let state = session.agreed();
-        let client_auth_matches = match (&self.client_verifier, state.peer_certificates()) {
-            (Some(verifier), Some([certificate, intermediates @ ..])) => {
+        let client_auth_matches =
+            self.verify_client_chain(state.peer_certificates().unwrap_or_default())?;
+        let negotiated = state.protocol_version();
+        let mut enabled = enabled_versions(self.min_version).iter();
+        Ok(client_auth_matches && enabled.any(|enabled| Some(enabled.version) == negotiated))
+    }
+
+    /// Like [`Terminator::verify_established`], but checks only the client's certificate chain.
+    ///
+    /// # Errors
+    /// The client certificate is not valid under these CAs and CRLs.
+    #[doc(hidden)]
+    pub fn verify_client_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<bool, HandshakeFault> {
+        Ok(match (&self.client_verifier, chain) {
+            (Some(verifier), [certificate, intermediates @ ..]) => {
                 let now = Duration::from_millis(time::unix_ms());
                 verifier.verify_client_cert(
                     certificate,
@@ -191,11 +209,8 @@ impl Terminator {
                 true
             }
             (Some(verifier), _) => !verifier.required,
-            (None, chain) => chain.is_none_or(<[_]>::is_empty),
-        };
-        let negotiated = state.protocol_version();
-        let mut enabled = enabled_versions(self.min_version).iter();
-        Ok(client_auth_matches && enabled.any(|enabled| Some(enabled.version) == negotiated))
+            (None, chain) => chain.is_empty(),
+        })
     }
 
     /// Returns the client's identity. For a resumed session, verifies the certificate again first.
@@ -215,8 +230,20 @@ impl Terminator {
     }
 
     fn client_identity(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
+        self.identity_of(state.peer_certificates().unwrap_or_default())
+    }
+
+    /// The identity in a chain that a handshake has verified.
+    ///
+    /// # Errors
+    /// A required certificate is missing, or its names cannot be read.
+    #[doc(hidden)]
+    pub fn identity_of(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Option<Identity>, HandshakeFault> {
         let Some(verifier) = &self.client_verifier else { return Ok(None) };
-        let Some([certificate, ..]) = state.peer_certificates() else {
+        let [certificate, ..] = chain else {
             return match verifier.required {
                 true => Err(HandshakeFault::NoCertificate),
                 false => Ok(None),

@@ -56,7 +56,14 @@ impl<T: Copy> Networks<T> {
     }
 
     /// Returns the value of the most specific network that contains `ip`.
+    #[inline]
     pub(in crate::traffic) fn find(&self, ip: IpAddr) -> Option<T> {
+        // A request passes several lists, and most of them are empty.
+        if self.v4.is_empty() && self.v6.is_empty() { None } else { self.search(ip) }
+    }
+
+    #[inline(never)]
+    fn search(&self, ip: IpAddr) -> Option<T> {
         let (tables, bits) = match ip.to_canonical() {
             IpAddr::V4(ip) => (&self.v4, u128::from(ip.to_bits())),
             IpAddr::V6(ip) => (&self.v6, ip.to_bits()),

@@ -5,6 +5,8 @@
 //! a cache: it supplies response headers, repeats a recent denial, and decides if no owner
 //! responds.
 
+mod metering;
+
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -110,6 +112,7 @@ impl Limiter {
     }
 
     /// Locks the shard of `key` for a decision at `now`.
+    #[inline]
     pub(in crate::traffic) fn lock(&self, key: TableKey, now: Instant) -> LockedKey<'_> {
         let table = &self.state.table;
         let location = table.locate(key);
@@ -118,6 +121,7 @@ impl Limiter {
         let mode = if self.is_exact() { Mode::Exact } else { Mode::Optimistic };
         let mut shard = table.lock(location);
         if let Some(used) = shard.take_evicted(key) {
+            std::hint::cold_path();
             let meter = *shard.meter();
             if let Insertion::New(entry, evicted) =
                 table.find_or_insert(&mut shard, (location, key), used, meter.full(now))
@@ -149,6 +153,13 @@ impl Limiter {
         nodes > 1
             && !self.plan.shadow
             && match self.plan.sharing.consistency {
+                Consistency::Auto if self.accounting.is_metered => true,
+                // A large plan would report too late for a decision under a small plan.
+                Consistency::Auto
+                    if self.accounting.has_plans && optimistic::is_slow(&self.spec.meter) =>
+                {
+                    true
+                }
                 Consistency::Auto => {
                     let max_cost = self.max_cost.load(Ordering::Relaxed);
                     !optimistic::is_accurate_enough(&self.spec.meter, nodes, max_cost)
@@ -166,6 +177,7 @@ impl Limiter {
 
     /// Counts an admission under an exact limit in `entry`, and queues a report for the node that
     /// owns the key. If that fails, the key is marked dirty for a later report.
+    #[inline(never)]
     fn record_exact(
         &self,
         (token, cost): (TokenUse, u32),
@@ -195,6 +207,7 @@ impl LockedKey<'_> {
     /// Returns the decision that `take` would make, without taking a token. An exact limit returns
     /// a query for the key's owner node, unless that node recently denied a token and the bucket
     /// is still empty.
+    #[inline]
     pub(in crate::traffic) fn check(&mut self) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let (limiter, key, now) = (self.limiter, self.key, self.now);
@@ -224,6 +237,7 @@ impl LockedKey<'_> {
 
     /// Takes a token from the local table. An exact limit takes none here, and returns a query for
     /// the key's owner node or repeats its recent denial.
+    #[inline]
     pub(in crate::traffic) fn take(mut self) -> Decision {
         if self.mode == Mode::Exact {
             return self.check();
@@ -240,6 +254,7 @@ impl LockedKey<'_> {
 
     /// Admits a request with a token that the key's owner node reserved. Caches the remaining
     /// tokens in the local table, and reports the token as used.
+    #[inline(never)]
     pub(in crate::traffic) fn take_granted(mut self, grant: &Grant) -> Decision {
         let Some(meter) = self.meter() else {
             self.release();
@@ -281,10 +296,11 @@ impl LockedKey<'_> {
         let now = self.now;
         let used = meter.at_level(finite_or_zero(level), now);
         self.cache_level(&meter, used).reports.denied_at = denial_timestamp(now);
+        let min_wait =
+            if self.limiter.is_metered() { metering::HOLD_RETRY } else { Duration::from_millis(1) };
         // The owner can deny a token that this node sees, if their limits or windows differ.
-        let retry_after = meter
-            .take_tokens(used, now, self.cost)
-            .map_or_else(duration, |_| Duration::from_millis(1));
+        let retry_after =
+            meter.take_tokens(used, now, self.cost).map_or_else(duration, |_| min_wait);
         Decision::Refuse { retry_after }
     }
 

@@ -23,7 +23,7 @@ impl Limiter {
     }
 
     /// The process that decides in place of this limiter, if any.
-    pub(super) fn active_delegate(&self) -> Option<&dyn OwnerClient> {
+    pub(in crate::traffic) fn active_delegate(&self) -> Option<&dyn OwnerClient> {
         let is_delegating = self.is_delegating.load(Ordering::Relaxed);
         is_delegating.then(|| self.delegate.get()).flatten().map(|delegate| &**delegate)
     }
@@ -37,6 +37,9 @@ impl Limiter {
         cost: u32,
         now: impl Fn() -> Instant,
     ) -> OwnerReply {
+        if self.is_metered() {
+            return self.check_delegated(key, cost, now).await;
+        }
         let key = TableKey::new(key.0);
         let mut decision = self.lock(key, now()).with_cost(cost).take();
         if let Decision::Ask(request) = decision {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::traffic::cluster_api::TokenOutcome;
+use crate::traffic::cluster_api::{TokenOutcome, TokenUse};
 use crate::traffic::wakeup::CoalescedWakeup;
 
 /// Maximum number of queued outcomes. The queue fills only if the cluster thread is stuck.
@@ -23,7 +23,10 @@ impl ExactChannel {
     pub(super) fn push(&self, outcome: TokenOutcome) -> bool {
         {
             let mut outcomes = self.outcomes.lock();
-            if outcomes.len() >= MAX_OUTCOMES {
+            // A hold whose end is lost would be renewed forever. The requests in flight bound the
+            // number of holds that have started.
+            let factor = if outcome.token == TokenUse::HoldEnded { 16 } else { 1 };
+            if outcomes.len() >= factor * MAX_OUTCOMES {
                 return false;
             }
             outcomes.push(outcome);

@@ -20,6 +20,8 @@ use crate::traffic::plan::{LimitKey, LimitScope};
 #[derive(Default)]
 pub(super) struct IncomingKeys {
     keys: Vec<(TableKey, Arc<Limiter>)>,
+    /// Set for the tier of a new or changed plan: the limiter whose keys all move.
+    all_keys: Option<Arc<Limiter>>,
     /// The time of the reload.
     at: Option<Instant>,
 }
@@ -95,6 +97,11 @@ impl Limiter {
         }
     }
 
+    /// Whether this limiter's window or refill time is at least as long as the period of `other`.
+    pub(in crate::traffic) fn lasts_as_long_as(&self, other: &Limiter) -> bool {
+        self.spec.meter.lasts_as_long_as(&other.spec.meter)
+    }
+
     /// Makes this limiter take over the usage of `key` from `source` when it is registered.
     pub(in crate::traffic) fn expect_key(
         &self,
@@ -107,16 +114,30 @@ impl Limiter {
         incoming.at = Some(now);
     }
 
+    /// Like [`Limiter::expect_key`], for every key of `source`. Owners copy each key on its next use.
+    pub(in crate::traffic) fn expect_all_keys(&self, source: &Arc<Limiter>, now: Instant) {
+        let mut incoming = self.incoming.lock();
+        (incoming.all_keys, incoming.at) = (Some(Arc::clone(source)), Some(now));
+    }
+
+    /// Whether this limiter has yet to take over the table of another one.
+    pub(in crate::traffic) fn expects_usage(&self) -> bool {
+        self.incoming.lock().all_keys.is_some()
+    }
+
     /// Copies the local usage of the keys passed to [`Limiter::expect_key`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<MovedKey>) {
-        let IncomingKeys { keys, at } = std::mem::take(&mut *self.incoming.lock());
+        let IncomingKeys { keys, all_keys, at } = std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
+        if let Some(source) = all_keys {
+            source.save(now, Duration::ZERO, &mut |saved| self.restore(&saved, &saved.used));
+        }
         for (key, source) in keys {
             let key = KeyHash(key.hash());
-            let used = source.tokens_used(key, now);
+            let used = self.spec.meter.carry_over(&source.spec.meter, source.tokens_used(key, now));
             // If the key returns to this limit, its owners would add the cached usage to their own.
-            let cached = if self.tokens_used(key, now) > 0.0 { 0.0 } else { used as f32 };
+            let cached = if self.tokens_used(key, now) > 0.0 { 0.0 } else { used };
             if used > 0.0 {
                 self.raise_usage(now, key, used);
             }

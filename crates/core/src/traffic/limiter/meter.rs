@@ -57,6 +57,8 @@ struct Bucket {
     max_debt_ticks: Ticks,
     /// Maximum time for one token to leak from a node's local usage.
     max_leak_ticks: Ticks,
+    /// Debt is not forgiven, because the limit is metered.
+    keeps_debt: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -90,6 +92,44 @@ impl Meter {
                 Kind::Window(Window { limit, ..window })
             }
         })
+    }
+
+    /// Returns this meter with room for up to three years of debt, if `is_metered`.
+    pub fn metered(self, is_metered: bool) -> Self {
+        match self.0 {
+            Kind::Bucket(bucket) if is_metered => Meter(Kind::Bucket(bucket.keeping_debt())),
+            _ => self,
+        }
+    }
+
+    /// Returns the part of `tokens`, used under `source`, that counts under this meter. Usage within a
+    /// larger quota must not become debt in a smaller bucket.
+    pub fn carry_over(&self, source: &Meter, tokens: f64) -> f64 {
+        match &self.0 {
+            Kind::Bucket(bucket) if bucket.keeps_debt => {
+                let source_burst = match &source.0 {
+                    Kind::Bucket(source) => source.full_burst,
+                    Kind::Window(_) => source.burst(),
+                };
+                tokens.min(bucket.full_burst + (tokens - source_burst).max(0.0))
+            }
+            _ => tokens,
+        }
+    }
+
+    /// Limits a debit from `before` to `after`, so that it at most empties a token bucket.
+    pub fn without_new_debt(
+        &self,
+        before: BucketState,
+        after: BucketState,
+        now: Ticks,
+    ) -> BucketState {
+        match &self.0 {
+            Kind::Bucket(bucket) => {
+                after.min(before.max(self.debit(self.full(now), now, bucket.full_burst)))
+            }
+            Kind::Window(_) => after,
+        }
     }
 
     /// The number of tokens in a full bucket.
@@ -139,6 +179,12 @@ impl Meter {
         self.refills()
             || window_left.is_zero()
             || self.window_left(now).abs_diff(window_left) <= duration(self.period() / 2)
+    }
+
+    /// Whether a clock correction has moved this meter beyond the end of `old_meter`'s window.
+    fn is_past_window_of(&self, old_meter: &Meter, now: Ticks) -> bool {
+        matches!((self.0, old_meter.0), (Kind::Window(new), Kind::Window(old)) if new.length == old.length)
+            && self.window_left(now) > old_meter.window_left(now) + duration(self.period() / 2)
     }
 
     /// The state of a bucket or window that has all of its tokens at `now`.
@@ -285,8 +331,12 @@ impl Meter {
     /// Converts a state from `old_meter`, preserving the tokens used at `at`. A bucket caps them at
     /// its burst. A window keeps the full count, because its limit may rise again before it ends.
     pub fn rewrite(&self, old_meter: &Meter, used: BucketState, at: Ticks) -> BucketState {
+        if self.is_past_window_of(old_meter, at) {
+            return self.full(at);
+        }
         let tokens = old_meter.burst() - old_meter.level(used, at);
         let max_tokens = match &self.0 {
+            Kind::Bucket(bucket) if bucket.keeps_debt => self.carry_over(old_meter, tokens),
             Kind::Bucket(bucket) => bucket.full_burst,
             Kind::Window(_) => f64::INFINITY,
         };
@@ -302,6 +352,9 @@ impl Meter {
         at: Ticks,
         nodes: u32,
     ) -> BucketState {
+        if self.is_past_window_of(old_meter, at) {
+            return self.full(at);
+        }
         let tokens = old_meter.local_usage(local, at, nodes);
         match &self.0 {
             Kind::Bucket(bucket) => {
@@ -338,7 +391,13 @@ impl Bucket {
             capacity,
             max_debt_ticks,
             max_leak_ticks: (MAX_REFILL_TICKS / burst) as Ticks,
+            keeps_debt: false,
         }
+    }
+
+    fn keeping_debt(self) -> Self {
+        let max_debt_ticks = self.max_debt_ticks.max(MAX_REFILL_TICKS as Ticks);
+        Bucket { max_debt_ticks, keeps_debt: true, ..self }
     }
 
     /// Returns this bucket with its rate and burst reduced to `share`. The debt limit still covers
@@ -348,12 +407,13 @@ impl Bucket {
         let ticks_per_token = self.ticks_per_token as f64 / share;
         let Bucket { full_burst, max_debt_ticks, max_leak_ticks, .. } =
             Bucket::with_token_interval(ticks_per_token, self.burst);
-        Bucket {
+        let scaled = Bucket {
             full_burst,
             max_debt_ticks,
             max_leak_ticks,
             ..Bucket::with_token_interval(ticks_per_token, share_of(self.burst, share))
-        }
+        };
+        if self.keeps_debt { scaled.keeping_debt() } else { scaled }
     }
 
     /// How long one token of local usage takes to leak, at the node's equal share of the rate.
@@ -377,13 +437,13 @@ impl Window {
         let offset = ticks_of(Duration::from_nanos(u64::try_from(elapsed_nanos).unwrap_or(0)));
         let length = ticks_of(length);
         // The state is one `u64`, with the window number in the high bits and the count in the low
-        // `count_bits`. `* 4` adds two bits of headroom, because debits can push the count above
+        // `count_bits`. Metered costs and other plans can push the count far above
         // the limit. `.min(32)` is enough for any configured limit (a `u32`), and leaves at least
         // 32 bits for the window number. The count also gets at most the bits that window numbers
         // do not need (`max_bits`). That is 26 bits for a 1 ms window, which caps its limit at
         // about 67 million.
         let max_bits = (u64::MAX / length).leading_zeros();
-        let count_bits = (64 - limit.saturating_mul(4).leading_zeros()).min(32).min(max_bits);
+        let count_bits = max_bits.min(32);
         Window { limit: limit.min((1 << count_bits) - 1), length, offset, count_bits }
     }
 

@@ -8,7 +8,7 @@
 //! The bound also holds for bursts that are too large to arrive within 10 ms. Slow limits, such as
 //! 100 per minute, are the exception, because refill does not make up for their excess.
 
-use super::meter::Meter;
+use super::meter::{Meter, duration};
 
 /// Maximum number of connections expected before nodes learn of each other's usage, unless the rate
 /// is far higher.
@@ -37,6 +37,11 @@ pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32, max_cost
     let allowed_excess = rate / 2.0 + (rate + burst) / 12.0;
     burst >= 4.0 * nodes
         && (burst >= MAX_UNSYNCED_ARRIVALS || (nodes - 1.0) * burst <= allowed_excess)
+}
+
+/// Whether the average rate is low enough to query the owner for each request.
+pub(super) fn is_slow(meter: &Meter) -> bool {
+    meter.burst() <= MAX_EXACT_RATE * duration(meter.period()).as_secs_f64()
 }
 
 #[cfg(test)]

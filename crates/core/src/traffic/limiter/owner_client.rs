@@ -8,7 +8,7 @@ use std::future::{Future, ready};
 use std::pin::Pin;
 
 use crate::base::{KeyHash, LimitId};
-use crate::traffic::cluster_api::{NoCluster, UsageReport};
+use crate::traffic::cluster_api::{DelegatedCharge, NoCluster, UsageReport};
 
 /// A request to the owner of a key.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -57,6 +57,12 @@ pub trait OwnerClient: Send + Sync {
     #[doc(hidden)]
     fn ask_tokens(&self, request: OwnerRequest, _cost: u32) -> OwnerFuture<'_> {
         self.ask(request)
+    }
+
+    /// Sends a metered cost to the process that has replaced this one, or else calls `on_failure`.
+    #[doc(hidden)]
+    fn forward_charge(&self, _charge: DelegatedCharge, on_failure: Box<dyn FnOnce() + Send>) {
+        on_failure();
     }
 }
 

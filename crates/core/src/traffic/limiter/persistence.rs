@@ -4,16 +4,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Limiter;
 use super::former_usage::FormerUsage;
 use super::meter::Meter;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
+use super::{Accounting, Limiter};
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::SavedBuckets;
 
 /// Buckets that refill sooner than this are not saved, because a restart takes longer.
 pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
+/// A 32-bit level represents every whole number of tokens up to this value.
+const MAX_EXACT_LEVEL: f64 = 16_777_216.0;
 
 impl Limiter {
     /// Passes the buckets that need more than `min_refill` to refill to `save`, one shard at a time.
@@ -31,7 +33,7 @@ impl Limiter {
             let in_use = shard.entries().filter(|(_, entry)| entry.slot.used > refilled);
             let used: Vec<_> = in_use
                 .map(|(key, entry)| {
-                    (KeyHash(key.hash()), meter.tokens_used(entry.slot.used, ticks) as f32)
+                    (KeyHash(key.hash()), meter.tokens_used(entry.slot.used, ticks))
                 })
                 .collect();
             drop(shard);
@@ -70,14 +72,20 @@ impl Limiter {
     }
 
     /// Adds the `buckets` from `saved` to the table, unless their window has ended.
-    fn restore(&self, saved: &SavedBuckets, buckets: &[(KeyHash, f32)]) {
+    pub(super) fn restore(&self, saved: &SavedBuckets, buckets: &[(KeyHash, f64)]) {
         let now = saved.at.max(self.state.origin.at);
         if !saved.window_left.is_zero() && now - saved.at >= saved.window_left {
             return;
         }
-        let burst = self.meter_since(now).burst() as f32;
+        let burst = self.meter_since(now).burst();
+        let source = Meter::new(saved.algorithm, 0);
         for (key, used) in buckets {
-            self.apply_low_level(now, *key, burst - used);
+            if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
+                self.apply_low_level(now, *key, (burst - used) as f32);
+            } else {
+                // As a 32-bit level, the usage of a large quota would lose its last digits.
+                self.raise_usage(now, *key, self.spec.meter.carry_over(&source, *used));
+            }
         }
     }
 }
@@ -97,14 +105,23 @@ pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
     let index = parent.tier_index.lock().clone().unwrap_or_default();
     let mut moved: HashMap<LimitId, Vec<_>> = HashMap::new();
     for bucket in &saved.used {
-        let target = index.tier_of(bucket.0).unwrap_or(parent.plan.id);
-        if target != saved.limit {
+        let tier = index.tier_of(bucket.0);
+        let plans = index.plans.iter().copied().skip(1).filter(|_| tier.is_none());
+        for target in
+            plans.chain([tier.unwrap_or(parent.plan.id)]).filter(|target| *target != saved.limit)
+        {
             moved.entry(target).or_default().push(*bucket);
         }
     }
     // The key may have moved long ago, so usage from a longer period may no longer apply.
     let source = Meter::new(saved.algorithm, 0);
     for (target, buckets) in moved {
+        // Both plans have counted the same requests, and the faster bucket has refilled more of them.
+        let are_plans = index.plans.contains(&saved.limit) && index.plans.contains(&target);
+        if are_plans && find(target).is_some_and(|target| target.spec.meter.rate() > source.rate())
+        {
+            continue;
+        }
         if let Some(target) =
             find(target).filter(|target| target.spec.meter.lasts_as_long_as(&source))
         {

@@ -13,6 +13,8 @@ use crate::traffic::plan::{OnIsolated, OnPartition};
 
 /// The full rate, in 1/65,536 units.
 pub(super) const FULL_RATE: u32 = 1 << 16;
+/// A smaller change of the wall clock does not move fixed windows.
+const MIN_CLOCK_STEP_MS: u64 = 2000;
 
 impl Limiter {
     /// Switches the table to this limiter's plan.
@@ -20,10 +22,25 @@ impl Limiter {
         self.apply_spec(self.spec.effective_at);
     }
 
+    /// Aligns fixed windows to a new reading of the wall clock. Returns whether the clock had changed.
+    pub(super) fn align_windows(&self, clock: ClockOrigin) -> bool {
+        let Some(elapsed) = clock.at.checked_duration_since(self.state.origin.at) else {
+            return false;
+        };
+        let unix_ms = clock.unix_ms.saturating_sub(elapsed.as_millis() as u64);
+        let aligned = &self.state.aligned_unix_ms;
+        let has_changed = aligned.load(Ordering::Relaxed).abs_diff(unix_ms) >= MIN_CLOCK_STEP_MS;
+        if has_changed {
+            aligned.store(unix_ms, Ordering::Relaxed);
+            self.apply_spec(self.ticks(clock.at));
+        }
+        has_changed
+    }
+
     /// Applies the plan and the current rate share to the table, effective from `since`.
     fn apply_spec(&self, since: Ticks) {
         let spec = TableSpec {
-            meter: self.scale_to_share(self.spec.meter),
+            meter: self.meter_since(self.state.origin.at),
             effective_at: since,
             ..self.spec
         };
@@ -52,13 +69,12 @@ impl Limiter {
     /// The current meter for a caller that counts ticks from `start` instead of from this limiter's
     /// origin. Fixed windows stay aligned to the wall clock.
     pub(super) fn meter_since(&self, start: Instant) -> Meter {
-        let ClockOrigin { at, unix_ms } = self.state.origin;
+        let (at, unix_ms) =
+            (self.state.origin.at, self.state.aligned_unix_ms.load(Ordering::Relaxed));
         let later = start.saturating_duration_since(at).as_millis() as u64;
         let earlier = at.saturating_duration_since(start).as_millis() as u64;
-        self.scale_to_share(Meter::new(
-            self.plan.algorithm,
-            (unix_ms + later).saturating_sub(earlier),
-        ))
+        let meter = Meter::new(self.plan.algorithm, (unix_ms + later).saturating_sub(earlier));
+        self.scale_to_share(meter.metered(self.is_metered()))
     }
 
     /// The number of live nodes that share the limit, including this one.

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Limiter;
 use super::exact::ExactChannel;
 use super::former_usage::FormerUsage;
 use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
 use super::ticks::duration;
+use super::{ClockOrigin, Limiter};
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, MovedKey, SavedBuckets,
@@ -223,7 +223,9 @@ impl UsageSource for LimiterRegistry {
         self.all_limiters
             .lock()
             .iter()
-            .map(|limiter| limiter.counts().admitted)
+            .map(|limiter| {
+                limiter.counts().admitted + limiter.state.charges.load(Ordering::Relaxed)
+            })
             .fold(0, u64::wrapping_add)
     }
 
@@ -291,6 +293,26 @@ impl LevelSink for LimiterRegistry {
         duration(period)
     }
 
+    fn raise_usage(&self, now: Instant, limit: LimitId, key: KeyHash, used: f64) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.raise_usage(now, key, used);
+        }
+    }
+
+    fn align_windows(&self, now: Instant, unix_ms: u64) {
+        // Under the lock of `replace`, so that a replaced limiter cannot apply its plan again.
+        let _initial = self.initial.lock();
+        let mut has_changed = false;
+        for limiter in self.all_limiters.lock().iter() {
+            has_changed |= limiter.align_windows(ClockOrigin { at: now, unix_ms });
+        }
+        if has_changed {
+            // A new catalog makes the cluster convert its owner tables.
+            *self.catalog.lock() = Some(Arc::new(build_catalog(&self.shared.current())));
+            self.exact.wakeup.notify();
+        }
+    }
+
     fn report_full_table(&self, now: Instant, limit: LimitId) {
         if let Some(limiter) = self.shared.current().get(&limit) {
             limiter.record_full_table(limiter.ticks(now));
@@ -329,6 +351,12 @@ fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
     let mut catalog = LimitCatalog::default();
     for (id, limiter) in shared {
         catalog.parents.extend(limiter.parent.map(|parent| (*id, parent)));
+        catalog.metered.extend(limiter.is_metered().then_some(*id));
+        if let Some(index) =
+            limiter.tier_index.lock().as_ref().filter(|index| index.plans.len() > 1)
+        {
+            catalog.plans.insert(*id, Arc::clone(&index.plans));
+        }
         let alternate = limiter.alternate_ids();
         catalog.positional.insert(*id, alternate.map_or(*id, |alternate| alternate.positional));
         let aliases = alternate

@@ -12,6 +12,8 @@ pub(in crate::traffic) struct TierIndex {
     /// The index in `ids` for each key hash, or `None` if the key is exempt.
     pub(in crate::traffic) keys: Arc<HashMap<u64, Option<u32>>>,
     pub(in crate::traffic) ids: Arc<[LimitId]>,
+    /// The limit itself and the tiers of its plans, which all count the keys without an override.
+    pub(in crate::traffic) plans: Arc<[LimitId]>,
 }
 
 impl TierIndex {

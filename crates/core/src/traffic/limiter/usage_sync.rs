@@ -89,7 +89,9 @@ impl Limiter {
             f64::from(unsynced).min(meter.local_usage(slot.local_usage, now, self.nodes()));
         let (local_level, level) =
             (meter.level(slot.used, now), f64::from(update.level) - unacked_usage);
-        slot.used = meter.at_level(level, now);
+        // The level may lack usage that another plan has yet to report. A single node has seen it all.
+        let is_complete = self.accounting.has_plans && self.nodes() == 1;
+        slot.used = meter.at_level(if is_complete { level.min(local_level) } else { level }, now);
         if f64::from(update.level) < meter.burst() / 2.0 {
             slot.low_level_at = wrapping_tenths(now);
             if slot.unreported() > 0 {

@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::charge::CostSource;
 use super::{RequestLimit, RequestLimitPlan};
 use crate::base::LimitId;
 use crate::traffic::limiter::AlternateIds;
@@ -75,13 +76,17 @@ fn alternate_ids_of(limit: &RequestLimit) -> Option<AlternateIds> {
 }
 
 /// Pairs each plan with the previous limit that has the same ID, or else the same key and
-/// algorithm, or else the same key.
+/// algorithm, or else the same key. A metered limit prefers a limit with the same cost source.
 fn find_counterparts<'a>(
     plans: &[RequestLimitPlan],
     mut previous: Vec<&'a Arc<RequestLimit>>,
 ) -> Vec<Option<&'a Arc<RequestLimit>>> {
-    let criteria: [fn(&RequestLimitPlan, &RequestLimitPlan) -> bool; 3] = [
+    let criteria: [fn(&RequestLimitPlan, &RequestLimitPlan) -> bool; 5] = [
         |old, new| old.limit.id == new.limit.id,
+        |old, new| {
+            counter_name(old) == counter_name(new) && old.limit.algorithm == new.limit.algorithm
+        },
+        |old, new| counter_name(old) == counter_name(new),
         |old, new| key_name(old) == key_name(new) && old.limit.algorithm == new.limit.algorithm,
         |old, new| key_name(old) == key_name(new),
     ];
@@ -99,13 +104,16 @@ fn find_counterparts<'a>(
 /// from the key, the period's order of magnitude and the shadow flag. The exact size and period are
 /// added only if limits would collide. This is part of the wire protocol and of the usage file.
 fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
-    let coarse_name = |plan: &RequestLimitPlan| {
-        let (_, period) = size_and_period(plan);
-        let class = PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count();
-        format!("limit {} {class} {}", key_name(plan), plan.limit.shadow)
-    };
     let plan = &plans[index];
     let name = coarse_name(plan);
+    if plan.charge.is_some() {
+        // Limits with this name count the same costs. Numbering them by size leaves the recorded
+        // usage with the strictest limit, whichever limit is added or removed.
+        let order = |index: usize| (size_and_period(&plans[index]), index);
+        let precedes =
+            |other: &usize| coarse_name(&plans[*other]) == name && order(*other) < order(index);
+        return list.part(&format!("{name} {}", (0..plans.len()).filter(precedes).count()));
+    }
     if plans.iter().filter(|other| coarse_name(other) == name).count() == 1 {
         return list.part(&name);
     }
@@ -117,15 +125,41 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
 }
 
+/// The part of a limit's ID that does not depend on the other limits in its list.
+fn coarse_name(plan: &RequestLimitPlan) -> String {
+    let (_, period) = size_and_period(plan);
+    let class = match plan.limit.algorithm {
+        Algorithm::FixedWindow { .. } if plan.charge.is_some() => format!("window {period:.3}"),
+        _ => PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count().to_string(),
+    };
+    format!("limit {} {class} {}", counter_name(plan), plan.limit.shadow)
+}
+
+/// Names the key and, for a metered limit, the source of its costs.
+fn counter_name(plan: &RequestLimitPlan) -> String {
+    let key = key_name(plan);
+    match plan.charge.as_ref().map(|charge| &charge.source) {
+        None => key,
+        Some(CostSource::Header(name)) => format!("{key} header {}", name.to_ascii_lowercase()),
+        Some(CostSource::Json(paths)) => {
+            let mut paths: Vec<_> = paths.iter().map(|path| path.join(".")).collect();
+            paths.sort();
+            format!("{key} json {}", paths.join(","))
+        }
+    }
+}
+
 /// Names the attribute that the limit counts by. The name is an input of the limit's ID.
 fn key_name(plan: &RequestLimitPlan) -> String {
-    match (&plan.header, plan.limit.key) {
-        _ if plan.per_user => "user".to_owned(),
+    let name = match (&plan.header, plan.limit.key) {
+        _ if plan.per_user => plan.claim.as_deref().unwrap_or("user").to_owned(),
         (Some(header), _) => format!("header:{header}"),
         (None, LimitKey::Client) => "client".to_owned(),
         (None, LimitKey::Rule) => "rule".to_owned(),
         (None, LimitKey::Identity) => "identity".to_owned(),
-    }
+    };
+    // Requests and metered tokens are different units, so neither continues the other.
+    if plan.charge.is_some() { format!("metered {name}") } else { name }
 }
 
 /// The tokens in a full bucket, and the seconds that an empty bucket takes to refill.
@@ -139,10 +173,11 @@ fn size_and_period(plan: &RequestLimitPlan) -> (f64, f64) {
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use super::*;
     use crate::base::time;
+    use crate::traffic::request_limits::charge::ChargePlan;
     use crate::traffic::{Decision, LimitPlan, test_support};
 
     const SECOND: f64 = 1.0;
@@ -164,6 +199,9 @@ mod tests {
                 limit,
                 header: None,
                 per_user: false,
+                claim: None,
+                plans: None,
+                charge: None,
                 advertise_quota: false,
                 status: 429,
             }
@@ -214,5 +252,52 @@ mod tests {
             }
         }
         assert_eq!(alternate_ids_of(&limits[0]).unwrap().previous, Some(ids(&[(1.0, DAY)])[0]));
+    }
+
+    /// Daily budgets with these JSON paths and sizes.
+    fn load_budgets(
+        budgets: &[(&str, u32)],
+        previous: &[Arc<RequestLimit>],
+    ) -> Vec<Arc<RequestLimit>> {
+        let (now, window) = (time::now(), Duration::from_secs_f64(DAY));
+        let template = load(&[(1.0, DAY)], &[], now)[0].plan().clone();
+        let plan = |(position, &(paths, size)): (usize, &(&str, u32))| {
+            let paths = paths.split(',').map(|name| Arc::from([name.to_owned()]));
+            let source = CostSource::Json(paths.collect());
+            let charge = Some(Arc::new(ChargePlan { source, reserve: 1, drain_timeout: window }));
+            let algorithm = Algorithm::FixedWindow { limit: size.try_into().unwrap(), window };
+            let limit = LimitPlan { id: LimitId(position as u64), ..test_support::plan(algorithm) };
+            RequestLimitPlan { limit, charge, ..template.clone() }
+        };
+        let plans: Vec<_> = budgets.iter().enumerate().map(plan).collect();
+        let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
+        load_limits(&plans, &previous.iter().collect(), now.into(), create)
+    }
+
+    #[test]
+    fn budget_keeps_its_id_beside_another_budget() {
+        let id = load_budgets(&[("a,b", 50)], &[])[0].plan().limit.id;
+        for other in [("a", 9), ("c", 900), ("a,b", 900)] {
+            let limits = load_budgets(&[other, ("b,a", 55)], &[]);
+            assert_ne!(limits[0].plan().limit.id, id);
+            assert_eq!(limits[1].plan().limit.id, id);
+        }
+    }
+
+    #[test]
+    fn reordered_and_resized_budgets_keep_their_usage() {
+        let old = load_budgets(&[("a", 50), ("b", 900)], &[]);
+        for paths in ["a", "a,c"] {
+            let new = load_budgets(&[("b", 50), (paths, 55)], &old);
+            assert!(new[0].limiter().shares_state_with(old[1].limiter()));
+            assert!(new[1].limiter().shares_state_with(old[0].limiter()));
+        }
+    }
+
+    #[test]
+    fn unmetered_limits_keep_their_released_ids() {
+        assert_eq!(ids(&[(1.0, DAY)]), [LimitId(0).part("limit client 3 false")]);
+        let exact = LimitId(0).part("limit client 3 false 1.000 86400.000 0");
+        assert_eq!(ids(&[(1.0, DAY), (2.0, DAY)])[0], exact);
     }
 }

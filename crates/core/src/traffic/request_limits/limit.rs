@@ -6,7 +6,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::overrides::Overrides;
+use super::accounts::Accounts;
+use super::charge::{ChargeCounters, ChargePlan};
 use super::key_parts::KeyParts;
+use super::plans::Plans;
+use crate::traffic::limiter::Accounting;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
 use crate::traffic::{ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
@@ -25,6 +29,12 @@ pub struct RequestLimitPlan {
     pub header: Option<Arc<str>>,
     /// Whether requests count by their authenticated user. Without a user, `limit.key` applies.
     pub per_user: bool,
+    /// With `per_user`: the claim that replaces the user's name, as `claim:PATH`.
+    pub claim: Option<Arc<str>>,
+    /// The quotas that a verified attribute of the request selects.
+    pub plans: Option<Arc<Plans>>,
+    /// Set if the response determines the cost of a request.
+    pub charge: Option<Arc<ChargePlan>>,
     /// Whether responses to admitted requests advertise the remaining quota. Rejections always do.
     pub advertise_quota: bool,
     /// The status of a rejection.
@@ -34,7 +44,12 @@ pub struct RequestLimitPlan {
 impl RequestLimitPlan {
     /// The name of the key in reports: `user`, or the header's name.
     pub fn value_name(&self) -> Option<&str> {
-        if self.per_user { Some("user") } else { self.header.as_deref() }
+        if self.per_user { self.claim.as_deref().or(Some("user")) } else { self.header.as_deref() }
+    }
+
+    /// Whether the key or the quota is known only after authentication.
+    pub fn needs_auth(&self) -> bool {
+        self.per_user || self.plans.is_some()
     }
 
     /// The plan for the underlying limiter. A rule-wide limiter has a single bucket, so a limit
@@ -58,6 +73,9 @@ pub struct RequestLimit {
     /// [`RequestLimit::with_overrides`] has run.
     overrides: Option<Arc<Overrides>>,
     limiter: Arc<Limiter>,
+    /// Set if the limit has plans or is metered.
+    accounts: Option<Arc<Accounts<RequestLimit>>>,
+    charge_counters: Arc<ChargeCounters>,
 }
 
 impl fmt::Debug for RequestLimit {
@@ -81,20 +99,55 @@ impl RequestLimit {
     /// Creates this limit's replacement after a reload, like [`Limiter::succeed`]. Usage is
     /// preserved unless the key has changed.
     pub fn successor(&self, plan: RequestLimitPlan, origin: impl Into<ClockOrigin>) -> Self {
-        let limiter = if plan.header == self.plan.header && plan.per_user == self.plan.per_user {
+        let limiter = if plan.header == self.plan.header
+            && plan.per_user == self.plan.per_user
+            && plan.claim == self.plan.claim
+        {
             self.limiter.succeed(plan.limiter_plan(), origin)
         } else {
             self.limiter.successor_without_usage(plan.limiter_plan(), origin)
         };
         let overrides = self.overrides.clone().filter(|_| limiter.shares_state_with(&self.limiter));
-        RequestLimit { overrides, ..RequestLimit::with_limiter(plan, limiter) }
+        let accounts = self.accounts.clone().filter(|_| limiter.shares_state_with(&self.limiter));
+        let next = RequestLimit::with_limiter(plan, limiter);
+        let accounts = next.accounts.map(|new| accounts.unwrap_or(new));
+        RequestLimit {
+            overrides,
+            accounts,
+            charge_counters: Arc::clone(&self.charge_counters),
+            ..next
+        }
     }
 
     fn with_limiter(plan: RequestLimitPlan, limiter: Limiter) -> Self {
         let header = plan.header.as_deref().unwrap_or_default();
         let header_salt = limiter.salt_for(&format!("header:{header}"));
         let parts = KeyParts::parse(header);
-        RequestLimit { plan, header_salt, parts, overrides: None, limiter: Arc::new(limiter) }
+        let accounting =
+            Accounting { is_metered: plan.charge.is_some(), has_plans: plan.plans.is_some() };
+        RequestLimit {
+            plan,
+            header_salt,
+            parts,
+            overrides: None,
+            limiter: Arc::new(limiter.with_accounting(accounting)),
+            accounts: (accounting != Accounting::default()).then(Arc::default),
+            charge_counters: Arc::default(),
+        }
+    }
+
+    /// The counters of a metered limit. They persist across reloads.
+    pub fn charge_counters(&self) -> &ChargeCounters {
+        &self.charge_counters
+    }
+
+    /// The tokens that a request holds, if the limit is metered.
+    pub(super) fn reserve(&self) -> Option<u32> {
+        self.plan.charge.as_ref().map(|charge| charge.reserve)
+    }
+
+    pub(super) fn accounts(&self) -> Option<&Accounts<RequestLimit>> {
+        self.accounts.as_deref()
     }
 
     /// The limit's configuration.

@@ -9,6 +9,8 @@ use crate::traffic::limiter::parse_client;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
 
+const FAILED_LOGINS: &str = "failed logins";
+
 /// The bucket of one key in one limit.
 #[derive(Clone, Debug)]
 pub struct KeyBucket {
@@ -22,6 +24,8 @@ pub struct KeyBucket {
     pub limiter: Arc<Limiter>,
     /// The rate of the key's override, as it was written.
     pub override_text: Option<String>,
+    /// The name of the plan that the bucket belongs to, and its rate as it was written.
+    pub plan: Option<(String, String)>,
     /// Whether the key is neither limited nor counted.
     pub is_exempt: bool,
 }
@@ -39,6 +43,7 @@ impl KeyBucket {
             },
             key,
             limiter: Arc::clone(limiter),
+            plan: None,
             override_text: None,
             is_exempt: address.is_some_and(|address| limiter.is_exempt(address)),
         };
@@ -57,8 +62,7 @@ impl RequestLimit {
     pub fn buckets_named(&self, text: &str) -> Vec<KeyBucket> {
         let mut buckets = KeyBucket::find(self.limiter(), text);
         if let Some(by_address) = buckets.first().filter(|_| self.plan().per_user) {
-            let key = KeyHash(self.failed_login_key(TableKey::new(by_address.key.0)).hash());
-            buckets.push(KeyBucket { by: "failed logins".to_owned(), key, ..by_address.clone() });
+            buckets.extend(self.failed_logins_of(by_address));
         }
         if let Some((by, key)) = self.plan().value_name().zip(self.key_of_text(text)) {
             let bucket = KeyBucket {
@@ -66,10 +70,15 @@ impl RequestLimit {
                 name: fingerprint(key.hash()),
                 key: KeyHash(key.hash()),
                 limiter: Arc::clone(self.limiter()),
+                plan: None,
                 override_text: None,
                 is_exempt: false,
             };
             buckets.insert(0, bucket);
+        }
+        if self.plan().plans.is_some() && !self.plan().per_user {
+            let failed = buckets.iter().filter_map(|bucket| self.failed_logins_of(bucket));
+            buckets.extend(Vec::from_iter(failed));
         }
         for bucket in &mut buckets {
             let key = TableKey::new(bucket.key.0);
@@ -79,7 +88,31 @@ impl RequestLimit {
                 bucket.override_text = Some(quota.text.clone());
             }
         }
+        // A reset of the limit's own bucket clears all tiers, so the plans must be read first.
         buckets
+            .into_iter()
+            .flat_map(|bucket| self.plan_buckets(&bucket).into_iter().chain([bucket]))
+            .collect()
+    }
+
+    fn failed_logins_of(&self, bucket: &KeyBucket) -> Option<KeyBucket> {
+        let key = KeyHash(self.failed_login_key(TableKey::new(bucket.key.0))?.hash());
+        Some(KeyBucket { by: FAILED_LOGINS.to_owned(), key, ..bucket.clone() })
+    }
+
+    /// The counterparts of `bucket` in each plan. Only a request can show which of them applies.
+    fn plan_buckets(&self, bucket: &KeyBucket) -> Vec<KeyBucket> {
+        if bucket.is_exempt || bucket.override_text.is_some() || bucket.by == FAILED_LOGINS {
+            return Vec::new();
+        }
+        let quotas = self.plan().plans.iter().flat_map(|plans| &plans.quotas);
+        let plans = self.plan_tiers().zip(quotas.filter_map(|(_, quota)| quota.as_ref()));
+        let buckets = plans.map(|((name, limiter), quota)| KeyBucket {
+            limiter: Arc::clone(limiter),
+            plan: Some((name.to_owned(), quota.text.clone())),
+            ..bucket.clone()
+        });
+        buckets.collect()
     }
 }
 

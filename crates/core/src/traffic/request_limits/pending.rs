@@ -35,7 +35,7 @@ impl<'a> PendingAdmission<'a> {
         self.now = now;
         let mut decision = RequestDecision::Admit;
         if let (OwnerRequest::Token(_), Some(key)) = (request, self.keys.0[limit]) {
-            let key = self.limits.lock(limit, key, now);
+            let key = self.limits.lock(&self.keys, limit, key, now);
             match reply {
                 OwnerReply::Granted { level } => {
                     self.replies.granted[limit] = Some(key.grant(level));
@@ -67,7 +67,7 @@ impl<'a> PendingAdmission<'a> {
     fn release(&mut self) {
         for (limit, granted) in self.replies.granted.iter_mut().enumerate() {
             if let (Some(_), Some(key)) = (granted.take(), self.keys.0[limit]) {
-                self.limits.lock(limit, key, self.now).release();
+                self.limits.lock(&self.keys, limit, key, self.now).release();
             }
         }
     }

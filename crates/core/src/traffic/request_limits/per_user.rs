@@ -1,4 +1,4 @@
-//! Keys for limits with `key: user`.
+//! Keys for limits with `key: user`, a claim as their key, or plans.
 //!
 //! Such a limit has three kinds of counters, which never share a key:
 //!
@@ -7,35 +7,52 @@
 //!   keys that [`RequestLimits::keys`] returns;
 //! - one for each client IP address, for failed logins.
 
+use std::borrow::Cow;
+use std::net::IpAddr;
 use std::time::Instant;
 
-use super::{LimitExceeded, RequestKeys, RequestLimit, RequestLimits};
+use super::{LimitExceeded, Principal, RequestKeys, RequestLimit, RequestLimits};
 use crate::traffic::limiter::Decision;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::{Action, LimitKey};
 
 impl RequestLimits {
-    /// Whether any limit counts by user, so that admission must follow authentication.
+    /// Whether any limit depends on the user, so that admission must follow authentication.
     pub fn has_user_limit(&self) -> bool {
-        self.limits.iter().any(|limit| limit.plan().per_user)
+        self.limits.iter().any(|limit| limit.plan().needs_auth())
     }
 
-    /// Returns the keys of a request that authenticated as `user`.
-    pub fn keys_for_user(&self, anonymous: &RequestKeys, user: &str) -> RequestKeys {
-        self.map_user_keys(anonymous, |limit, _| {
-            limit.unless_exempt(limit.key_of_value(user.as_bytes()))
-        })
+    /// Returns the keys and plans of a request that authenticated as `principal`.
+    pub fn keys_for_principal(
+        &self,
+        anonymous: &RequestKeys,
+        principal: &impl Principal,
+    ) -> RequestKeys {
+        let mut keys =
+            self.map_user_keys(anonymous, |limit, key| match limit.value_of(principal) {
+                Some(value) => limit.unless_exempt(limit.key_of_value(value.as_bytes())),
+                None => Some(key),
+            });
+        for (index, limit) in self.limits.iter().enumerate() {
+            let Some(plans) = &limit.plan().plans else { continue };
+            keys.1[index] = plans.find(|name| principal.has_plan(&plans.source, name));
+            if plans.is_exempt(keys.1[index]) {
+                keys.0[index].take_if(|key| limit.tier_of(*key).is_none());
+            }
+        }
+        keys
     }
 
     /// Returns the keys of a failed login. User limits count it by client IP address, unless
-    /// another limit already does that.
+    /// another limit already does that. Metered limits never count it, because a few reservations
+    /// would lock out the address for the whole window.
     pub fn keys_for_failed_login(&self, anonymous: &RequestKeys) -> RequestKeys {
         let is_active_ip_limit =
             |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
         if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(is_active_ip_limit) {
             return self.keys_without_user_limits(anonymous);
         }
-        self.map_user_keys(anonymous, |limit, ip_key| Some(limit.failed_login_key(ip_key)))
+        self.map_user_keys(anonymous, RequestLimit::failed_login_key)
     }
 
     /// Returns the keys of a request that no user limit counts.
@@ -52,7 +69,7 @@ impl RequestLimits {
         let exhausted = self.limits.iter().enumerate().filter_map(|(index, limit)| {
             let plan = limit.plan();
             let key = keys.0[index].filter(|_| !plan.limit.shadow)?;
-            let cached = self.lock(index, key, now).without_owner().check();
+            let cached = self.lock(keys, index, key, now).without_owner().check();
             let Decision::Refuse { retry_after } = cached else {
                 return None;
             };
@@ -60,7 +77,7 @@ impl RequestLimits {
             // from the counter of failed logins, so that counter has to reject instead.
             let can_wait =
                 matches!(plan.limit.action, Action::Delay { max, .. } if retry_after <= max);
-            (plan.per_user || !can_wait).then_some(LimitExceeded { limit: index, retry_after })
+            (plan.needs_auth() || !can_wait).then_some(LimitExceeded { limit: index, retry_after })
         });
         let Some(exceeded) = exhausted.max_by_key(|exceeded| exceeded.retry_after) else {
             return Ok(());
@@ -69,12 +86,26 @@ impl RequestLimits {
         Err(exceeded)
     }
 
-    /// Records that the user limit at `index` rejected a request of `user`.
-    pub fn record_user_rejection(&self, index: usize, user: &str, now: Instant) {
-        let (limit, user) = (self.get(index), user.as_bytes());
-        let Some(name) = limit.plan().value_name() else { return };
-        let key = limit.key_of_value(user);
-        limit.limiter_for(key).record_rejected_value(key, (name, Some(user)), now);
+    /// Records that the limit at `index` rejected a request of `principal`. Returns `false` and
+    /// records nothing if the limit counted the request under another key.
+    pub fn record_user_rejection(
+        &self,
+        index: usize,
+        keys: &RequestKeys,
+        principal: &impl Principal,
+        now: Instant,
+    ) -> bool {
+        let limit = self.get(index);
+        let Some((name, value)) = limit.plan().value_name().zip(limit.value_of(principal)) else {
+            return false;
+        };
+        let key = limit.key_of_value(value.as_bytes());
+        self.limiter(keys, index, key).record_rejected_value(
+            key,
+            (name, Some(value.as_bytes())),
+            now,
+        );
+        true
     }
 
     /// Replaces the key of each user limit. An exempt client stays exempt.
@@ -85,7 +116,7 @@ impl RequestLimits {
     ) -> RequestKeys {
         let mut keys = *anonymous;
         for (key, limit) in keys.0.iter_mut().zip(&self.limits) {
-            if limit.plan().per_user {
+            if limit.plan().needs_auth() {
                 *key = key.and_then(|ip_key| replace(limit, ip_key));
             }
         }
@@ -94,15 +125,34 @@ impl RequestLimits {
 }
 
 impl RequestLimit {
-    /// The key that counts the failed logins of the address with the key `ip_key`.
-    pub(super) fn failed_login_key(&self, ip_key: TableKey) -> TableKey {
+    /// Whether the limit's `exempt` list covers `client`.
+    pub fn exempts(&self, client: IpAddr) -> bool {
+        self.limiter().is_exempt(client)
+    }
+
+    /// The user name or claim that the limit counts `principal` by, if any.
+    fn value_of<'p>(&self, principal: &'p impl Principal) -> Option<Cow<'p, str>> {
+        let plan = Some(self.plan()).filter(|plan| plan.per_user)?;
+        let claim = plan.claim.as_deref().and_then(|name| name.strip_prefix("claim:"));
+        principal.key(claim).filter(|value| !value.is_empty())
+    }
+
+    /// The key that counts the failed logins of the address with the key `ip_key`. A metered limit
+    /// has no such key.
+    pub(super) fn failed_login_key(&self, ip_key: TableKey) -> Option<TableKey> {
         let salt = self.limiter().salt_for("failed login");
-        self.limiter().key_of_value(salt, &ip_key.hash().to_be_bytes())
+        let key = || self.limiter().key_of_value(salt, &ip_key.hash().to_be_bytes());
+        self.plan().charge.is_none().then(key)
     }
 }
 
-/// Whether `limit` is enforced for each client IP address.
+/// Whether `limit` is enforced for each client IP address. A metered limit does not qualify,
+/// because it refunds failed logins.
 fn is_ip_limit(limit: &RequestLimit) -> bool {
     let plan = limit.plan();
-    plan.limit.key == LimitKey::Client && plan.value_name().is_none() && !plan.limit.shadow
+    plan.limit.key == LimitKey::Client
+        && plan.value_name().is_none()
+        && !plan.needs_auth()
+        && plan.charge.is_none()
+        && !plan.limit.shadow
 }

@@ -31,6 +31,9 @@ fn plan(id: u64, key: LimitKey, algorithm: Algorithm) -> RequestLimitPlan {
         limit,
         header: None,
         per_user: false,
+        claim: None,
+        plans: None,
+        charge: None,
         advertise_quota: false,
         status: 429,
     }

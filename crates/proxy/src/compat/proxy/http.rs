@@ -135,6 +135,7 @@ impl RouteParts {
     pub(in crate::compat) fn to_internal(&self) -> internal::RouteParts {
         internal::RouteParts {
             pools: self.pools.iter().map(|pool| Arc::clone(&pool.inner)).collect(),
+            full_name: None,
             limits: self.limits.clone(),
             caps: self.caps.clone(),
             client_pacers: self.client_pacers.clone(),
@@ -169,6 +170,8 @@ impl Authenticator {
         let inner = internal::Authenticator::new(
             Arc::new(plan.to_internal()),
             threads,
+            // The library has no JWT auth.
+            (&Arc::default(), &Arc::default()),
             previous_authenticators.into_iter().map(|auth| &auth.inner),
             |_| Arc::clone(&pool.as_ref().expect("only forward auth needs a pool").inner),
         );

@@ -277,6 +277,6 @@ pub struct Group {
 
 impl Group {
     pub(in crate::compat) fn to_internal(&self) -> internal::Group {
-        internal::Group { weight: self.weight, pool: self.pool.to_internal() }
+        internal::Group { weight: self.weight, pool: self.pool.to_internal().into() }
     }
 }

@@ -122,6 +122,8 @@ frozen_enum! {
         /// Cut because this node is short of memory, and the connection was among the largest.
         MemoryCut,
     }
+    Http3Flood => Http2Flood,
+    Http3Broken => Http2Broken,
 }
 
 impl Reason {

@@ -47,9 +47,11 @@ pub struct RulePlan {
 impl RulePlan {
     pub(in crate::compat) fn to_internal(&self) -> internal::RuleSpec {
         internal::RuleSpec {
+            udp: None,
             name: self.name.clone(),
             listen: self.listen.clone(),
             pool: self.pool.to_internal(),
+            tls_pools: Vec::new(),
             idle_timeout: self.idle_timeout,
             rate_limit: self.rate_limit.clone(),
             caps: self.caps,

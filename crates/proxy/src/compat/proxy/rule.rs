@@ -56,6 +56,7 @@ impl Rule {
         internal::Rule {
             plan: Arc::new(self.plan.to_internal()),
             pool: Arc::clone(&self.pool.inner),
+            tls_pools: Vec::new(),
             access: self.access.clone(),
             caps: self.caps.clone(),
             limiter: self.limiter.clone(),

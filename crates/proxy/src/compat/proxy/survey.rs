@@ -6,7 +6,29 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::base::{BackendAddr, BackendSocket, ClientAddr, ListenAddr, RuleName};
-use crate::proxy::{self as internal, Activity, ConnectionId, Protocol};
+use crate::proxy::{self as internal, Activity, ConnectionId};
+
+frozen_enum! {
+    /// The protocol of a client connection.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Protocol {
+        /// Opaque bytes.
+        Tcp,
+        /// HTTP/1.
+        Http1,
+        /// HTTP/2.
+        Http2,
+    }
+    Http3 => Http2,
+    Udp => Tcp,
+}
+
+impl Protocol {
+    /// The name in the admin API.
+    pub fn label(self) -> &'static str {
+        self.to_internal().label()
+    }
+}
 
 /// Selects the connections that match all fields that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,7 +129,7 @@ impl LiveConnection {
                 .iter()
                 .map(|address| BackendAddr(address.to_released()))
                 .collect(),
-            protocol: connection.protocol,
+            protocol: Protocol::from_internal(connection.protocol),
             activity: connection.activity,
             age: connection.age,
             idle: connection.idle,

@@ -33,6 +33,12 @@ impl Workers {
         internal::Workers::with_view(n, snapshot, drain).map(Workers)
     }
 
+    /// Gives tests access to features that the library does not offer.
+    #[doc(hidden)]
+    pub fn internal(&self) -> &internal::Workers {
+        &self.0
+    }
+
     /// The number of workers.
     pub fn count(&self) -> usize {
         self.0.count()
@@ -155,6 +161,7 @@ impl ConverterState {
         self.output.publish(internal::Snapshot {
             rules: input.rules.iter().map(&mut convert).collect(),
             by_listener: listeners.map(|(address, rule)| (*address, convert(rule))).collect(),
+            by_udp_listener: HashMap::new(),
             tcp: input.tcp,
             access_log: input.access_log.clone(),
             bans: input.bans.clone(),

@@ -150,6 +150,8 @@ impl BackendPlan {
 
     pub(in crate::compat) fn to_internal(&self) -> internal::BackendPlan {
         internal::BackendPlan {
+            name: None,
+            zone: None,
             address: self.address.clone(),
             weight: self.weight,
             backup: self.backup,

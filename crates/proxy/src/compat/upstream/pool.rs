@@ -170,6 +170,7 @@ pub struct PoolDeps {
 impl PoolDeps {
     pub(in crate::compat) fn to_internal(&self) -> internal::PoolDeps {
         internal::PoolDeps {
+            discovery: None,
             resolver: self.resolver.clone(),
             verdicts: Arc::clone(&self.verdicts),
             peers: Arc::clone(&self.peers),

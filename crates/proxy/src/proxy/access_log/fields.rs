@@ -91,8 +91,7 @@ impl<'a> FieldWriter<'a> {
 
     fn write_text(&mut self, value: Option<&str>) {
         let Some(text) = value else { return self.write_absent() };
-        // Unlike `all`, a fold has no early exit and is vectorized.
-        if text.bytes().fold(true, |all_plain, byte| all_plain & is_plain(byte)) {
+        if is_all_plain(text) {
             self.push("\"");
             self.push(text);
             self.push("\"");
@@ -148,6 +147,12 @@ impl<'a> FieldWriter<'a> {
     fn push(&mut self, text: &str) {
         self.out.extend_from_slice(text.as_bytes());
     }
+}
+
+/// Whether `text` needs no escaping in any log format.
+pub(super) fn is_all_plain(text: &str) -> bool {
+    // Unlike `all`, a fold has no early exit and is vectorized.
+    text.bytes().fold(true, |all_plain, byte| all_plain & is_plain(byte))
 }
 
 /// Whether `byte` appears unchanged between quotes in every log format.

@@ -3,30 +3,54 @@
 use std::borrow::Cow;
 use std::io::Write as _;
 
-use super::fields::{FieldWriter, is_plain};
+use super::fields::{FieldWriter, is_all_plain, is_plain};
+use super::timestamps::Timestamps;
 use super::{Record, RequestDetails, TlsDetails};
+use crate::base::BackendSocket;
 use crate::base::redact::{Syntax, redact_userinfo};
-use crate::base::{BackendSocket, time};
 use crate::http::encode;
 use crate::http::message::Version;
 use crate::proxy::http::RequestStrings;
 use crate::proxy::plan::AccessLogFormat;
 
+const BUILT_IN_FIELDS: &str = "time rule client listener backend wait_ms connect_ms total_ms \
+    bytes_up bytes_down attempts reason side tls server_name identity denied_by fault handshake_ms \
+    method host path status route request_id user_agent referer first_byte_ms protocol grpc_status \
+    encoding cache charged shadow_rejected_by rejected_by upstream backend_name datagrams_up datagrams_down";
+
+/// Whether the log has a field called `name`. Letter case is ignored, as in some log parsers.
+pub fn is_built_in_field(name: &str) -> bool {
+    BUILT_IN_FIELDS.split(' ').any(|field| field.eq_ignore_ascii_case(name))
+}
+
 /// Appends the line for `record`, including the newline.
-pub(super) fn write_line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
+pub(super) fn write_line(
+    format: AccessLogFormat,
+    record: &Record,
+    times: &mut Timestamps,
+    out: &mut Vec<u8>,
+) {
     match format {
-        AccessLogFormat::Json => write_fields(FieldWriter::json(out), record),
-        AccessLogFormat::Text => write_fields(FieldWriter::key_value(out), record),
-        AccessLogFormat::Combined => write_combined(out, record),
+        AccessLogFormat::Json => write_fields(FieldWriter::json(out), record, times),
+        AccessLogFormat::Text => write_fields(FieldWriter::key_value(out), record, times),
+        AccessLogFormat::Combined => {
+            write_combined(out, record, times);
+            for (name, value) in &record.added_fields {
+                out.push(b' ');
+                out.extend_from_slice(name.as_bytes());
+                out.push(b'=');
+                write_quoted(out, value);
+            }
+        }
     }
     out.push(b'\n');
 }
 
 /// Writes the fields of the JSON and text formats.
-fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
+fn write_fields(mut line: FieldWriter<'_>, record: &Record, times: &mut Timestamps) {
     let tls = record.tls.as_deref();
     let tls_text = |field: fn(&TlsDetails) -> Option<&str>| tls.and_then(field);
-    line.start("time", &time::rfc3339(record.ended_ms));
+    line.start("time", times.rfc3339(record.ended_ms));
     line.text("rule", Some(&record.rule.0));
     line.address("client", Some(record.client.0));
     line.address("listener", Some(record.listener.0));
@@ -50,9 +74,23 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record) {
     line.millis("handshake_ms", record.handshake);
     if let Some(request) = &record.request {
         write_request_fields(&mut line, request);
+    } else if let Some((up, down)) = tls.and_then(|details| details.datagrams) {
+        line.label("protocol", Some("UDP"));
+        line.number("datagrams_up", up);
+        line.number("datagrams_down", down);
     }
-    if let Some(limits) = &record.shadow_limits {
-        line.text("shadow_rejected_by", Some(&**limits));
+    for (name, value) in [
+        ("shadow_rejected_by", record.shadow_limits.as_deref()),
+        ("rejected_by", record.request.as_ref().and_then(|request| request.rejected_by.as_deref())),
+        ("upstream", record.names.upstream.as_deref()),
+        ("backend_name", record.names.backend.as_deref()),
+    ] {
+        if value.is_some() {
+            line.text(name, value);
+        }
+    }
+    for (name, value) in &record.added_fields {
+        line.text(name, non_empty(value));
     }
     line.finish();
 }
@@ -78,29 +116,43 @@ fn write_request_fields(line: &mut FieldWriter<'_>, request: &RequestDetails) {
     if request.cache.is_some() {
         line.label("cache", request.cache);
     }
+    if let Some(tokens) = request.charged {
+        line.number("charged", tokens.into());
+    }
 }
 
 /// Writes the combined log format of Apache and nginx.
-fn write_combined(out: &mut Vec<u8>, record: &Record) {
+fn write_combined(out: &mut Vec<u8>, record: &Record, times: &mut Timestamps) {
     encode::address(out, record.client.ip());
     out.extend_from_slice(b" - ");
-    write_unquoted(out, identity(record).unwrap_or("-"));
+    match identity(record) {
+        Some(identity) => write_unquoted(out, identity),
+        None => out.push(b'-'),
+    }
     out.extend_from_slice(b" [");
-    write_clf_date(out, record.ended_ms);
+    out.extend_from_slice(times.clf(record.ended_ms).as_bytes());
     out.extend_from_slice(b"] ");
     let Some(RequestDetails { strings, status, version, .. }) = &record.request else {
         let Record { listener, down, .. } = record;
         let backend = record.backend.as_ref().map_or("-".to_owned(), |backend| backend.to_string());
+        let is_udp = record.tls.as_ref().is_some_and(|details| details.datagrams.is_some());
+        let (protocol, reason) = (if is_udp { "UDP" } else { "TCP" }, reason(record));
         // Parsers expect three words in the request field. A TCP session has no status.
-        let session = format!("\"TCP {listener} -\" - {down} \"{backend}\" \"{}\"", reason(record));
+        let session = format!("\"{protocol} {listener} -\" - {down} \"{backend}\" \"{reason}\"");
         return out.extend_from_slice(session.as_bytes());
     };
+    out.push(b'"');
     match strings.method() {
-        "" => write_quoted(out, &["-"]),
+        "" => out.push(b'-'),
         method => {
-            write_quoted(out, &[method, " ", &redacted_target(strings), " ", protocol(*version)])
+            for part in [method, &redacted_target(strings)] {
+                write_escaped(out, part);
+                out.push(b' ');
+            }
+            out.extend_from_slice(protocol(*version).as_bytes());
         }
     }
+    out.push(b'"');
     // Without a response, log nginx's 499 (client closed request), which log tools recognize.
     let status = if *status == 0 { 499 } else { *status };
     for number in [status.into(), record.down] {
@@ -109,40 +161,38 @@ fn write_combined(out: &mut Vec<u8>, record: &Record) {
     }
     for header in [&*redacted_referer(strings), strings.user_agent()] {
         out.push(b' ');
-        write_quoted(out, &[non_empty(header).unwrap_or("-")]);
+        write_quoted(out, header);
     }
 }
 
-/// Writes `parts` as one quoted field, escaped as nginx does it.
-fn write_quoted(out: &mut Vec<u8>, parts: &[&str]) {
+/// Writes `text` as a quoted field, or `"-"` if it is empty.
+fn write_quoted(out: &mut Vec<u8>, text: &str) {
+    if text.is_empty() {
+        return out.extend_from_slice(b"\"-\"");
+    }
     out.push(b'"');
-    for byte in parts.iter().flat_map(|part| part.bytes()) {
+    write_escaped(out, text);
+    out.push(b'"');
+}
+
+/// Writes `text`, escaped as nginx does it.
+fn write_escaped(out: &mut Vec<u8>, text: &str) {
+    if is_all_plain(text) {
+        return out.extend_from_slice(text.as_bytes());
+    }
+    for byte in text.bytes() {
         match is_plain(byte) {
             true => out.push(byte),
             // Writing to a vector cannot fail.
             false => _ = write!(out, "\\x{byte:02X}"),
         }
     }
-    out.push(b'"');
 }
 
 /// Writes `text` with spaces, quotes and brackets replaced, so that it stays one field.
 fn write_unquoted(out: &mut Vec<u8>, text: &str) {
     let is_allowed = |c: char| c.is_ascii_graphic() && !"\"[]".contains(c);
     out.extend(text.chars().map(|c| if is_allowed(c) { c as u8 } else { b'_' }));
-}
-
-/// Writes Unix milliseconds as `21/Nov/2026:04:00:00 +0000`.
-fn write_clf_date(out: &mut Vec<u8>, unix_ms: u64) {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    // 2026-11-21T04:00:00.000Z
-    let time = time::rfc3339(unix_ms);
-    let month = MONTHS[time[5..7].parse().unwrap_or(1_usize) - 1];
-    let (year, day, time_of_day) = (&time[..4], &time[8..10], &time[11..19]);
-    for part in [day, "/", month, "/", year, ":", time_of_day, " +0000"] {
-        out.extend_from_slice(part.as_bytes());
-    }
 }
 
 /// The `reason` label of the request or session.
@@ -161,6 +211,7 @@ fn protocol(version: Version) -> &'static str {
         Version::Http10 => "HTTP/1.0",
         Version::Http11 => "HTTP/1.1",
         Version::Http2 => "HTTP/2.0",
+        Version::Http3 => "HTTP/3.0",
     }
 }
 
@@ -178,5 +229,8 @@ fn redacted_target(strings: &RequestStrings) -> Cow<'_, str> {
 /// The `Referer` without the userinfo that some clients leave in it (RFC 9110, section 10.1.3).
 fn redacted_referer(strings: &RequestStrings) -> Cow<'_, str> {
     let url = strings.referer();
+    if !url.as_bytes().contains(&b'@') {
+        return url.into();
+    }
     redact_userinfo(url, if url.contains("://") { Syntax::Valid } else { Syntax::Malformed })
 }

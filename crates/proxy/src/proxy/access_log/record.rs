@@ -2,9 +2,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{BackendSocket, ClientAddr, ListenAddr, RuleName};
+use crate::http::log_options::AddedFields;
 use crate::http::message::Version;
 use crate::proxy::Outcome;
 use crate::proxy::http::RequestStrings;
+use crate::upstream::{Lease, Pool};
 
 /// A finished session or request.
 #[derive(Clone, Debug)]
@@ -25,12 +27,41 @@ pub(crate) struct Record {
     /// Number of backends tried.
     pub(crate) attempts: u32,
     pub(crate) outcome: Outcome,
-    /// Present for TLS connections and for errors that have details.
+    /// Present for TLS connections, UDP flows and errors that have details.
     pub(crate) tls: Option<Box<TlsDetails>>,
     /// `None` for a TCP session.
     pub(crate) request: Option<RequestDetails>,
     /// The comma-separated names of the shadow limits that would have rejected the client.
     pub(crate) shadow_limits: Option<Box<str>>,
+    pub(crate) names: BackendNames,
+    pub(crate) added_fields: AddedFields,
+}
+
+/// The configured names of a backend and its upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BackendNames {
+    pub(crate) upstream: Option<Arc<str>>,
+    pub(crate) backend: Option<Arc<str>>,
+}
+
+impl BackendNames {
+    pub(crate) fn from_lease(lease: &Lease) -> Self {
+        BackendNames { upstream: lease.upstream().cloned(), backend: lease.backend_name().cloned() }
+    }
+
+    /// Searches `pools` for the backend at `address`, for callers without a lease. If no backend was
+    /// tried, the upstream is known only if there is a single pool.
+    pub(crate) fn find<'p>(
+        mut pools: impl Iterator<Item = &'p Arc<Pool>>,
+        address: Option<&BackendSocket>,
+    ) -> Self {
+        let found = match address {
+            Some(address) => pools.find_map(|pool| Some((pool, pool.backend_name_at(address)?))),
+            None => pools.next().filter(|_| pools.next().is_none()).map(|pool| (pool, None)),
+        };
+        let Some((pool, backend)) = found else { return BackendNames::default() };
+        BackendNames { upstream: pool.plan().upstream.clone(), backend }
+    }
 }
 
 /// The additional fields of an HTTP request.
@@ -54,9 +85,13 @@ pub(crate) struct RequestDetails {
     pub(crate) encoding: Option<&'static str>,
     /// What the cache did, if the request reached it.
     pub(crate) cache: Option<&'static str>,
+    /// The name of the limit that rejected the request.
+    pub(crate) rejected_by: Option<Box<str>>,
+    /// The largest charge among the metered limits that admitted the request.
+    pub(crate) charged: Option<u32>,
 }
 
-/// The TLS details of a session, and any error text.
+/// The details that plain TCP sessions lack: TLS, error text and datagram counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TlsDetails {
     /// The negotiated version; `None` for passthrough or a failed handshake.
@@ -69,4 +104,6 @@ pub(crate) struct TlsDetails {
     pub(crate) denied_by: Option<Box<str>>,
     /// The error in the PROXY header, the TLS session or the backend connect.
     pub(crate) error: Option<Box<str>>,
+    /// The datagrams that a UDP flow has relayed to backends and to the client.
+    pub(crate) datagrams: Option<(u64, u64)>,
 }

@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::base::{BackendSocket, ClientAddr, ListenAddr};
+use crate::base::{BackendSocket, ClientAddr, ListenAddr, time};
 use crate::proxy::plan::AccessLogFormat;
 use crate::proxy::{Outcome, Reason, Side};
 
@@ -23,6 +23,8 @@ fn sample_record(reason: Reason, backend: Option<&str>) -> Record {
         tls: None,
         request: None,
         shadow_limits: None,
+        names: BackendNames::default(),
+        added_fields: Box::default(),
     }
 }
 
@@ -33,13 +35,14 @@ fn denied_record() -> Record {
         identity: Some("client \"a\"".into()),
         denied_by: Some("client*-deny-10.0.0.1:81".into()),
         error: None,
+        datagrams: None,
     };
     Record { tls: Some(Box::new(tls)), ..sample_record(Reason::NotAuthorized, None) }
 }
 
 fn format_line(format: AccessLogFormat, record: &Record) -> String {
     let mut out = Vec::new();
-    format::write_line(format, record, &mut out);
+    format::write_line(format, record, &mut Timestamps::default(), &mut out);
     String::from_utf8(out).unwrap()
 }
 
@@ -138,6 +141,21 @@ fn drop_flushes_queued_lines() {
 }
 
 #[test]
+fn writer_becomes_idle_after_a_burst_and_wakes_for_the_next_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, path) = file_log(&dir);
+    let deadline = time::now() + Duration::from_secs(30);
+    for (burst, total) in [(100, 100), (1, 101), (2, 103)] {
+        (0..burst).for_each(|_| log.push(sample_record(Reason::Ok, None)));
+        while !log.queue.pending.lock().is_writer_idle {
+            assert!(time::now() < deadline, "the writer is not idle after {total} lines");
+            thread::sleep(BATCH_DELAY);
+        }
+        assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), total);
+    }
+}
+
+#[test]
 fn reopen_switches_to_new_file_after_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let (log, path) = file_log(&dir);
@@ -160,7 +178,7 @@ fn slow_writer_drops_lines_instead_of_blocking() {
     let queue = Arc::new(LogQueue::default());
     let output = File::from(std::os::fd::OwnedFd::from(write));
     let writer = Writer::start(&queue, &plan, output).unwrap();
-    let log = AccessLog { plan, queue, writer: Mutex::new(Some(writer)) };
+    let log = AccessLog { options: Arc::default(), plan, queue, writer: Mutex::new(Some(writer)) };
     const PUSHED: u64 = 3 * MAX_QUEUED as u64;
     for _ in 0..PUSHED {
         log.push(sample_record(Reason::Ok, None));
@@ -201,4 +219,26 @@ fn open_error_includes_path() {
     };
     let error = AccessLog::open(&plan).unwrap_err().to_string();
     assert!(error.contains("/nowhere/at/all.log"), "{error}");
+}
+
+#[test]
+fn every_written_field_is_reserved() {
+    let (encoding, cache, rejected_by) = (Some("br"), Some("hit"), Some("web".into()));
+    let record = Record {
+        request: Some(RequestDetails {
+            encoding,
+            cache,
+            rejected_by,
+            charged: Some(1),
+            ..Default::default()
+        }),
+        shadow_limits: Some("web".into()),
+        names: BackendNames { upstream: Some("app".into()), backend: Some("app1".into()) },
+        ..denied_record()
+    };
+    let line = format_line(AccessLogFormat::Json, &record);
+    let line: serde_json::Value = serde_json::from_str(&line).unwrap();
+    for name in line.as_object().unwrap().keys() {
+        assert!(is_built_in_field(name), "{name}");
+    }
 }

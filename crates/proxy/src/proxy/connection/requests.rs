@@ -34,7 +34,7 @@ impl Authenticated {
         let info =
             ClientInfo { connection, certificate, _permit: permit, proxy, private_connections };
         let stream = MaybeTlsStream::with_optional_tls(peer.0.stream, session);
-        HttpClient { stream: MessageStream::new(stream, peeked), info, protocol }
+        HttpClient::new(MessageStream::new(stream, peeked), info, protocol)
     }
 
     /// The client's certificate. rustls restores it from the ticket of a resumed session.

@@ -25,6 +25,7 @@ impl BackendTimings {
 
     /// Records the backend of an `acquired` connection, its connect attempts, and the time spent
     /// waiting and connecting.
+    #[inline(always)]
     pub(super) fn record_connect(&mut self, acquired: &AcquiredConnection) {
         self.backend = Some(acquired.lease.address());
         self.attempts += acquired.attempts;

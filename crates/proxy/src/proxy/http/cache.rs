@@ -7,21 +7,23 @@
 //!                                   └ origin ─▶ backend     ─ sink ─▶ store, waiters, leader
 //! ```
 //!
-//! A fill runs in its own task, so that it survives the request that started it, its *leader*.
+//! A fill runs in its own task, so that it survives the request that started it, its *leader*. An
+//! owner without a response grants a `lease`, and the fill then continues with `origin`.
 
 mod backend_head;
 mod client_request;
 mod deliver;
-mod expected_prefix;
 mod fill;
 mod fill_request;
+mod lease;
 mod origin;
 mod owner;
+mod peer_receiver;
+mod peer_sender;
 mod peer_server;
 mod recording;
 mod refetch;
 mod release;
-mod reopen;
 mod resolve;
 mod response;
 mod send_body;

@@ -3,11 +3,11 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::base::time;
 use crate::http::partial::read_partial;
-use crate::net::MessageStream;
+use crate::net::{MaybeTlsStream, MessageStream};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
@@ -26,6 +26,9 @@ use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, find_replacement, follow_
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
 use crate::base::timer::Timer;
+use parking::Parking;
+
+mod parking;
 
 /// At shutdown, a connection that has been idle for this long is closed immediately.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
@@ -41,6 +44,8 @@ enum NextMessage {
     Request(Box<Request>),
     /// The HTTP/2 connection preface.
     Http2,
+    /// Nothing has arrived, and the connection must be parked.
+    Idle,
 }
 
 /// The HTTP version of a connection.
@@ -53,44 +58,83 @@ pub(in crate::proxy) enum ClientProtocol {
     Detect,
 }
 
+/// Why a connection is no longer being served.
+pub(in crate::proxy) enum Served {
+    Closed(Outcome),
+    /// Resume the client when its task is next woken.
+    Parked(ParkedClient),
+}
+
 /// An admitted connection of an HTTP rule.
 pub(in crate::proxy) struct HttpClient {
-    pub(in crate::proxy) stream: MessageStream,
-    pub(in crate::proxy) info: ClientInfo,
-    pub(in crate::proxy) protocol: ClientProtocol,
+    stream: MessageStream,
+    info: ClientInfo,
+    protocol: ClientProtocol,
+    parking: Parking,
+}
+
+/// An HTTP/1 connection between two requests. Its socket still holds the task's waker.
+pub(in crate::proxy) struct ParkedClient {
+    stream: MaybeTlsStream,
+    info: ClientInfo,
+    parking: Parking,
+    /// The end of the keep-alive timeout.
+    deadline: Instant,
+}
+
+impl ParkedClient {
+    /// Continues [`HttpClient::serve`].
+    pub(in crate::proxy) fn resume(
+        self,
+        session: &mut SessionRecord,
+    ) -> impl Future<Output = Result<Served, PendingClose>> {
+        let ParkedClient { stream, info, parking, deadline } = self;
+        HttpClient { stream: stream.into(), info, protocol: ClientProtocol::Http1, parking }
+            .serve(session, Some(deadline))
+    }
 }
 
 impl HttpClient {
-    /// Serves the client's requests, each under the configuration in force when it arrives.
+    pub(in crate::proxy) fn new(
+        stream: MessageStream,
+        info: ClientInfo,
+        protocol: ClientProtocol,
+    ) -> Self {
+        HttpClient { stream, info, protocol, parking: Parking::NEW }
+    }
+
+    /// Serves the client's requests, each under the configuration in force when it arrives. The
+    /// next request must start by `deadline`, or by default within the header timeout.
     ///
     /// This is not an `async fn`, which would store `self` twice.
     #[expect(clippy::manual_async_fn, reason = "memory per connection")]
     pub(in crate::proxy) fn serve(
         mut self,
         session: &mut SessionRecord,
-    ) -> impl Future<Output = Result<Outcome, PendingClose>> {
+        deadline: Option<Instant>,
+    ) -> impl Future<Output = Result<Served, PendingClose>> {
         async move {
             let Some(mut http) = session.rule.http.clone() else {
-                return Ok(Outcome::new(Reason::NoBackend, Side::Proxy));
+                return Ok(Served::Closed(Outcome::new(Reason::NoBackend, Side::Proxy)));
             };
             session.serves_requests = true;
             if self.protocol == ClientProtocol::Http2 {
                 // Boxed, because HTTP/1 connections should not pay for its size.
-                return Box::pin(h2::serve(self.stream, self.info, session, http)).await;
+                let serving = Box::pin(h2::serve(self.stream, self.info, session, http));
+                return serving.await.map(Served::Closed);
             }
-            let mut timer = Timer::new(time::now() + http.options.header_timeout);
-            let mut is_first_request = true;
+            let mut timer =
+                Timer::new(deadline.unwrap_or_else(|| time::now() + http.options.header_timeout));
             let outcome = loop {
-                let next =
-                    self.next_request(session, &mut http, &mut timer, is_first_request).await;
-                is_first_request = false;
+                let next = self.next_request(session, &mut http, &mut timer).await;
                 let mut request = match next {
                     Ok(NextMessage::Request(request)) => request,
                     // Boxed, because HTTP/1 connections should not pay for its size.
                     Ok(NextMessage::Http2) => {
                         let serving = h2::serve(self.stream, self.info, session, http);
-                        return Box::pin(serving).await;
+                        return Box::pin(serving).await.map(Served::Closed);
                     }
+                    Ok(NextMessage::Idle) => return Ok(self.park(timer.deadline())),
                     Err(outcome) if self.awaits_delivery(session, outcome) => break outcome,
                     Err(outcome) => {
                         poll_fn(|cx| {
@@ -98,9 +142,10 @@ impl HttpClient {
                             Poll::Ready(())
                         })
                         .await;
-                        return Ok(outcome);
+                        return Ok(Served::Closed(outcome));
                     }
                 };
+                self.parking.record_request();
                 // Boxed, so that an idle connection needs no room for it.
                 let serving = Box::pin(exchange::run(RequestContext {
                     client: &mut self.stream,
@@ -121,7 +166,7 @@ impl HttpClient {
                     Disposition::KeepAlive(_)
                         if self.stream.has_read_ahead() && self.stream.has_write_failed() =>
                     {
-                        return Ok(Outcome::new(Reason::ClientGone, Side::Client));
+                        return Ok(Served::Closed(Outcome::new(Reason::ClientGone, Side::Client)));
                     }
                     Disposition::KeepAlive(now) => timer.set(now + http.options.keep_alive),
                     Disposition::Close => break Outcome::new(Reason::Ok, Side::Proxy),
@@ -129,39 +174,38 @@ impl HttpClient {
                     Disposition::Reset(outcome) => {
                         return match self.stream.into_connection() {
                             Some((stream, _)) => Err(PendingClose::reset(stream, outcome)),
-                            None => Ok(outcome),
+                            None => Ok(Served::Closed(outcome)),
                         };
                     }
                     Disposition::Ended(outcome) if self.awaits_delivery(session, outcome) => {
                         break outcome;
                     }
-                    Disposition::Ended(outcome) => return Ok(outcome),
+                    Disposition::Ended(outcome) => return Ok(Served::Closed(outcome)),
                 }
             };
-            Box::pin(graceful_close::close(self.stream, session, outcome)).await
+            Box::pin(graceful_close::close(self.stream, session, outcome)).await.map(Served::Closed)
         }
     }
 
     /// Waits for the next request head, or on a new connection, for the HTTP/2 preface. After a reload,
     /// `session.rule` and `http` are updated to the current configuration. A head that times out
     /// becomes a request that is rejected with 408. `Err` is the outcome of a connection that closes
-    /// or stays idle instead.
+    /// or times out instead.
     fn next_request(
         &mut self,
         session: &mut SessionRecord,
         http: &mut Arc<HttpRule>,
         timer: &mut Timer,
-        is_first_request: bool,
     ) -> impl Future<Output = Result<NextMessage, Outcome>> {
-        let accepts_http2 = is_first_request && self.protocol == ClientProtocol::Detect;
-        let (stream, info) = (&mut self.stream, &self.info);
+        let accepts_http2 = self.parking.is_new() && self.protocol == ClientProtocol::Detect;
+        let (stream, info, parking) = (&mut self.stream, &self.info, &mut self.parking);
         let (mut bytes_seen, mut is_last_request, mut has_rule, mut was_polled) =
-            (0, false, true, false);
+            (0, false, true, parking.is_resumed());
         poll_fn(move |cx| {
             let activity = if bytes_seen == 0 { Activity::Idle } else { Activity::Reading };
             session.report(activity, |_| ());
             loop {
-                let polled = stream.poll_head(cx, |cx, bytes, _| {
+                let polled = stream.poll_head(cx, |cx, bytes| {
                     let snapshot = session.listener.worker.snapshot.load();
                     let address = session.listener.address;
                     has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
@@ -238,12 +282,20 @@ impl HttpClient {
                 is_last_request = true;
                 let now = time::now();
                 let idle_time = (now + http.options.keep_alive) - timer.deadline();
-                let grace = match is_stopping && !is_first_request {
+                let grace = match is_stopping && !parking.is_new() {
                     true if idle_time >= IDLE_THRESHOLD => Duration::ZERO,
                     true => BUSY_GRACE,
                     false => LAST_REQUEST_TIMEOUT,
                 };
                 timer.set(now + grace);
+            }
+            let registry = &session.listener.worker.registry;
+            if bytes_seen == 0
+                && !is_last_request
+                && has_no_message_state(stream)
+                && parking.try_park(cx, registry, session.registry_index, timer.deadline())
+            {
+                return Poll::Ready(Ok(NextMessage::Idle));
             }
             timer.poll(cx).map(|()| match bytes_seen {
                 0 => Err(Outcome::new(Reason::Ok, Side::Proxy)),
@@ -261,12 +313,26 @@ impl HttpClient {
         })
     }
 
+    fn park(self, deadline: Instant) -> Served {
+        let HttpClient { stream, info, parking, .. } = self;
+        match stream.into_connection() {
+            Some((stream, _)) => Served::Parked(ParkedClient { stream, info, parking, deadline }),
+            // A multiplexed stream carries only one request.
+            None => Served::Closed(Outcome::new(Reason::Ok, Side::Proxy)),
+        }
+    }
+
     /// Whether dropping the connection now could lose the end of a response.
     fn awaits_delivery(&self, session: &SessionRecord, outcome: Outcome) -> bool {
         let (_, sent) = session.bytes();
         outcome.reason == Reason::Ok
             && (!self.stream.is_flushed() || sent >= MIN_BACKLOG_BYTES && self.stream.has_backlog())
     }
+}
+
+/// Whether `stream` can be rebuilt from its underlying connection alone.
+fn has_no_message_state(stream: &MessageStream) -> bool {
+    stream.is_flushed() && !stream.has_read_ahead() && !stream.has_write_failed()
 }
 
 /// Moves the connection to `replacement_rule`, which serves one last request after a reload removed
@@ -287,25 +353,24 @@ fn switch_rule(
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Sleep;
-
     use super::*;
 
-    fn future_size<'s, F: Future>(_: impl FnOnce(HttpClient, &'s mut SessionRecord) -> F) -> usize {
+    fn future_size<'s, F: Future>(
+        _: impl FnOnce(HttpClient, &'s mut SessionRecord, Option<Instant>) -> F,
+    ) -> usize {
         size_of::<F>()
     }
 
-    /// Bounds the memory of an idle HTTP/1 connection. With 1024 bytes for the connection's own
-    /// future and 256 for each of two sockets, the total is 2 KiB.
+    /// Bounds the memory that HTTP adds to a connection that is not parked.
     #[test]
-    fn idle_connection_future_is_small() {
-        let size = future_size(HttpClient::serve) + size_of::<Sleep>();
+    fn client_future_is_small() {
+        let size = future_size(HttpClient::serve);
         println!(
             "serve {size}, client {}, stream {}, facts {}",
             size_of::<HttpClient>(),
             size_of::<MessageStream>(),
             size_of::<ClientInfo>()
         );
-        assert!(size <= 512, "{size} bytes");
+        assert!(size <= 448, "{size} bytes");
     }
 }

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::proxy::client_checks::{AddressRole, check_address};
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::{Rule, Snapshot};
 use crate::proxy::worker_context::WorkerContext;
@@ -47,14 +48,9 @@ fn check_addresses(
 ) -> Result<(), Reason> {
     let client = request.client.ip();
     let forwarder = (peer != client).then_some(peer);
-    // A proxy need not be on the allow list, but it must not be banned or denied.
     for proxy in proxy_sender.into_iter().chain(forwarder) {
-        if snapshot.bans.load().refuses(proxy) {
-            return Err(Reason::Banned);
-        }
-        if rule.access.denies(proxy) {
-            return Err(Reason::AccessDenied);
-        }
+        check_address(snapshot, rule, proxy, AddressRole::Proxy)
+            .map_err(|outcome| outcome.reason)?;
     }
     if let (Some(proxy_sender), Some(trusted)) = (proxy_sender, &rule.plan.proxy_from)
         && !trusted.iter().any(|network| network.contains(&proxy_sender))

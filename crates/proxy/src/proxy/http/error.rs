@@ -1,5 +1,6 @@
 //! How a request fails: the status for the client, the side that caused it, and the reason.
 
+use crate::auth::jwt::TokenError;
 use crate::http::chunked::ChunkedError;
 use crate::http::error::HeadError;
 use crate::proxy::outcome::{Outcome, Reason, Side};
@@ -16,6 +17,8 @@ pub(super) struct ProxyError {
     pub(super) retry_after: Option<u32>,
     /// A rate limit that counts all clients together rejected the request.
     pub(super) is_rule_wide: bool,
+    /// The index of the metered limit that rejected the request.
+    pub(super) metered_limit: Option<u8>,
 }
 
 impl ProxyError {
@@ -33,7 +36,14 @@ impl ProxyError {
     pub(super) const UNPROCESSED: Self = Self::new(502, Side::Upstream, RequestReason::Unprocessed);
 
     const fn new(status: u16, side: Side, reason: RequestReason) -> Self {
-        ProxyError { status, side, reason, retry_after: None, is_rule_wide: false }
+        ProxyError {
+            status,
+            side,
+            reason,
+            retry_after: None,
+            is_rule_wide: false,
+            metered_limit: None,
+        }
     }
 
     /// An error that the client caused.
@@ -62,6 +72,11 @@ impl ProxyError {
 
     pub(super) fn has_reason(&self, reason: Reason) -> bool {
         self.reason == reason.into()
+    }
+
+    /// Whether the client ended the request, by disconnecting or with its gRPC deadline.
+    pub(super) fn is_cancellation(&self) -> bool {
+        self.has_reason(Reason::ClientGone) || self.has_reason(Reason::GrpcTimeout)
     }
 
     /// Whether the request was aborted because its backend went down or was drained with `--cut`.
@@ -102,6 +117,8 @@ macro_rules! request_reasons {
             Head(HeadError),
             /// The chunks or the trailers of the request are invalid.
             Chunked(ChunkedError),
+            /// JWT authentication rejected the request.
+            Token(TokenError),
             $($(#[$doc])* $name,)*
         }
 
@@ -112,6 +129,7 @@ macro_rules! request_reasons {
                     Self::Connection(reason) => reason.label(),
                     Self::Head(error) => error.label(),
                     Self::Chunked(error) => error.label(),
+                    Self::Token(error) => error.label(),
                     $(Self::$name => $label,)*
                 }
             }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::http::message::Framing;
 use crate::http::path::has_dot_segments;
-use crate::proxy::outcome::Reason;
+use crate::proxy::outcome::{Reason, Side};
 
 use super::cache;
 use super::disposition::Disposition;
@@ -18,6 +19,7 @@ use super::forward::forward;
 use super::reply::Reply;
 use super::request_buffer;
 use super::respond::{OutgoingResponse, send_continue, send_response};
+use super::response_end::{deliver, is_blocked};
 use super::route::Action;
 
 /// Maximum size of an unwanted request body that is read to keep the connection open. Sending more
@@ -34,7 +36,7 @@ pub(super) fn run(cx: RequestContext<'_>) -> impl Future<Output = Disposition> {
         continue_empty_upload(&mut guard.cx).await;
         let disposition = match dispatch(&mut guard.cx).await {
             Ok(disposition) => disposition,
-            Err(reply) => send_reply(&mut guard.cx, reply).await,
+            Err(reply) => out_of_line(|| send_reply(&mut guard.cx, reply)).await,
         };
         guard.is_finished = true;
         disposition
@@ -74,17 +76,18 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         return Err(ProxyError::proxy(503, Reason::MemoryLimit).with_retry_after(1).into());
     }
     for filter in &route.filters {
-        filter.on_request(cx).await?;
+        if !filter.skips_on_request() {
+            filter.on_request(cx).await?;
+        }
     }
     Err(match &route.action {
         Action::Forward(groups) => {
             if route.request_buffer > 0 && request_buffer::applies(cx.request, route.request_buffer)
             {
-                Box::pin(request_buffer::read(cx, &route)).await?;
+                out_of_line(|| request_buffer::read(cx, &route)).await?;
             }
-            // Boxed, so that routes without a cache do not pay for its size.
             if route.cache.is_some()
-                && let Some(disposition) = Box::pin(cache::serve(cx, &route, groups)).await?
+                && let Some(disposition) = out_of_line(|| cache::serve(cx, &route, groups)).await?
             {
                 return Ok(disposition);
             }
@@ -128,6 +131,15 @@ fn continue_empty_upload(cx: &mut RequestContext<'_>) -> impl Future<Output = ()
 /// Ends the request with a response that the proxy generates, and logs it. A small unread request
 /// body is discarded to keep the connection open. Returns what to do with the client's connection.
 async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
+    if let Some(meter) = &cx.record.meter {
+        match reply {
+            // The client can give up or fail at will, which must not make the backend's work free.
+            Reply::Error(error) if error.is_cancellation() || error.side == Side::Client => {
+                meter.refund_if_unsent()
+            }
+            _ => meter.refund(),
+        }
+    }
     match reply {
         Reply::Error(ProxyError::CLIENT_GONE) => return cx.finish_disconnected(),
         Reply::Error(error) if error == ProxyError::DROPPED || error.is_cut() => {
@@ -161,6 +173,12 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
         let disconnect = ProxyError::CLIENT_GONE;
         cx.record.finish(status, disconnect.reason, disconnect.side);
         return Disposition::Ended(disconnect.outcome());
+    }
+    if is_blocked(cx)
+        && let Err(error) = deliver(cx).await
+    {
+        cx.record.finish(status, error.reason, error.side);
+        return Disposition::Reset(error.outcome());
     }
     cx.record.finish(status, reason, side);
     match (keep_alive, has_unread_body) {

@@ -15,6 +15,7 @@
 
 mod attempt;
 mod caller;
+mod drain;
 mod report;
 mod retry;
 mod reuse;

@@ -12,6 +12,7 @@
 //! `RuleFilters::on_route` runs before these hooks, for decisions that involve all routes of a rule.
 
 mod access;
+mod alt_svc;
 mod auth;
 mod auto_ban;
 mod cache;
@@ -34,6 +35,7 @@ use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 
 use super::route::{InheritedLimits, RouteParts, RuleCache};
 use access::AccessFilter;
+use alt_svc::AltSvcFilter;
 use auth::AuthFilter;
 use auto_ban::AutoBanFilter;
 use cache::CacheFilter;
@@ -67,8 +69,14 @@ impl RuleFilters {
         let matches_origin = cors::matches_origin(plan);
         let cors = CorsFilter::new(&plan.options, matches_origin).map(Filter::Cors);
         let auto_ban = AutoBanFilter::new(&plan.options.auto_bans).map(Filter::AutoBan);
+        let alt_svc = AltSvcFilter::new(&plan.options, &plan.response_headers).map(Filter::AltSvc);
         RuleFilters {
-            unrouted: cors.into_iter().chain(auto_ban).chain([Filter::Grpc]).collect(),
+            unrouted: cors
+                .into_iter()
+                .chain(auto_ban)
+                .chain(alt_svc)
+                .chain([Filter::Grpc])
+                .collect(),
             preflights: Preflights::new(plan),
             matches_origin,
             cache,
@@ -91,6 +99,7 @@ pub(super) enum Filter {
     Compression(CompressionFilter),
     Cors(CorsFilter),
     AutoBan(AutoBanFilter),
+    AltSvc(AltSvcFilter),
     Grpc,
 }
 
@@ -111,7 +120,9 @@ impl Filter {
             FilterKind::Concurrency => {
                 parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency)
             }
-            FilterKind::Sticky => options.sticky.is_some().then_some(Filter::Sticky),
+            FilterKind::Sticky => {
+                (options.sticky.is_some() || options.hash_by.is_some()).then_some(Filter::Sticky)
+            }
             FilterKind::Headers => Some(Filter::Headers),
             FilterKind::ClientCert => (options.forwards_client_cert
                 && client_cert::is_wanted(plan))
@@ -129,6 +140,9 @@ impl Filter {
                 CorsFilter::new(options, rule_filters.matches_origin).map(Filter::Cors)
             }
             FilterKind::AutoBan => AutoBanFilter::new(&options.auto_bans).map(Filter::AutoBan),
+            FilterKind::AltSvc => {
+                AltSvcFilter::new(options, &plan.response_headers).map(Filter::AltSvc)
+            }
             FilterKind::Grpc => Some(Filter::Grpc),
         };
         FilterKind::ALL.into_iter().filter_map(build).collect()

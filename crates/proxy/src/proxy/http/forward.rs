@@ -4,8 +4,10 @@ mod relay;
 
 use std::sync::Arc;
 use std::task::Context;
+use std::time::Instant;
 
 use crate::base::memory::MemoryAccount;
+use crate::base::time;
 use crate::http::forward::ClientFraming;
 use crate::http::head::HeadLimits;
 use crate::http::message::{ResponseHead, Version};
@@ -24,10 +26,10 @@ use super::fetch::{
     ReceivedResponse, RetryPolicy, fetch,
 };
 use super::filter::{RequestContext, ResponseSource, sticky_pool};
-use super::respond::{Download, OutgoingResponse, send_response};
-use super::response_end::{abort, finish};
+use super::respond::{Download, OutgoingResponse, body_rules, send_response};
+use super::response_end::{abort, deliver, finish, is_blocked};
 use super::route::{Action, Groups, Route};
-use super::stream::OutgoingHead;
+use super::stream::{BodyReader, OutgoingHead};
 
 /// Forwards the request of `cx` to one of the `groups` of `route`.
 ///
@@ -47,6 +49,11 @@ pub(super) async fn forward(
     match (proxied.progress, result) {
         (ResponseProgress::TunnelEnded(disposition), _) => Ok(disposition),
         (ResponseProgress::Responding(framing), Ok(outcome)) => {
+            if is_blocked(proxied.cx)
+                && let Err(error) = Box::pin(deliver(proxied.cx)).await
+            {
+                return Ok(abort(proxied.cx, framing, error));
+            }
             Ok(finish(proxied.cx, framing, outcome))
         }
         (ResponseProgress::Responding(framing), Err(error)) => {
@@ -84,11 +91,14 @@ enum ResponseRemainder {
     Body(Box<Download>),
     /// Another protocol, after a 101.
     Tunnel,
+    /// The body, if any, of a metered response whose client has already given up.
+    Abandoned(Option<Box<BodyReader>>),
 }
 
 impl<'a, 'c> ProxiedRequest<'a, 'c> {
     /// Prepares to forward the request of `cx`: looks up the client's bandwidth limits, and whether
     /// an NTLM or Negotiate login requires backend connections reserved for this client.
+    #[inline]
     fn new(cx: &'a mut RequestContext<'c>, route: &'a Route, groups: &'a Groups) -> Self {
         let (private_scope, bandwidth) = (cx.private_scope(route, groups), cx.bandwidth(route));
         ProxiedRequest {
@@ -104,6 +114,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
 
     /// Selects the backend group: the one with the client's NTLM or Negotiate login, else the one
     /// with its sticky session, else a random one by weight.
+    #[inline]
     fn select_pool<'g>(&self, route: &Route, groups: &'g Groups) -> Option<&'g Arc<Pool>> {
         let login_backend =
             self.private_scope.as_ref().and_then(|private_scope| private_scope.backend.as_ref());
@@ -125,6 +136,21 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         if let Some(binding) = &mut self.cx.request.binding {
             binding.bind(lease, self.route.sticky_group(pool));
         }
+    }
+
+    /// Starts reading a response that is needed only for its cost.
+    #[cold]
+    fn abandon(
+        &self,
+        task: &mut Context<'_>,
+        response: ReceivedResponse<'_, '_>,
+    ) -> ResponseRemainder {
+        let ReceivedResponse { head, body, .. } = response;
+        let reader = BodyReader::new(head.body, &body, body_rules(self.cx, false));
+        ResponseRemainder::Abandoned(reader.and_then(|mut reader| {
+            reader.read_start(task, body, |_, _| ()).ok()?;
+            Some(Box::new(reader))
+        }))
     }
 
     /// Validates the response to a request that may have offered an upgrade.
@@ -188,15 +214,27 @@ impl Caller for ProxiedRequest<'_, '_> {
     fn write_head(&self, out: &mut OutgoingHead) {
         // A login needs its connection to stay open.
         let keep_alive = self.route.keeps_connections || self.private_scope.is_some();
-        self.cx.request.write_backend_head(out, self.route, self.cx.info.identity(), keep_alive);
+        let (request, identity) = (&*self.cx.request, self.cx.info.identity());
+        // Dispatching here saves a dispatch for every header.
+        match out {
+            OutgoingHead::Http1(text) => {
+                request.write_backend_head(&mut **text, self.route, identity, keep_alive)
+            }
+            OutgoingHead::Http2(builder) => {
+                request.write_backend_head(builder, self.route, identity, keep_alive)
+            }
+        }
     }
 
+    #[inline]
     fn client_key(&self) -> ClientKey {
         self.cx.request.client_key(&self.cx.info.private_connections)
     }
 
+    #[inline]
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let choice = pool.selection_params(self.cx.request.client);
+        let mut choice = pool.selection_params(self.cx.request.client);
+        choice.hash_key = self.cx.request.hash_key.map_or(choice.hash_key, u64::from);
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,
@@ -225,6 +263,12 @@ impl Caller for ProxiedRequest<'_, '_> {
         response: ReceivedResponse<'_, '_>,
     ) -> Result<Option<ResponseRemainder>, RequestReason> {
         self.check_upgrade(&response)?;
+        if let Some(meter) = &self.cx.record.meter {
+            meter.on_head(response.head, response.body.kind(response.head.body));
+            if meter.is_draining() {
+                return Ok(Some(self.abandon(task, response)));
+            }
+        }
         let ReceivedResponse {
             head,
             body,
@@ -278,6 +322,15 @@ impl Caller for ProxiedRequest<'_, '_> {
                     relay::stream_bodies(self.cx, attempt, &mut download).await?;
                     Ok(BodyEnd::Complete)
                 }
+                ResponseRemainder::Abandoned(reader) => {
+                    if let Some(mut reader) = reader {
+                        Box::pin(attempt.drain(&mut reader, self.cx.timer)).await;
+                    }
+                    Err(match self.cx.timeouts().expired_reason(time::now()) {
+                        Some(reason @ Reason::GrpcTimeout) => ProxyError::proxy(504, reason),
+                        _ => ProxyError::CLIENT_GONE,
+                    })
+                }
                 ResponseRemainder::Tunnel => {
                     // Boxed, because it is much larger than the state of a body.
                     let disposition = Box::pin(relay::tunnel(self.cx, attempt)).await;
@@ -289,19 +342,27 @@ impl Caller for ProxiedRequest<'_, '_> {
     }
 
     /// Applies the progress of the fetch to the request's log record, sticky session and metrics.
-    #[inline]
+    #[inline(always)]
     fn observe(&mut self, event: FetchEvent<'_>) {
         let record = &mut self.cx.record;
         match event {
             FetchEvent::Connected { pool, reached: acquired } => {
+                if let Some(meter) = &record.meter {
+                    meter.on_connected();
+                }
                 record.timings.record_connect(acquired);
+                record.set_backend_names(Some(&acquired.lease));
                 self.bind_sticky_session(pool, &acquired.lease);
             }
             FetchEvent::Resumed { pool, lease } => {
                 record.timings.backend = Some(lease.address());
+                record.set_backend_names(Some(lease));
                 self.bind_sticky_session(pool, lease);
             }
-            FetchEvent::ConnectFailed(error) => record.timings.record_connect_failure(error),
+            FetchEvent::ConnectFailed(error) => {
+                record.timings.record_connect_failure(error);
+                record.set_backend_names(None);
+            }
             FetchEvent::Waiting { is_request_sent: true } => {
                 record.report(Activity::Answering, |_| ())
             }
@@ -323,14 +384,20 @@ impl Caller for ProxiedRequest<'_, '_> {
         Some(self.cx.client)
     }
 
+    fn start_draining(&self) -> Option<Instant> {
+        self.cx.record.meter.as_ref()?.start_draining()
+    }
+
     fn memory(&self) -> Option<&MemoryAccount> {
         Some(self.cx.session.memory())
     }
 
+    #[inline]
     fn bandwidth(&self) -> Option<Arc<ClientBandwidth>> {
         self.bandwidth.clone()
     }
 
+    #[inline]
     fn backend_policy(&self) -> BackendPolicy<'_> {
         let (rule, route): (&Rule, &Route) = match &self.reloaded {
             Some((rule, route)) => (rule, route),

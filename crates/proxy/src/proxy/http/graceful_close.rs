@@ -1,8 +1,12 @@
 //! Closes a client connection of either HTTP version without losing the end of its responses.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
+use crate::base::time;
+use crate::base::timer::Timer;
 use crate::net::MessageStream;
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
@@ -42,6 +46,28 @@ pub(super) async fn close(
         Some((socket, _)) => Err(PendingClose::after_response(socket, outcome)),
         None => Ok(outcome),
     }
+}
+
+/// Sends the buffered end of a multiplexed response. Returns `false` if that has timed out.
+pub(super) fn flush_stream(
+    stream: &mut MessageStream,
+    timer: &mut Timer,
+    timeout: Duration,
+) -> impl Future<Output = bool> {
+    let mut unsent = None;
+    poll_fn(move |task| {
+        if stream.poll_end(task, true).is_ready() {
+            return Poll::Ready(true);
+        }
+        // The client may not open its window before it has sent its whole request.
+        if let Some(stream) = stream.inbound() {
+            stream.discard_body(task);
+        }
+        if unsent.replace(stream.unsent_len()) != unsent {
+            timer.set(time::now() + timeout);
+        }
+        timer.poll(task).map(|()| false)
+    })
 }
 
 /// Resets the connection on drop if the last response was not sent completely.

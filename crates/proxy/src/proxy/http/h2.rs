@@ -1,51 +1,35 @@
-//! An HTTP/2 client connection. Its requests run concurrently, each as a future of its own.
-//!
-//! One poll of the connection's task is a turn:
-//!
-//! ```text
-//!   read the socket ─▶ start new requests ─▶ poll woken requests ─▶ write the socket ─▶ Lifecycle
-//! ```
+//! An HTTP/2 client connection.
 
-use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use crate::base::time;
-use crate::http::h2::connection::ServerLimits;
+use crate::http::h2::connection::{AcceptedRequest, ServerLimits};
+use crate::http::message::Version;
 use crate::net::h2::ServerConnection;
 use crate::net::{InboundStream as _, MessageStream};
-use crate::proxy::live_connection::{Activity, Protocol};
+use crate::proxy::live_connection::Protocol;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
-use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
 use super::client_info::ClientInfo;
 use super::error::{ProxyError, RequestReason};
 use super::graceful_close;
-use super::reload::{RevocationReason, find_replacement, follow_reload, readmit};
+use super::multiplexed::{IncomingRequest, MultiplexedClient, Multiplexer, max_field_section_size};
+use super::reload::{Replacement, RevocationReason, readmit};
 use super::rule::HttpRule;
 use lifecycle::{Lifecycle, Turn};
-use scheduler::Scheduler;
 
-mod finish;
 mod lifecycle;
-mod scheduler;
-mod stream;
 
-/// Timers kept for later requests, because moving a timer is cheaper than creating one.
-const MAX_SPARE_TIMERS: usize = 8;
-
-/// A connection, and the rule for its next request.
-struct Http2Client<'c> {
-    session: &'c SessionRecord,
-    info: &'c ClientInfo,
-    rule: Arc<Rule>,
-    http: Arc<HttpRule>,
-    /// Whether `rule` replaced the rule that accepted the connection.
-    replaced: bool,
-    /// Set once the connection may send no more requests.
-    revoked: Option<RevocationReason>,
+struct Http2<'c> {
+    connection: &'c mut ServerConnection,
+    lifecycle: Lifecycle,
+    /// The result of reading the socket in this turn.
+    received: Poll<io::Result<()>>,
 }
 
 /// Serves the requests of an HTTP/2 client, each under the configuration in force when it arrives.
@@ -60,9 +44,12 @@ pub(super) async fn serve(
     };
     let _http2_guard =
         session.rule.stats.shard(session.listener.worker.index).track_http2_connection();
-    let rule = Arc::clone(&session.rule);
-    let client = Http2Client { session, info: &info, rule, http, replaced: false, revoked: None };
-    let outcome = client.run(&mut connection).await;
+    let outcome = {
+        let lifecycle = Lifecycle::new(time::now(), &http.options);
+        let mut http2 = Http2 { connection: &mut connection, lifecycle, received: Poll::Pending };
+        let mut client = MultiplexedClient::new(Version::Http2, session, &info, http);
+        client.run(&mut http2).await
+    };
     match (outcome.reason, outcome.side) {
         (Reason::Ok, Side::Client) => Ok(outcome),
         (Reason::Ok, _) => {
@@ -81,117 +68,56 @@ fn start_connection(
     http: &HttpRule,
 ) -> Option<ServerConnection> {
     let (socket, read_ahead) = stream.into_connection()?;
-    // HTTP/2 adds 32 bytes per field to the size, and clients split their cookies into many fields.
-    // The exact limit is checked afterwards, as for HTTP/1.1.
-    let max_header_list = u32::try_from(2 * http.options.max_header).unwrap_or(u32::MAX);
+    let max_header_list = u32::try_from(max_field_section_size(http)).unwrap_or(u32::MAX);
     let limits = ServerLimits { max_streams: http.options.max_streams, max_header_list };
     Some(ServerConnection::new(socket, &read_ahead, limits, session.memory(), time::now()))
 }
 
-impl Http2Client<'_> {
-    /// Accepts and serves streams until the connection ends, and returns its outcome.
-    async fn run(mut self, connection: &mut ServerConnection) -> Outcome {
-        let (mut requests, mut spare_timers) = (Scheduler::new(), Vec::new());
-        let mut lifecycle = Lifecycle::new(time::now(), &self.http.options);
-        let registry = &self.session.listener.worker.registry;
-        let mut wake_count = registry.wake_count();
-        let outcome = poll_fn(|cx| {
-            requests.start_turn();
-            if std::mem::replace(&mut wake_count, registry.wake_count()) != wake_count {
-                requests.wake_all();
-            }
-            if self.session.is_report_requested() {
-                self.report(connection, &mut requests);
-            }
-            let now = time::now();
-            let received = connection.poll_receive(cx, now);
-            let mut has_rule = false;
-            while let Some((request, mut stream)) = connection.accept(now) {
-                if lifecycle.refuses_requests(now) {
-                    stream.refuse();
-                    continue;
-                }
-                if !std::mem::replace(&mut has_rule, true) {
-                    self.select_rule(connection);
-                }
-                requests.push(stream::accept(cx, request, stream, &self, spare_timers.pop()));
-            }
-            let mut has_served = false;
-            while let Poll::Ready(Some(timer)) = requests.poll_next(cx) {
-                has_served = true;
-                if spare_timers.len() < MAX_SPARE_TIMERS {
-                    spare_timers.push(timer);
-                }
-            }
-            let sent = connection.poll_send(cx);
-            let malformed = connection.state().take_malformed();
-            for _ in 0..malformed {
-                self.record_rejection(ProxyError::client(400, RequestReason::StreamRefused));
-            }
-            let turn = Turn { now, received, sent, has_served, should_close: self.should_close() };
-            lifecycle.poll(cx, turn, connection, &self)
-        })
-        .await;
-        // The remaining requests see their streams fail, and end.
-        connection.state().disconnect();
-        let mut poll_next_request = |cx: &mut Context<'_>| {
-            requests.start_turn();
-            requests.poll_next(cx)
-        };
-        while poll_fn(&mut poll_next_request).await.is_some() {}
-        outcome
+impl Multiplexer for Http2<'_> {
+    const PROTOCOL: Protocol = Protocol::Http2;
+
+    fn receive(&mut self, cx: &mut Context<'_>, now: Instant, _: &MultiplexedClient<'_>) {
+        self.received = self.connection.poll_receive(cx, now);
     }
 
-    /// Responds to a survey of the open connections.
-    fn report<F: Future>(&self, connection: &ServerConnection, requests: &mut Scheduler<F>) {
-        // All requests run in this turn, because each reports its backend.
-        requests.wake_all();
-        requests.raise_budget_for_all();
-        let activity = match (connection.state().is_established(), requests.is_empty()) {
-            (false, _) => Activity::Handshake,
-            (true, true) => Activity::Idle,
-            (true, false) => Activity::Waiting,
-        };
-        self.session.report(activity, |live| {
-            (live.protocol, live.requests) = (Protocol::Http2, Some(requests.len()));
-        });
-    }
-
-    /// Switches to the current version of the rule. Returns `false` if there is none.
-    fn follow_reload(&mut self) -> bool {
-        let listener = &self.session.listener;
-        let snapshot = listener.worker.snapshot.load();
-        follow_reload(&snapshot, listener.address, &mut self.rule, &mut self.http)
-    }
-
-    /// Updates the rule for new streams after a reload. If the original rule is gone, streams that are
-    /// already in transit use its replacement, provided that it accepts the client's TLS session.
-    /// Otherwise `revoked` is set, and they are rejected.
-    fn select_rule(&mut self, connection: &ServerConnection) {
-        if self.revoked.is_some() || self.follow_reload() {
-            return;
-        }
-        self.replaced = true;
-        let listener = &self.session.listener;
-        let replacement_rule =
-            find_replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
-        if replacement_rule
-            .as_ref()
-            .is_some_and(|replacement_rule| Arc::ptr_eq(&replacement_rule.rule, &self.rule))
-        {
-            return;
-        }
-        match readmit(replacement_rule, connection.socket().tls_session()) {
-            Ok(replacement_rule) => {
-                (self.rule, self.http) = (replacement_rule.rule, replacement_rule.http)
+    fn accept(&mut self, now: Instant) -> Option<IncomingRequest> {
+        loop {
+            let (request, mut stream) = self.connection.accept(now)?;
+            if !self.lifecycle.refuses_requests(now) {
+                let AcceptedRequest { head, is_bodiless, has_failed, .. } = request;
+                return Some(IncomingRequest { stream, head, is_bodiless, has_failed });
             }
-            Err(revoked) => self.revoked = Some(revoked),
+            stream.refuse();
         }
     }
 
-    /// Whether the connection should stop accepting requests.
-    fn should_close(&mut self) -> bool {
-        self.session.listener.worker.is_draining() || self.replaced || !self.follow_reload()
+    fn poll_end_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        has_served: bool,
+        client: &mut MultiplexedClient<'_>,
+    ) -> Poll<Outcome> {
+        let sent = self.connection.poll_send(cx);
+        let malformed = self.connection.state().take_malformed();
+        for _ in 0..malformed {
+            client.record_rejection(ProxyError::client(400, RequestReason::StreamRefused));
+        }
+        let received = std::mem::replace(&mut self.received, Poll::Pending);
+        let turn = Turn { now, received, sent, has_served, should_close: client.should_close() };
+        self.lifecycle.poll(cx, turn, self.connection, client)
+    }
+
+    fn is_established(&self) -> bool {
+        self.connection.state().is_established()
+    }
+
+    fn readmit(&self, rule: Option<Replacement>) -> Result<Replacement, RevocationReason> {
+        readmit(rule, self.connection.socket().tls_session())
+    }
+
+    fn disconnect(&mut self) {
+        self.connection.state().disconnect();
     }
 }
 

@@ -48,8 +48,8 @@ pub(super) struct IdentityHeaders {
 
 impl IdentityHeaders {
     /// Collects the headers in which any route reports the client to its backends: header edits
-    /// with `{identity}` or `{client}`, and the user headers of auth services. Clients must not be
-    /// able to forge these.
+    /// with `{identity}` or `{client}`, the user headers of auth services, and `claim_headers`.
+    /// Clients must not be able to forge these.
     pub(super) fn from_plan(plan: &HttpPlan) -> Self {
         let routes = plan.routes.iter().map(|route| (&route.request_headers, &route.options));
         let (mut names, mut address_names) = (Vec::<&String>::new(), Vec::<&String>::new());
@@ -59,6 +59,7 @@ impl IdentityHeaders {
             let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
             names.extend(identities.map(|(name, _)| name));
             address_names.extend(addresses.map(|(name, _)| name));
+            names.extend(options.jwt().into_iter().flat_map(|jwt| &jwt.backend_headers));
             if let Some(AuthMethod::Forward(forward)) = options.auth.as_ref().map(|auth| &auth.by) {
                 names.extend(&forward.user_header);
                 names.extend(forward.backend_headers.iter().filter(|name| is_user_header(name)));

@@ -1,7 +1,7 @@
 //! The HTTP proxy: reads requests from a client connection, and serves each of them.
 //!
 //! ```text
-//!   client (HTTP/1), h2 ─ request::RequestReader ─▶ Request ─▶ exchange::run
+//!   client, multiplexed ─ request::RequestReader ─▶ Request ─▶ exchange::run
 //!                           route, Filter::on_headers            │ Filter::on_request
 //!                                                                ├─ cache, on a miss ─┐
 //!                                                                ├─ forward ──────── fetch ─▶ backend
@@ -9,8 +9,9 @@
 //!                           Filter::on_response
 //! ```
 //!
-//! An idle connection holds only its own future, and no buffer.
+//! An idle connection holds no buffer. With HTTP/1, it is parked and holds no future either.
 
+mod added_log_fields;
 mod auth;
 mod backend_timings;
 mod bandwidth;
@@ -28,8 +29,11 @@ mod forward;
 mod graceful_close;
 mod grpc_call;
 mod h2;
+mod h3;
 mod identity_headers;
 mod matches;
+mod meter;
+mod multiplexed;
 mod plan_error;
 mod record;
 mod reload;
@@ -48,8 +52,9 @@ mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};
 pub(super) use cache::accept_peers;
-pub(super) use client::{ClientProtocol, HttpClient};
+pub(super) use client::{ClientProtocol, HttpClient, ParkedClient, Served};
 pub(super) use client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
+pub(super) use h3::serve_http3;
 pub use matches::ShadowedRoute;
 pub use matches::{capture_patterns, find_shadowed, match_plans};
 pub use plan_error::HttpPlanError;

@@ -8,16 +8,21 @@ use crate::base::{ClientAddr, time};
 use crate::http::cache::status::CacheResult;
 use crate::http::compression::ContentEncoding;
 use crate::http::grpc::GrpcStatus;
+use crate::http::log_options::{LogMask, SecretNames};
 use crate::net::ByteCounter;
-use crate::proxy::access_log::{Record, RequestDetails};
+use crate::proxy::access_log::{BackendNames, Record, RequestDetails};
 use crate::proxy::live_connection::{Activity, LiveConnection};
 use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::plan::AccessLogFormat;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
+use crate::upstream::Lease;
 
+use super::added_log_fields::FieldInputs;
 use super::backend_timings::BackendTimings;
 use super::error::RequestReason;
 use super::grpc_call::GrpcCall;
+use super::meter::Meter;
 use super::request::Request;
 use super::request_strings::RequestStrings;
 use super::route::Route;
@@ -31,6 +36,8 @@ pub(super) struct RequestRecord<'c> {
     grpc: Option<GrpcCall>,
     started_at: Instant,
     pub(super) timings: BackendTimings,
+    /// Set if a limit with `charge` has admitted the request.
+    pub(super) meter: Option<Meter>,
     /// `None` without an access log.
     log_fields: Option<Box<LogFields>>,
     first_byte: Duration,
@@ -45,26 +52,48 @@ struct LogFields {
     details: RequestDetails,
     client: ClientAddr,
     shadow_limits: Option<Box<str>>,
+    /// `None` unless the last attempt of this request reached a backend.
+    names: Option<BackendNames>,
+    field_inputs: Option<Box<FieldInputs>>,
     /// Body bytes. They are atomic because a relay counts them through a shared reference.
     up: AtomicU64,
     down: AtomicU64,
 }
 
-impl<'c> RequestRecord<'c> {
-    pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
-        let log_fields = request.is_logged.then(|| {
-            let route = request.route.as_ref().map(|route| Arc::clone(&route.name));
-            let secrets = rule.http.as_ref().map_or(&[][..], |http| &http.key_parameters[..]);
-            let strings = RequestStrings::new(&request.head, request.host(), secrets);
-            let version = request.head.version;
-            Box::new(LogFields {
-                details: RequestDetails { strings, version, route, ..Default::default() },
+impl LogFields {
+    /// Returns `None` if a reload has removed the access log.
+    #[inline(never)]
+    fn new(session: &SessionRecord, rule: &Rule, request: &Request) -> Option<Box<Self>> {
+        let snapshot = session.listener.worker.snapshot.load();
+        let options = snapshot.access_log.as_ref()?.options();
+        let mask = LogMask([&options.secrets, secret_names(rule)]);
+        let strings = RequestStrings::new(&request.head, request.host(), mask);
+        let field_inputs = FieldInputs::new(options, request);
+        // Allocating first lets the compiler build the value in place.
+        Some(Box::write(
+            Box::new_uninit(),
+            LogFields {
+                details: RequestDetails {
+                    strings,
+                    version: request.head.version,
+                    ..Default::default()
+                },
                 client: request.client,
                 shadow_limits: None,
+                names: None,
+                field_inputs,
                 up: AtomicU64::new(0),
                 down: AtomicU64::new(0),
-            })
-        });
+            },
+        ))
+    }
+}
+
+impl<'c> RequestRecord<'c> {
+    #[inline]
+    pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
+        let log_fields =
+            if request.is_logged { LogFields::new(session, rule, request) } else { None };
         RequestRecord {
             session,
             rule,
@@ -72,6 +101,7 @@ impl<'c> RequestRecord<'c> {
             grpc: request.grpc.clone(),
             started_at: request.started_at,
             timings: BackendTimings::new(request.started_at),
+            meter: None,
             log_fields,
             first_byte: Duration::ZERO,
             status: 0,
@@ -94,6 +124,26 @@ impl<'c> RequestRecord<'c> {
             names.sort_unstable();
             log_fields.shadow_limits = (!names.is_empty()).then(|| names.join(",").into());
         }
+    }
+
+    /// Sets the name of the limit that rejected the request.
+    pub(super) fn set_rejected_by(&mut self, limit: &str) {
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.details.rejected_by = Some(limit.into());
+        }
+    }
+
+    /// Takes the names of the backend from the `lease` of the latest attempt, if it got one.
+    #[inline]
+    pub(super) fn set_backend_names(&mut self, lease: Option<&Lease>) {
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.names = lease.map(BackendNames::from_lease);
+        }
+    }
+
+    /// The inputs of the access log's `add_fields`, if it has any.
+    pub(super) fn field_inputs(&self) -> Option<&FieldInputs> {
+        self.log_fields.as_ref()?.field_inputs.as_deref()
     }
 
     /// Sets what the cache did for the request.
@@ -125,12 +175,16 @@ impl<'c> RequestRecord<'c> {
 
     /// If the admin API is querying this connection, adds the request's `activity` and backend to the
     /// connection's report. `add_details` fills in details that the record lacks.
+    #[inline]
     pub(super) fn report(&self, activity: Activity, add_details: impl FnOnce(&mut LiveConnection)) {
-        let registry = &self.session.listener.worker.registry;
-        if !registry.is_report_requested() {
-            return;
+        if self.session.is_report_requested() {
+            self.add_to_report(activity, add_details);
         }
-        registry.update_report(|live| {
+    }
+
+    #[cold]
+    fn add_to_report(&self, activity: Activity, add_details: impl FnOnce(&mut LiveConnection)) {
+        self.session.listener.worker.registry.update_report(|live| {
             let Some(live) = live else { return };
             live.activity = live.activity.max(activity);
             let backend =
@@ -150,6 +204,9 @@ impl<'c> RequestRecord<'c> {
     pub(super) fn finish(&mut self, status: u16, reason: RequestReason, side: Side) {
         if std::mem::replace(&mut self.is_finished, true) {
             return;
+        }
+        if self.meter.is_some() {
+            self.finish_meter();
         }
         self.ended_at = time::now();
         let total = self.ended_at.duration_since(self.started_at);
@@ -174,30 +231,61 @@ impl<'c> RequestRecord<'c> {
             // This is a failure of the host, so one series and one alert cover TCP and HTTP rules.
             shard.record_request_failure(Reason::NoLocalPort);
         }
-        let Some(log_fields) = self.log_fields.take() else { return };
-        let LogFields { mut details, client, shadow_limits, up, down } = *log_fields;
-        (details.status, details.reason, details.first_byte) =
-            (status, reason.label(), self.first_byte);
-        details.grpc_status = grpc.map(GrpcStatus::name);
-        let snapshot = worker.snapshot.load();
-        let Some(log) = &snapshot.access_log else { return };
+        if let Some(LogFields { details, .. }) = self.log_fields.as_deref_mut() {
+            (details.status, details.reason, details.first_byte) =
+                (status, reason.label(), self.first_byte);
+            details.grpc_status = grpc.map(GrpcStatus::name);
+            self.log(total, side);
+        }
+    }
+
+    #[cold]
+    fn finish_meter(&mut self) {
+        let tokens = self.meter.take().and_then(Meter::finish);
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.details.charged = tokens;
+        }
+    }
+
+    /// Queues the access log line of a request that took `total`.
+    #[inline(never)]
+    fn log(&mut self, total: Duration, side: Side) {
+        let snapshot = self.session.listener.worker.snapshot.load();
+        let (Some(mut fields), Some(log)) = (self.log_fields.take(), &snapshot.access_log) else {
+            return;
+        };
+        // The combined format has no route, and no TLS details other than the identity.
+        let has_all_fields = log.plan().format != AccessLogFormat::Combined;
+        let route = self.route.as_ref().filter(|_| has_all_fields);
+        fields.details.route = route.map(|route| Arc::clone(&route.name));
+        let tls = self.session.tls.as_ref().filter(|tls| has_all_fields || tls.identity.is_some());
+        let names = fields.names.take().unwrap_or_else(|| {
+            let pools = self.route.iter().flat_map(|route| &route.parts.pools);
+            BackendNames::find(pools, self.timings.backend.as_ref())
+        });
+        let added_fields = fields.field_inputs.as_ref().map(|inputs| {
+            let identity = fields.details.user.as_deref().or(self.session.identity());
+            inputs.render(&fields.details, fields.client.ip(), identity, secret_names(self.rule))
+        });
         log.push(Record {
             ended_ms: time::unix_ms(),
             rule: self.rule.plan.name.clone(),
-            client,
-            listener: self.session.listener.address,
+            client: fields.client,
+            listener: self.session.local_address(),
             backend: self.timings.backend.clone(),
             handshake: Duration::ZERO,
             wait: self.timings.wait,
             connect: self.timings.connect,
             total,
-            up: up.into_inner(),
-            down: down.into_inner(),
+            up: fields.up.load(Relaxed),
+            down: fields.down.load(Relaxed),
             attempts: self.timings.attempts,
             outcome: Outcome::new(Reason::Ok, side),
-            tls: self.session.tls.clone(),
-            request: Some(details),
-            shadow_limits,
+            tls: tls.cloned(),
+            request: Some(fields.details),
+            shadow_limits: fields.shadow_limits,
+            names,
+            added_fields: added_fields.unwrap_or_default(),
         });
     }
 }
@@ -241,4 +329,8 @@ impl Drop for RequestRecord<'_> {
         }
         self.finish_with_sent_status(reason.into(), Side::Proxy);
     }
+}
+
+fn secret_names(rule: &Rule) -> &SecretNames {
+    rule.http.as_ref().map_or(SecretNames::NONE, |http| &http.secret_names)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::ListenAddr;
-use crate::net::tls::{HandshakeFault, Session};
+use crate::net::tls::{HandshakeFault, Session, Terminator};
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::{Rule, Snapshot};
 
@@ -77,10 +77,20 @@ pub(super) fn readmit(
     replacement: Option<Replacement>,
     session: Option<&Session>,
 ) -> Result<Replacement, RevocationReason> {
+    readmit_with(replacement, |tls| {
+        session.map_or(Ok(true), |session| tls.verify_established(session))
+    })
+}
+
+/// Like [`readmit`]. `verify` returns whether the rule's TLS settings accept the connection.
+pub(super) fn readmit_with(
+    replacement: Option<Replacement>,
+    verify: impl FnOnce(&Terminator) -> Result<bool, HandshakeFault>,
+) -> Result<Replacement, RevocationReason> {
     let next = replacement.ok_or(RevocationReason::Stale)?;
     let terminator = next.rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref());
-    let Some((terminator, session)) = terminator.zip(session) else { return Ok(next) };
-    match terminator.verify_established(session) {
+    let Some(terminator) = terminator else { return Ok(next) };
+    match verify(terminator) {
         Ok(true) => Ok(next),
         Ok(false) => Err(RevocationReason::Stale),
         Err(HandshakeFault::Revoked) => Err(RevocationReason::Certificate(Reason::TlsRevoked)),

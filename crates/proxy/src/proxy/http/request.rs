@@ -4,6 +4,7 @@ mod backend_head;
 mod reader;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,6 +26,7 @@ use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::request_limits::RequestKeys;
 use crate::upstream::PrivateConnections;
 
+use super::auth::AcceptedToken;
 use super::error::ProxyError;
 use super::grpc_call::GrpcCall;
 use super::route::Route;
@@ -80,6 +82,8 @@ pub(super) struct Request {
     pub(super) has_second_limit_keys: bool,
     /// Set by the sticky session filter.
     pub(super) binding: Option<Binding>,
+    /// The result of `hash_by`, which replaces the client in consistent hashing.
+    pub(super) hash_key: Option<NonZeroU64>,
     /// The client's preferred content encoding. Set by the compression filter.
     pub(super) coding: Option<ContentEncoding>,
     /// Set by the auth filter.
@@ -106,8 +110,12 @@ pub(super) struct AuthState {
     pub(super) is_exempt: bool,
     /// The basic auth credentials, which may not be verified yet.
     pub(super) credentials: Option<Credentials>,
+    /// The JWT, once it is verified.
+    pub(super) token: Option<Arc<AcceptedToken>>,
     /// The auth service's headers for the client.
     pub(super) client_headers: HeaderList,
+    /// The auth service's headers that select plans.
+    pub(super) plan_headers: HeaderList,
 }
 
 impl Request {
@@ -143,6 +151,7 @@ impl Request {
             limit_keys: None,
             has_second_limit_keys: false,
             binding: None,
+            hash_key: None,
             coding: None,
             auth: None,
             cache_status: None,
@@ -212,9 +221,17 @@ impl Request {
         self.grpc.as_ref().filter(|_| self.head.method() == "POST")
     }
 
-    /// The user that the basic auth credentials name.
+    /// The user that the basic auth credentials or the JWT name.
     pub(super) fn user(&self) -> Option<&str> {
-        Some(self.auth.as_ref()?.credentials.as_ref()?.user())
+        match &self.auth.as_ref()?.credentials {
+            Some(credentials) => Some(credentials.user()),
+            None => self.token()?.user(),
+        }
+    }
+
+    /// The verified JWT. A cached token is available before the auth filter's `on_request`.
+    pub(super) fn token(&self) -> Option<&Arc<AcceptedToken>> {
+        self.auth.as_ref()?.token.as_ref()
     }
 
     /// The values for templates. `cert_identity` is the identity in the client's certificate.

@@ -1,8 +1,6 @@
 //! The parts of a request that appear in the access log.
 
-use std::borrow::Cow;
-
-use crate::http::key_values::mask_query;
+use crate::http::log_options::LogMask;
 use crate::http::owned_head::OwnedRequestHead;
 
 /// The logged strings of a request, in one allocation. A part that could not be parsed is empty.
@@ -14,35 +12,39 @@ pub(crate) struct RequestStrings {
 }
 
 impl RequestStrings {
-    /// Copies the logged strings from `head`. `host` is the host that the request is for. The
-    /// values of the query parameters in `secrets` are masked, also in the referer.
-    pub(super) fn new(head: &OwnedRequestHead, host: &str, secrets: &[Box<str>]) -> Self {
-        // A value is cut at its first byte that is not UTF-8.
-        let header = |name: &str| {
-            let value = head.fields().value_of(name).unwrap_or_default();
-            value.utf8_chunks().next().map_or("", |chunk| chunk.valid())
-        };
-        let query = mask_query(head.query().unwrap_or_default(), secrets);
-        let referer = header("referer");
-        let referer = match referer.split_once('?').filter(|_| !secrets.is_empty()) {
-            Some((url, query)) => Cow::Owned(format!("{url}?{}", mask_query(query, secrets))),
-            None => Cow::Borrowed(referer),
-        };
+    /// Copies the logged strings from `head`. `host` is the host that the request is for. `mask`
+    /// applies to the target and the referer.
+    pub(super) fn new(head: &OwnedRequestHead, host: &str, mask: LogMask<'_>) -> Self {
+        let (mut user_agent, mut referer) = (None, None);
+        for field in head.fields() {
+            if field.name.eq_ignore_ascii_case("user-agent") {
+                user_agent.get_or_insert(field.value);
+            } else if field.name.eq_ignore_ascii_case("referer") {
+                referer.get_or_insert(field.value);
+            }
+        }
+        let query = head.query().map(|query| mask.query(query));
+        // The path of a malformed request may contain parameters too.
+        let path = mask.url(head.path());
+        let referer = referer.map(|referer| mask.url(utf8_prefix(referer)));
         let parts = [
             head.request_id(),
             head.method(),
             host,
-            head.path(),
-            if head.query().is_some() { "?" } else { "" },
-            &*query,
-            header("user-agent"),
-            &*referer,
+            &*path,
+            if query.is_some() { "?" } else { "" },
+            query.as_deref().unwrap_or_default(),
+            user_agent.map_or("", utf8_prefix),
+            referer.as_deref().unwrap_or_default(),
         ];
         let mut text = String::with_capacity(parts.iter().map(|part| part.len()).sum());
-        let ends = parts.map(|part| {
-            text.push_str(part);
-            text.len() as u32
-        });
+        let mut ends = [0; 8];
+        for (end, part) in ends.iter_mut().zip(&parts) {
+            if !part.is_empty() {
+                text.push_str(part);
+            }
+            *end = text.len() as u32;
+        }
         RequestStrings { text: text.into(), ends }
     }
 
@@ -77,18 +79,31 @@ impl RequestStrings {
     }
 }
 
+/// Cuts `value` at its first byte that is not UTF-8.
+fn utf8_prefix(value: &[u8]) -> &str {
+    // `from_utf8` is several times as fast for ASCII.
+    str::from_utf8(value)
+        .unwrap_or_else(|_| value.utf8_chunks().next().map_or("", |chunk| chunk.valid()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::http::head::{FieldStorage, HeadLimits};
+    use crate::http::log_options::SecretNames;
     use crate::http::request::parse_request;
 
     #[test]
     fn every_part_can_be_read_back() {
-        let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: d\xff\r\nReferer: e\r\n\r\n";
+        let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: d\xff\r\nReferer: e\r\n\
+                      user-agent: f\r\nreferer: g\r\n\r\n";
         let mut space = FieldStorage::new();
         let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
-        let strings = RequestStrings::new(&OwnedRequestHead::new(&head, "7", None), head.host, &[]);
+        let strings = RequestStrings::new(
+            &OwnedRequestHead::new(&head, "7", None),
+            head.host,
+            LogMask([SecretNames::NONE; 2]),
+        );
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
         assert_eq!(
             [strings.target(), strings.user_agent(), strings.referer()],

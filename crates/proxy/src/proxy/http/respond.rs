@@ -13,8 +13,10 @@ use crate::http::compression::ContentEncoding;
 use crate::http::edits::ValueWriter;
 use crate::http::forward::{ClientFraming, ResponseHop, write_response};
 use crate::http::head::HeadLimits;
+use crate::http::header_list::HeaderList;
 use crate::http::local::{LocalHop, LocalResponse};
 use crate::http::message::{Framing, ResponseHead, Version};
+use crate::http::sink::{EditingSink, FieldSink as _, HeadSink};
 use crate::net::ByteCounter as _;
 
 use super::error::RequestReason;
@@ -114,7 +116,7 @@ pub(super) fn send_response(
     }
 
     let values = |out: &mut Vec<u8>, index: usize| {
-        edits.write(out, index, &request.template_values(cx.info.identity()));
+        edits.write(out, index, || request.template_values(cx.info.identity()));
     };
     let encoder = HeadEncoder { cx, response: &response, values: &values, keep_alive };
     let mut head = OutgoingHead::for_stream(cx.client);
@@ -125,13 +127,7 @@ pub(super) fn send_response(
     let coding = coding.and_then(|change| change.encoding);
     let mut reader = match source {
         ResponseSource::Backend(head) => {
-            let rules = BodyRules {
-                max_header: HeadLimits::for_responses(cx.http.options.max_header).head,
-                has_metadata: request.grpc.is_some(),
-                keeps_chunks: request.head.version == Version::Http11 && filter.is_none(),
-                ..BodyRules::default()
-            };
-            BodyReader::new(head.body, &body, rules)
+            BodyReader::new(head.body, &body, body_rules(cx, filter.is_some()))
         }
         ResponseSource::Local(_) => None,
     };
@@ -167,6 +163,19 @@ pub(super) fn send_response(
         download.record(&cx.record, request);
     }
     Ok(SentHead { framing, download, is_written: written.is_ok() })
+}
+
+/// The rules for reading the body of a backend's response to the request of `cx`.
+#[inline]
+pub(super) fn body_rules(cx: &RequestContext<'_>, is_filtered: bool) -> BodyRules {
+    let meter = cx.record.meter.as_ref().filter(|meter| meter.is_pending()).cloned();
+    BodyRules {
+        max_header: HeadLimits::for_responses(cx.http.options.max_header).head,
+        has_metadata: cx.request.grpc.is_some(),
+        keeps_chunks: cx.request.head.version == Version::Http11 && !is_filtered && meter.is_none(),
+        meter,
+        ..BodyRules::default()
+    }
 }
 
 /// Sends a 100 response if the client is waiting for one.
@@ -211,7 +220,7 @@ pub(super) fn encode_cached_head(
     response.cached_content = content;
     route.filters.iter().for_each(|filter| filter.on_response(request, &mut response));
     let values = |out: &mut Vec<u8>, index: usize| {
-        edits.write(out, index, &request.template_values(cx.info.identity()));
+        edits.write(out, index, || request.template_values(cx.info.identity()));
     };
     let keep_alive = cx.may_keep_alive();
     let mut out = OutgoingHead::for_stream(cx.client);
@@ -234,7 +243,53 @@ struct HeadEncoder<'a, 'c, 'r> {
 impl<'r> HeadEncoder<'_, '_, 'r> {
     /// Encodes the response head into `out`. Returns the framing toward the client and the body of a
     /// local response. The body is empty for a backend's response, which is streamed separately.
+    #[inline]
     fn encode(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
+        let is_unedited = self.response.encoding.is_none()
+            && self.cx.options().header_rewrites.is_none()
+            && self.cx.record.field_inputs().is_none();
+        match (self.response.source, out) {
+            // This instance of the encoder does not check the HTTP version for each header.
+            (ResponseSource::Backend(head), OutgoingHead::Http1(text)) if is_unedited => {
+                (self.encode_forwarded(&mut **text, head), Cow::Borrowed(&[]))
+            }
+            (_, out) => self.encode_any(out),
+        }
+    }
+
+    /// Encodes any response for any HTTP version, and rewrites and logs its headers.
+    #[inline(never)]
+    fn encode_any(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
+        let (cx, source) = (self.cx, self.response.source);
+        // The headers of an error must keep it uncacheable, and tell the client how to proceed.
+        let is_error = matches!(source, ResponseSource::Local(Reply::Error(_)));
+        let rewrites = cx.options().header_rewrites.as_deref();
+        let log = cx.record.field_inputs();
+        if rewrites.is_none() && log.is_none() {
+            return self.write_head(out);
+        }
+        let values = cx.request.template_values(cx.info.identity());
+        let mut logged = HeaderList::default();
+        let edit = &mut |name: &str, buffer: &mut Vec<u8>, start: usize| {
+            let rewrites =
+                rewrites.filter(|_| !is_error || name.eq_ignore_ascii_case("set-cookie"));
+            let is_kept =
+                rewrites.is_none_or(|rewrites| rewrites.apply(name, buffer, start, &values));
+            if is_kept && log.is_some_and(|log| log.options.uses_header(name)) {
+                logged.add(name, &buffer[start..]);
+            }
+            is_kept
+        };
+        let encoded = self.write_head(&mut EditingSink { inner: out, edit });
+        if let Some(log) = log {
+            let received =
+                if let ResponseSource::Backend(head) = source { head.fields } else { &[] };
+            log.set_response_headers(logged, received);
+        }
+        encoded
+    }
+
+    fn write_head(&self, out: &mut impl HeadSink) -> (ClientFraming, Cow<'r, [u8]>) {
         let response = self.response;
         let local = match response.source {
             ResponseSource::Backend(head) => {
@@ -282,7 +337,7 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
     }
 
     /// Encodes a head that another server sent.
-    fn encode_forwarded(&self, out: &mut OutgoingHead, head: &ResponseHead<'_>) -> ClientFraming {
+    fn encode_forwarded(&self, out: &mut impl HeadSink, head: &ResponseHead<'_>) -> ClientFraming {
         let worker = self.response.worker;
         let hop = ResponseHop {
             version: self.cx.request.head.version,
@@ -297,7 +352,8 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
     }
 
     /// Encodes a response of this proxy, and returns its body.
-    fn encode_local(&self, out: &mut OutgoingHead, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
+    #[inline(never)]
+    fn encode_local(&self, out: &mut impl HeadSink, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
         let (request, response) = (&*self.cx.request, self.response);
         let (mut accept, mut page) = (Accept::ANY, None);
         if let ResponseSource::Local(Reply::Error(error)) = response.source {

@@ -3,12 +3,14 @@
 use crate::http::forward::ClientFraming;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::{Framing, Version};
+use crate::net::RelayIo as _;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::FetchOutcome;
 use super::filter::RequestContext;
+use super::graceful_close::{delivery_timeout, flush_stream};
 
 /// Logs a response that was sent completely, and returns what to do with the client's connection.
 pub(super) fn finish(
@@ -48,9 +50,23 @@ pub(super) fn abort(
     cx.record.finish_with_sent_status(error.reason, error.side);
     let shows_truncation = error.has_reason(Reason::AnswerTruncated)
         && framing.framing != Framing::UntilClose
-        && cx.request.head.version != Version::Http2;
+        && cx.request.head.version < Version::Http2;
     match shows_truncation {
         true => Disposition::CloseTruncated(error.outcome()),
         false => Disposition::Reset(error.outcome()),
+    }
+}
+
+/// Whether QUIC's flow control holds back the end of the response.
+#[inline]
+pub(super) fn is_blocked(cx: &RequestContext<'_>) -> bool {
+    cx.request.head.version == Version::Http3 && !cx.client.close_signals_end()
+}
+
+/// Waits for a [blocked](is_blocked) response, so that the request's log line can show a timeout.
+pub(super) async fn deliver(cx: &mut RequestContext<'_>) -> Result<(), ProxyError> {
+    match flush_stream(cx.client, cx.timer, delivery_timeout(cx.rule)).await {
+        true => Ok(()),
+        false => Err(ProxyError::proxy(504, Reason::IdleTimeout)),
     }
 }

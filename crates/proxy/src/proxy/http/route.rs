@@ -41,7 +41,7 @@ pub struct Route {
     pub(super) options: Arc<HttpOptions>,
     pub(super) action: Action,
     pub(super) filters: Box<[Filter]>,
-    pub(super) cache: Option<RouteCache>,
+    pub(super) cache: Option<Box<RouteCache>>,
     pub(super) prefix: Option<PrefixRewrite>,
     pub(super) rewrite: Option<Rewrite>,
     /// Set if a template of the route uses captures.
@@ -55,12 +55,14 @@ pub struct Route {
     pub(super) response_edits: RouteEdits,
     /// Restricts the backends by client identity, in addition to the rule's policy.
     pub(super) authorization: Option<Authorization>,
-    pub(super) sticky: Option<StickySessions>,
+    pub(super) sticky: Option<Box<StickySessions>>,
     protections: Protections,
     /// Whether a path pattern contains `;` or an encoded slash.
     pub(super) matches_delimiter: bool,
     /// Whether `request_headers` writes `Authorization`.
     pub(super) sets_authorization: bool,
+    /// Whether `hide_credentials` removes a cookie that carries a JWT.
+    pub(super) hides_token_cookie: bool,
     /// Whether backend connections serve more than one request.
     pub(super) keeps_connections: bool,
     /// Whether the route or one of its backends limits the upload bandwidth.
@@ -100,7 +102,8 @@ impl Route {
                 }))
             }
         };
-        let mut request_edits = RouteEdits::for_requests(&plan.request_headers, options)?;
+        let request_headers = edits::for_metering(&plan.request_headers, &parts.limits);
+        let mut request_edits = RouteEdits::for_requests(&request_headers, options)?;
         let mut trusted_edits = Edits::clone(&request_edits.edits);
         trusted_edits.also_remove(identity_headers.user_names().iter().map(String::as_str));
         let reserved = identity_headers.names().iter().map(String::as_str);
@@ -108,14 +111,15 @@ impl Route {
         let sticky = options.sticky.as_ref().zip(pools.first());
         let cache = options.cache.clone().zip(rule_filters.cache.as_ref());
         let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
-        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         let target_group = match &action {
             Action::Redirect { to, .. } => to.max_group(),
             _ => plan.rewrite.as_ref().map_or(0, Rewrite::max_group),
         };
         let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
+        let max_group = max_group.max(options.hash_by.as_ref().map_or(0, |key| key.max_group()));
         Ok(Route {
-            cache: cache.map(|(cache, rule)| RouteCache::new(plan, cache, rule)),
+            cache: cache.map(|(cache, rule)| Box::new(RouteCache::new(plan, cache, rule))),
             rewrite: plan.rewrite.clone(),
             capture_patterns: capture_patterns(&plan.matches, max_group)?,
             request_buffer: options.request_buffer,
@@ -128,13 +132,18 @@ impl Route {
                 plan.rewrite_prefix.as_deref(),
             ),
             sets_authorization: request_edits.edits.writes("Authorization"),
+            hides_token_cookie: plan.options.auth.as_ref().is_some_and(|auth| {
+                auth.hide_credentials
+                    && auth.jwt().is_some_and(|jwt| jwt.token_cookies().next().is_some())
+            }),
             request_edits,
             trusted_edits,
             response_edits,
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(sticky, pool)| {
-                StickySessions::new(sticky, &pool.plan().rule.0, &parts.cookie_keys)
-                    .with_session_cookie(plan)
+                let name = parts.full_name.as_ref().unwrap_or(&pool.plan().rule);
+                let sessions = StickySessions::new(sticky, &name.0, &parts.cookie_keys);
+                Box::new(sessions.with_session_cookie(plan))
             }),
             protections: Protections::new(
                 plan,
@@ -154,7 +163,7 @@ impl Route {
     /// The route's use of its rule's cache, if it has any.
     #[doc(hidden)]
     pub fn cache(&self) -> Option<&RouteCache> {
-        self.cache.as_ref()
+        self.cache.as_deref()
     }
 
     /// Whether the route responds to every request with a fixed error.

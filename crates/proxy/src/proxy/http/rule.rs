@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::cache::Store;
+use crate::http::log_options::SecretNames;
 use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};
@@ -28,7 +29,7 @@ const NO_ROUTE: &str = "#none";
 
 /// The running state of a rule with `protocol: http`.
 pub struct HttpRule {
-    pub(super) options: Arc<HttpOptions>,
+    pub(in crate::proxy) options: Arc<HttpOptions>,
     /// The proxies whose forwarded headers are trusted.
     pub(super) trusted_proxies: Vec<IpNet>,
     pub(super) router: Router,
@@ -43,8 +44,8 @@ pub struct HttpRule {
     /// The edits for responses to requests without a route.
     pub(super) response_edits: RouteEdits,
     pub(super) filters: RuleFilters,
-    /// The query parameters by which any limit counts. The access log masks their values.
-    pub(super) key_parameters: Vec<Box<str>>,
+    /// The headers and parameters that carry limit keys or JWTs. The access log masks their values.
+    pub(super) secret_names: SecretNames,
     sends_proxy_header: bool,
     /// The source of http-01 responses.
     managed: Option<Arc<ManagedCertificates>>,
@@ -77,8 +78,12 @@ impl HttpRule {
         let matches_trusted_header =
             plan.matched_headers().any(|name| identity_headers.requires_trusted_proxy(name));
         let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
-        let key_parameters: HashSet<Box<str>> =
-            limits.flat_map(|limit| limit.query_parameters()).map(Box::from).collect();
+        let mut secrets: HashSet<_> = limits.flat_map(|limit| limit.value_names()).collect();
+        for jwt in plan.all_options().filter_map(|options| options.jwt()) {
+            // Some clients send the token in the query (RFC 6750), although it is not accepted there.
+            secrets.extend(jwt.token_headers().chain(["query:access_token"]));
+        }
+        let secret_names = SecretNames::from_limit_keys(secrets);
         let sends_proxy_header = parts
             .iter()
             .chain(&default_parts)
@@ -91,7 +96,7 @@ impl HttpRule {
         let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
         let fallback = default_parts.map(|parts| build(&fallback_plan(plan), parts));
-        let response_edits = RouteEdits::new(&plan.response_headers)?;
+        let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
         Ok(HttpRule {
             options: Arc::clone(&plan.options),
@@ -107,7 +112,7 @@ impl HttpRule {
             fallback: fallback.transpose()?,
             response_edits,
             filters,
-            key_parameters: key_parameters.into_iter().collect(),
+            secret_names,
             sends_proxy_header,
             managed: None,
             unrouted: Arc::default(),
@@ -180,10 +185,11 @@ impl HttpRule {
         self.routes.iter().chain(&self.fallback)
     }
 
-    /// Whether `peer` is a trusted proxy.
+    /// Whether `peer` may report client addresses, as a trusted proxy or in `client_ip_header`.
     pub(in crate::proxy) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
         let peer = peer.to_canonical();
         self.trusted_proxies.iter().any(|network| network.contains(&peer))
+            || self.options.client_ip_header.as_ref().is_some_and(|header| header.is_sender(peer))
     }
 
     /// Whether any backend receives a PROXY header.

@@ -11,6 +11,7 @@
 
 mod application;
 mod expiry;
+mod fingerprint;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,13 @@ use crate::http::cookie::{Attributes, cookies, write_set_cookie};
 use crate::http::message::{Field, ResponseHead};
 use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
+use crate::http::template::Values;
 use crate::proxy::http_plan::{CookiePlan, RoutePlan, StickyPlan};
 use crate::upstream::{Lease, SelectionParams, StickyBackend};
 
 pub(super) use application::RequestUrl;
 use application::{Application, SessionChanges, SessionCookie};
+use fingerprint::{Fingerprint, Fingerprints};
 
 /// Maximum number of cookies decrypted per request, set per response, or deleted per application.
 const MAX_COOKIES: usize = 16;
@@ -61,6 +64,7 @@ pub(super) struct CookieBinding {
     received: Vec<u32>,
     /// The numbers in `received` whose cookies name one of the route's backends.
     hidden: Vec<u32>,
+    fingerprints: Fingerprints,
     /// The placement of the backend that serves the request.
     next: Option<Placement>,
     /// Whether `current` can stand in for `next`.
@@ -119,14 +123,17 @@ impl StickySessions {
                 Binding::Hash(value.map_or(choice.hash_key, |value| stable_hash(0, value)))
             }
             StickyPlan::Cookie(plan) => {
-                let session_hash =
-                    self.session_cookie.as_ref().and_then(|cookie| cookie.session_hash(fields));
-                let mut received = Vec::new();
+                let session_hash = self
+                    .session_cookie
+                    .as_ref()
+                    .and_then(|cookie| cookie.session_hashes(fields).next());
+                let (mut received, mut fingerprints) = (Vec::new(), Fingerprints::default());
                 if self.session_cookie.is_some() {
                     let scopes = cookies(fields).filter_map(|(name, _)| plan.parse_scope(name));
                     received.extend(scopes);
+                    fingerprints = Fingerprints::read(fields, &plan.name);
                 }
-                let scope = self.request_scope(&received, url);
+                let scope = self.request_scope(fields, &received, &fingerprints, url);
                 let has_session = self.session_cookie.is_none() || session_hash.is_some();
                 let (current, hidden) = self.find_cookie(plan, fields, scope, now, has_backend);
                 let current = current.filter(|_| has_session);
@@ -137,6 +144,7 @@ impl StickySessions {
                     scope,
                     received,
                     hidden,
+                    fingerprints,
                     next: None,
                     is_unchanged: false,
                 }))
@@ -145,12 +153,30 @@ impl StickySessions {
     }
 
     /// The number of the route's own cookie for the application that a request for `url` belongs to.
-    fn request_scope(&self, received: &[u32], url: RequestUrl<'_>) -> u32 {
+    fn request_scope(
+        &self,
+        fields: &[Field<'_>],
+        received: &[u32],
+        fingerprints: &Fingerprints,
+        url: RequestUrl<'_>,
+    ) -> u32 {
         let Some(session) = &self.session_cookie else { return self.scope };
-        let known = session.candidates(url).filter_map(|application| {
-            received.iter().copied().find(|scope| application.shares_path(*scope))
-        });
-        known.last().map_or(self.scope, |scope| Application::of(scope).scope(self.scope))
+        let known = Vec::from_iter(session.candidates(url).filter_map(|application| {
+            received
+                .iter()
+                .copied()
+                .find(|scope| application.shares_path(*scope))
+                .map(Application::of)
+        }));
+        let mut sessions = session.session_hashes(fields);
+        let application = match sessions.next() {
+            // A sticky cookie has lost its session. Among equal matches, the longest path wins.
+            Some(first) if 1 + sessions.count() < known.len() => {
+                known.iter().max_by_key(|application| fingerprints.compare(**application, first))
+            }
+            _ => known.last(),
+        };
+        application.map_or(self.scope, |application| application.scope(self.scope))
     }
 
     /// Finds the newest unexpired sticky cookie that names one of the route's backends, so that all
@@ -216,10 +242,13 @@ impl StickySessions {
             return false;
         };
         let bound_scope = cookie.current.map_or(self.scope, |bound_scope| bound_scope.scope);
-        plan.parse_scope(name).is_some_and(|scope| {
-            [self.scope, cookie.scope, bound_scope].contains(&scope)
-                || cookie.hidden.contains(&scope)
-        })
+        let mut hidden = [self.scope, cookie.scope, bound_scope]
+            .into_iter()
+            .chain(cookie.hidden.iter().copied());
+        match Fingerprint::parse_name(name, &plan.name) {
+            Some(path) => hidden.any(|scope| Application::of(scope).path_hash() == path),
+            None => plan.parse_scope(name).is_some_and(|scope| hidden.any(|other| other == scope)),
+        }
     }
 
     /// Sets the client's cookie if it is missing or outdated, and deletes the cookies of sessions that
@@ -230,7 +259,7 @@ impl StickySessions {
         out: &mut impl FieldSink,
         binding: &Binding,
         response: &ResponseHead<'_>,
-        url: RequestUrl<'_>,
+        (url, values): (RequestUrl<'_>, &Values<'_>),
         secure: bool,
         nonce: impl Fn() -> CookieNonce,
     ) -> bool {
@@ -240,7 +269,7 @@ impl StickySessions {
         let changes = self
             .session_cookie
             .as_ref()
-            .map(|session| session.changes(response.fields, url, cookie.now))
+            .map(|session| session.changes(response.fields, url, values, cookie.now))
             .unwrap_or_default();
         let name = |scope: u32| format!("{}-{scope:08x}", plan.name);
         let attributes = Attributes {
@@ -250,14 +279,18 @@ impl StickySessions {
             secure: plan.secure.unwrap_or(secure),
             same_site: plan.same_site,
         };
+        let expired = Attributes { max_age: Some(0), ..attributes };
         let mut has_deleted = false;
         for application in &changes.ended {
             let ended =
                 cookie.received.iter().filter(|scope| Application::of(**scope) == *application);
             for scope in ended.take(MAX_COOKIES) {
-                let expired = Attributes { max_age: Some(0), ..attributes };
                 write_set_cookie(out, &name(*scope), |_| {}, &expired);
                 has_deleted = true;
+            }
+            if let Some(fingerprint) = cookie.fingerprints.get(*application).filter(|_| has_deleted)
+            {
+                fingerprint.write(out, &plan.name, &expired);
             }
         }
         // Do not bind a client to a backend that cannot serve it.
@@ -269,7 +302,11 @@ impl StickySessions {
             let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
             write_set_cookie(out, &name, value, &attributes);
         }
-        has_deleted || !scopes.is_empty()
+        let fingerprints = cookie.fingerprints.updates(&changes.started, &cookie.received, &scopes);
+        for fingerprint in &fingerprints {
+            fingerprint.write(out, &plan.name, &attributes);
+        }
+        has_deleted || !scopes.is_empty() || !fingerprints.is_empty()
     }
 
     /// The numbers of the sticky cookies that a response with these `changes` must set.
@@ -278,7 +315,7 @@ impl StickySessions {
             self.scope_to_set(cookie, None).into_iter().collect()
         } else {
             let started = changes.started.iter().rev().take(MAX_COOKIES);
-            started.filter_map(|started| self.scope_to_set(cookie, Some(*started))).collect()
+            started.filter_map(|(started, _)| self.scope_to_set(cookie, Some(*started))).collect()
         };
         scopes.retain(|scope| !changes.ended.contains(&Application::of(*scope)));
         scopes.sort_unstable();

@@ -33,6 +33,7 @@ impl Timeouts {
     }
 
     /// When the whole request must end.
+    #[inline]
     pub(super) fn deadline(&self) -> Option<Instant> {
         let request = Some(self.request).filter(|timeout| !timeout.is_zero());
         let timeout = request.into_iter().chain(self.grpc).min()?;
@@ -60,6 +61,7 @@ impl Timeouts {
     }
 
     /// How long to wait for the head of the response.
+    #[inline]
     pub(super) fn first_byte(&self) -> Duration {
         self.extend_for_grpc(self.first_byte)
     }
@@ -70,6 +72,7 @@ impl Timeouts {
     }
 
     /// The deadline of a wait of `timeout` from `start`, capped at the request's deadline.
+    #[inline]
     pub(super) fn deadline_after(&self, start: Instant, timeout: Duration) -> Instant {
         let wait_deadline =
             start + if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };

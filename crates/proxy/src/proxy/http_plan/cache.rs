@@ -1,7 +1,11 @@
 //! Cache configuration.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use crate::http::cache::ignored::IgnoredNames;
 use crate::http::cache::storable::Defaults;
 
 /// The `cache:` section of a route.
@@ -17,4 +21,23 @@ pub struct CacheSettings {
     pub honors_client_directives: bool,
     /// With `default_ttl`, the headers by which the rule's rate limits count, joined by commas.
     pub key_headers: Option<Arc<str>>,
+    /// `default_ttl`, if it is given per status.
+    pub status_ttls: Option<Arc<BTreeMap<u16, Duration>>>,
+    /// The query parameters that are removed from the key and from fills.
+    pub ignored_query: Option<Arc<IgnoredNames>>,
+    /// The cookies that are removed from fills.
+    pub ignored_cookies: Option<Arc<IgnoredNames>>,
+    /// How long a request waits for the fills of other requests.
+    pub wait_timeout: Option<Duration>,
+}
+
+impl CacheSettings {
+    /// The part of a client's `query` that is in the cache key, and that a fill sends to the backend.
+    #[inline]
+    pub fn keyed_query<'q>(&self, query: Option<&'q str>) -> Option<Cow<'q, str>> {
+        match &self.ignored_query {
+            Some(ignored) => ignored.filter_query(query?),
+            None => query.map(Cow::Borrowed),
+        }
+    }
 }

@@ -21,7 +21,7 @@ use crate::net::{self, PauseCause};
 
 use super::client::Accepted;
 use super::context::ListenerContext;
-use crate::proxy::connection::serve;
+use crate::proxy::connection::ConnectionTask;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
@@ -130,9 +130,9 @@ impl AcceptLoop {
         // No rule was ever published for this address, so close the connection.
         let Some(rule) = &self.rule else { return };
         let handshake = self.context.take_slot();
-        let record = SessionRecord::start(Arc::clone(&self.context), Arc::clone(rule), client);
-        // Boxed, because the runtime would otherwise copy the whole future about ten times.
-        tokio::spawn(Box::pin(serve(Accepted::new(stream, handshake), record)));
+        let mut record = SessionRecord::start(Arc::clone(&self.context), Arc::clone(rule), client);
+        record.record_local_address(&stream);
+        tokio::spawn(ConnectionTask::new(Accepted::new(stream, handshake), record));
     }
 
     /// Drains the backlog and closes the listener, which would reset any connections left in it.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::net::ClientWatch;
 use crate::traffic::request_limits::{
@@ -20,6 +21,7 @@ use crate::traffic::{
 };
 
 use super::context::HandshakeSlot;
+use crate::proxy::client_checks::reject_for_rate;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::CloseMode;
 use crate::proxy::session_record::SessionRecord;
@@ -72,8 +74,8 @@ pub(in crate::proxy) async fn admit_request(
             Err(Some(exceeded))
         }
         decision => {
-            let admission = wait_for_admission(limits, keys, (decision, shadow_rejections));
-            let admitted = Box::pin(async {
+            let admitted = out_of_line(move || async move {
+                let admission = wait_for_admission(limits, keys, (decision, shadow_rejections));
                 match client {
                     None => Some(admission.await),
                     Some(client) => client.run_until_disconnect(admission).await,
@@ -137,8 +139,12 @@ async fn query_owners(
             RequestDecision::Admit => return Ok(shadow_rejections),
             RequestDecision::Reject(exceeded) => return Err(exceeded),
             RequestDecision::QueryOwner { limit, request } => {
-                let reply =
-                    limits.get(limit).limiter().asker().ask_tokens(request, limits.cost()).await;
+                let reply = limits
+                    .get(limit)
+                    .limiter()
+                    .asker()
+                    .ask_tokens(request, limits.cost_of(limit))
+                    .await;
                 decision = pending.apply_reply(limit, request, reply, time::now());
                 shadow_rejections = pending.shadow_rejections();
             }
@@ -181,10 +187,7 @@ pub(in crate::proxy) async fn apply_limit_action(
     };
     match admitted {
         Some(true) => Ok(()),
-        Some(false) => {
-            limited.limiter.record_refusal(limited.client, time::now());
-            Err((mode, Outcome::new(Reason::RateLimited, Side::Client)))
-        }
+        Some(false) => Err((mode, reject_for_rate(limited.limiter, limited.client, time::now()))),
         None => Err((mode, CLIENT_DISCONNECTED)),
     }
 }
@@ -292,7 +295,7 @@ pub(in crate::proxy) fn record_cap_rejection(
 /// Requests a concurrency permit from the cluster after a local `denial`. Other connections can take
 /// a granted permit first, so the request is repeated up to `MAX_REQUESTS` times. If no node
 /// replies, this node decides alone. The error is the limit that was reached.
-async fn request_until_granted(
+pub(in crate::proxy) async fn request_until_granted(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
     mut denial: CapDenial,
@@ -340,6 +343,9 @@ mod tests {
                 limit,
                 header: None,
                 per_user: false,
+                claim: None,
+                plans: None,
+                charge: None,
                 advertise_quota: false,
                 status: 429,
             };

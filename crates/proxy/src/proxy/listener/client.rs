@@ -21,6 +21,7 @@ use super::context::{EvictionNotice, HandshakeSlot};
 use super::handshake::{self, ClientTls, PROXY_HEADER_TIMEOUT, PartialHandshake};
 use super::validation::PendingChallenges;
 use crate::proxy::access_log::TlsDetails;
+use crate::proxy::client_checks::{AddressRole, check_address};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::{CloseMode, PendingClose};
@@ -71,30 +72,24 @@ impl Accepted {
     /// that connects on behalf of clients only has to pass the deny list. Its clients are checked
     /// individually later.
     pub(in crate::proxy) fn admit_peer(self, record: &SessionRecord) -> Result<Peer, PendingClose> {
-        let (ip, access) = (record.client.ip(), &record.rule.access);
-        let is_proxy = match (&record.rule.plan.proxy_from, &record.rule.http) {
-            (None, Some(http)) => http.is_trusted_proxy(ip),
-            (proxy_from, _) => proxy_from.is_some(),
-        };
-        let allowed = match is_proxy {
-            true => !access.denies(ip),
-            false => access.allows(ip) || defer_rejection(record),
-        };
-        self.admit_address(record, allowed)
+        self.admit_address(record, AddressRole::of_peer(&record.rule, record.client.ip()))
     }
 
-    /// Admits the client if its address is `allowed` by the access lists and not banned.
-    fn admit_address(self, record: &SessionRecord, allowed: bool) -> Result<Peer, PendingClose> {
-        let banned = record.listener.worker.snapshot.load().bans.load().refuses(record.client.ip());
-        if banned {
+    /// Admits the address in `record` if it passes the bans and the access lists.
+    fn admit_address(
+        self,
+        record: &SessionRecord,
+        role: AddressRole,
+    ) -> Result<Peer, PendingClose> {
+        let snapshot = record.listener.worker.snapshot.load();
+        match check_address(&snapshot, &record.rule, record.client.ip(), role) {
+            Ok(()) => Ok(Peer(self)),
             // Reset, because a graceful close would spend resources on lingering.
-            let outcome = Outcome::new(Reason::Banned, Side::Client);
-            return Err(PendingClose::reset(self.stream, outcome));
-        }
-        if allowed {
-            Ok(Peer(self))
-        } else {
-            Err(self.reject(Outcome::new(Reason::AccessDenied, Side::Client)))
+            Err(outcome) if outcome.reason == Reason::Banned => {
+                Err(PendingClose::reset(self.stream, outcome))
+            }
+            Err(_) if role == AddressRole::Client && defer_rejection(record) => Ok(Peer(self)),
+            Err(outcome) => Err(self.reject(outcome)),
         }
     }
 
@@ -159,8 +154,7 @@ impl Peer {
         }
         if !record.is_health_check {
             // Bans and access lists also apply to the address in the header.
-            let allowed = record.rule.access.allows(record.client.ip()) || defer_rejection(record);
-            peer = peer.0.admit_address(record, allowed)?;
+            peer = peer.0.admit_address(record, AddressRole::Client)?;
         }
         Ok(Client { address: record.client, peer, destination: header.destination, peeked })
     }

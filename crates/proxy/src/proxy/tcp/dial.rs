@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::base::{BackendSocket, Endpoint};
 use crate::net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
+use crate::proxy::access_log::BackendNames;
 use crate::proxy::listener::admission;
 use crate::proxy::listener::client::{Admitted, Authenticated};
 use crate::proxy::live_connection::Activity;
@@ -24,7 +25,7 @@ impl Authenticated {
         record: &mut SessionRecord,
     ) -> Result<Connected, PendingClose> {
         let age_before_dial = record.age();
-        if record.rule.plan.pool.queue.size > 0 {
+        if self.pool(record).plan().queue.size > 0 {
             drop(self.admitted.client.peer.0.handshake.take());
         }
         // Boxed, so that the long-lived relay does not keep the dial's memory.
@@ -34,6 +35,7 @@ impl Authenticated {
                 record.set_phase_times(age_before_dial, dialed.queued, dialed.connect);
                 record.attempts = u8::try_from(dialed.attempts).unwrap_or(u8::MAX);
                 record.backend = Some(dialed.lease.address());
+                record.record_backend_names(|_| BackendNames::from_lease(&dialed.lease));
                 let upstream = MaybeTlsStream::with_optional_tls(dialed.stream, dialed.session);
                 let Admitted { client, permit, pacer } = self.admitted;
                 let stream = client.peer.0.stream;
@@ -65,6 +67,9 @@ impl Authenticated {
                     dial_time.saturating_sub(connect_time),
                     connect_time,
                 );
+                record.record_backend_names(|record| {
+                    BackendNames::find(record.rule.pools(), record.backend.as_ref())
+                });
                 if matches!(error, DialError::NotAllowed) {
                     return Err(self.reject_without_backend(record));
                 }
@@ -151,7 +156,9 @@ impl Authenticated {
             let is_allowed = |name: &Endpoint, address: &BackendSocket| {
                 self.may_use_backend(record, route, name, address)
             };
-            rule.pool.dial_waiting(client.address, Some(&is_allowed), preamble, waiting).await
+            self.pool(record)
+                .dial_waiting(client.address, Some(&is_allowed), preamble, waiting)
+                .await
         } else {
             rule.pool.dial_waiting(client.address, None, preamble, waiting).await
         };

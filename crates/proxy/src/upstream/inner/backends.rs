@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
-
-use super::{LOG_TARGET, PoolInner, checker, dns, srv};
+use super::previous_entries::PreviousEntries;
+use super::{LOG_TARGET, PoolInner, dns, service, srv};
 use crate::balance::Policy;
 use crate::base::{BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time};
-use crate::health::{BreakerPlan, CheckKind};
+use crate::health::BreakerPlan;
 use crate::net::resolver::SrvRecord;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
-use crate::upstream::plan::{BackendPlan, BackendProtocol, CheckTls};
+use crate::upstream::checker::{Demand, Subscriber};
+use crate::upstream::discovery::ServiceState;
+use crate::upstream::plan::{BackendPlan, BackendProtocol};
 use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
@@ -50,7 +51,22 @@ impl PoolInner {
 
     /// Replaces the records of the SRV name `name`.
     pub(super) fn update_srv(self: &Arc<Self>, name: &Endpoint, records: Vec<SrvRecord>) {
-        self.apply_report(&Source::Dns(name.clone()), |sources| sources.set_srv(name, records));
+        self.apply_report(&Source::Lookup(name.clone()), |sources| sources.set_srv(name, records));
+    }
+
+    /// Applies the `latest` state of the service `name`. The caller batches the changes.
+    pub(super) fn update_service(self: &Arc<Self>, name: &Endpoint, latest: ServiceState) {
+        let mut state = self.state.lock();
+        let is_repeat = !state.sources.is_pending(name);
+        if state.closed || !state.sources.set_service(name, latest) {
+            return;
+        }
+        state.is_running |= is_repeat;
+        self.reconcile(&mut state, HashMap::new(), time::now());
+        // A round of maintenance visits every backend, so request it only if timers can have changed.
+        if !self.plan.slow_start.is_zero() || self.plan.breaker.is_some() {
+            self.maintenance.wake();
+        }
     }
 
     /// Stores a report of `source` with `store`, which returns whether anything changed.
@@ -62,7 +78,7 @@ impl PoolInner {
             return;
         }
         state.is_running |= is_repeat;
-        if matches!(source, Source::Dns(_)) && state.is_batched() {
+        if matches!(source, Source::Lookup(_)) && state.is_batched() {
             state.has_unmerged_lookups = true;
         } else {
             self.reconcile(&mut state, HashMap::new(), time::now());
@@ -104,30 +120,27 @@ impl PoolInner {
     ) {
         // Tasks run on the pool's runtime, whichever thread reports the update.
         let _runtime = self.runtime.enter();
-        let mut current = HashMap::new();
-        for ListedBackend { plan, entries } in std::mem::take(&mut state.listed) {
-            for entry in entries {
-                current.insert(entry.address().clone(), (plan.clone(), entry));
-            }
-        }
         self.carryover.lock().lookups.fill(&mut state.sources);
-        let merged = state.sources.merge(|address| match current.get(address) {
-            Some((plan, _)) => Some(&plan.address),
-            None => inherited.get(address).map(|previous| &previous.backend.name),
+        self.sync_lookup_tasks(state);
+        let merged = state.sources.merge(|address| {
+            state.owner(address).or_else(|| Some(&inherited.get(address)?.backend.name))
         });
+        let mut current = PreviousEntries::take_from(state);
         state.has_unmerged_lookups = false;
-        state.positions = Vec::with_capacity(merged.len());
+        state.positions = Vec::with_capacity(merged.iter().map(|(_, targets)| targets.len()).sum());
         state.listed.reserve_exact(merged.len());
         for (plan, targets) in merged {
             let mut entries = Vec::with_capacity(targets.len());
             for target in targets {
-                let Target { ref address, weight, rank } = target;
+                let Target { ref address, weight, rank, ref zone, is_draining } = target;
                 state.positions.push((address.clone(), (state.listed.len(), entries.len())));
                 let previous = match current.remove(address) {
-                    Some((old_plan, entry))
-                        if old_plan == plan
+                    Some((old_plan, mut entry))
+                        if *old_plan == plan
+                            && entry.backend.zone == *zone
                             && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
                     {
+                        entry.is_draining = is_draining;
                         entries.push(entry);
                         continue;
                     }
@@ -138,21 +151,21 @@ impl PoolInner {
             }
             state.listed.push(ListedBackend { plan, entries });
         }
-        state.positions.sort_unstable();
-        self.sync_dns_tasks(state);
+        state.positions.sort();
         self.publish_if_changed(state, now, true);
     }
 
-    /// Runs exactly one DNS task for each listed host name.
-    fn sync_dns_tasks(self: &Arc<Self>, state: &mut PoolState) {
-        let endpoints = state.listed.iter().map(|listed| &listed.plan.address);
-        let names: HashSet<_> =
-            endpoints.filter(|name| name.fixed_address().is_none()).cloned().collect();
+    /// Runs exactly one task for each listed host name or service.
+    fn sync_lookup_tasks(self: &Arc<Self>, state: &mut PoolState) {
+        let names: HashSet<_> = state.sources.names().into_iter().collect();
         state.sources.retain_lookups(&names);
-        state.dns_tasks.retain(|name, _| names.contains(name));
+        state.lookup_tasks.retain(|name, _| names.contains(name));
         for name in names {
-            state.dns_tasks.entry(name).or_insert_with_key(|name| {
+            state.lookup_tasks.entry(name).or_insert_with_key(|name| {
                 let pool = Arc::clone(self);
+                if let Some(service) = name.service() {
+                    return AbortOnDropTask(service::start(pool, &service, &mut state.sources));
+                }
                 AbortOnDropTask(match name.srv_name() {
                     Some(_) => spawn_supervised("SRV refresh", srv::run(pool, name.clone())),
                     None => spawn_supervised("backend DNS refresh", dns::run(pool, name.clone())),
@@ -166,7 +179,7 @@ impl PoolInner {
     fn new_entry(
         self: &Arc<Self>,
         configured: &BackendPlan,
-        Target { address, weight, rank }: Target,
+        Target { address, weight, rank, zone, is_draining }: Target,
         previous: Option<InheritedBackend>,
         added_at_runtime: bool,
         now: Instant,
@@ -212,9 +225,12 @@ impl PoolInner {
             counters: self.counters_with_circuit(&address, is_shared),
             pool: Arc::<PoolInner>::downgrade(self),
             name: configured.address.clone(),
+            label: configured.name.clone(),
+            upstream: self.plan.upstream.clone(),
             id: stable_id,
             weight,
             rank,
+            zone,
             cap: cap.map(|cap| cap.get()),
             adaptive,
             measures_latency: self.plan.policy == Policy::PeakEwma,
@@ -225,6 +241,7 @@ impl PoolInner {
                 .tls
                 .as_ref()
                 .map(|tls| new_originator(tls, &configured.address, self.plan.protocol)),
+            forces_http1: false,
             tls_plan: configured.tls.clone(),
             breaker: self.plan.breaker.filter(BreakerPlan::opens),
             request_cap: self.request_cap.clone(),
@@ -243,6 +260,14 @@ impl PoolInner {
         });
         let checks_disabled = self.plan.check.kind.is_none();
         let (previous_verdict, health) = match previous {
+            // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
+            Some(previous) if previous.verdict.key().rule != self.plan.rule => {
+                if previous.health.circuit_open {
+                    let open = previous.backend.counters.circuit().with(|circuit| circuit.clone());
+                    backend.counters.circuit().with(|circuit| *circuit = open);
+                }
+                (None, previous.health)
+            }
             Some(previous) => (Some(previous.verdict), previous.health),
             None => {
                 let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
@@ -263,44 +288,19 @@ impl PoolInner {
         if !checks_disabled {
             verdict.register();
         }
-        let check_now = Arc::new(Notify::new());
-        let transport = self.check_transport(&backend);
-        let has_connect_check = self.plan.check.kind == Some(CheckKind::Tcp)
-            && transport.tls.is_none()
-            && transport
-                .port
-                .is_none_or(|port| address.tcp().is_some_and(|address| address.port() == port));
-        let checker = self.plan.check.kind.is_some().then(|| {
-            let task = checker::run(
-                Arc::clone(self),
-                Arc::clone(&backend),
-                transport,
-                Arc::clone(&check_now),
-            );
-            AbortOnDropTask(spawn_supervised("backend checker", task))
-        });
-        let mut entry = BackendEntry {
-            backend,
-            verdict,
-            health,
-            has_connect_check,
-            check_now,
-            _checker: checker,
+        let has_result =
+            health.tracker.checked_once() && !health.has_new_check && verdict.report().is_some();
+        let subscriber = Subscriber {
+            pool: Arc::<PoolInner>::clone(self),
+            backend: Arc::clone(&backend),
+            demand: if has_result { Demand::Periodic } else { Demand::NextResult },
         };
+        let has_connect_check = subscriber.is_connect_check();
+        let check = (!checks_disabled).then(|| self.checker.subscribe(subscriber, self.seed));
+        let mut entry =
+            BackendEntry { backend, verdict, health, is_draining, has_connect_check, check };
         entry.inherit_circuit(self.plan.breaker.as_ref());
         entry
-    }
-
-    /// How the health checks connect to `backend`.
-    fn check_transport(&self, backend: &PoolBackend) -> checker::Transport {
-        let port = self.plan.check_port(&backend.name);
-        let protocol = if port.is_some() { BackendProtocol::Http1 } else { self.plan.protocol };
-        let tls = match &self.plan.check_tls {
-            CheckTls::Inherited => backend.tls.clone().filter(|_| port.is_none()),
-            CheckTls::Disabled => None,
-            CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),
-        };
-        checker::Transport { port, tls, protocol }
     }
 
     /// Returns the counters for `address`. With `is_shared`, the cluster shares their load and, if
@@ -339,7 +339,7 @@ impl PoolInner {
 }
 
 /// Creates the TLS client for `backend`, and logs any setup error.
-fn new_originator(
+pub(super) fn new_originator(
     plan: &OriginatePlan,
     backend: &Endpoint,
     protocol: BackendProtocol,

@@ -167,13 +167,14 @@ impl PoolInner {
     fn apply_circuit(&self, entry: &mut BackendEntry, now: Instant) {
         let rule = &self.plan.rule;
         let address = &entry.address().clone();
+        let label = entry.backend.label.as_deref();
         let opened = entry.backend.counters.circuit().with(|circuit| circuit.state(now));
         match (std::mem::replace(&mut entry.health.circuit_open, opened.is_some()), opened) {
             (false, Some(opened)) => {
                 let description =
                     format!("has an open circuit and receives no requests: {}", opened.reason);
-                self.emit_event(EventKind::CircuitOpened, address, &description);
-                tracing::warn!(target: LOG_TARGET, %rule, %address, reason = opened.reason, "backend circuit opened");
+                self.emit_event(EventKind::CircuitOpened, entry, &description);
+                tracing::warn!(target: LOG_TARGET, %rule, %address, label, reason = opened.reason, "backend circuit opened");
             }
             (true, None) => {
                 entry.health.slow_start.begin(now);
@@ -181,8 +182,8 @@ impl PoolInner {
                 entry.backend.counters.circuit_closed(now);
                 let description =
                     "receives requests again: a probe succeeded and its circuit closed";
-                self.emit_event(EventKind::CircuitClosed, address, description);
-                tracing::info!(target: LOG_TARGET, %rule, %address, "backend circuit closed after a successful probe");
+                self.emit_event(EventKind::CircuitClosed, entry, description);
+                tracing::info!(target: LOG_TARGET, %rule, %address, label, "backend circuit closed after a successful probe");
             }
             _ => {}
         }

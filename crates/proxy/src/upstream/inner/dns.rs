@@ -18,7 +18,7 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Resolves `name` whenever its TTL expires and reports the addresses to the pool. A failed lookup
 /// keeps the previous addresses; if only one address family fails, that family's are kept.
 pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
-    let (rule, source) = (&pool.plan.rule, Source::Dns(name.clone()));
+    let (rule, source) = (&pool.plan.rule, Source::Lookup(name.clone()));
     let inherited = pool.state.lock().sources.addresses(&name);
     let mut known_ips: Vec<IpAddr> = inherited.iter().map(SocketAddr::ip).collect();
     let mut backoff = MIN_TTL;

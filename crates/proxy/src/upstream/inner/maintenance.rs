@@ -1,7 +1,6 @@
 //! The task that applies a pool's timers and its peers' votes, on the control runtime.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -10,10 +9,8 @@ use tokio::time::{sleep, timeout_at};
 
 use super::PoolInner;
 use crate::base::{spawn_supervised, time};
+use crate::upstream::checker::VOTES_INTERVAL;
 use crate::upstream::state::AbortOnDropTask;
-
-/// How often the peers' votes are read.
-const VOTES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A pool's maintenance task. It exists only while it has work, because a node can have thousands of
 /// idle pools.
@@ -33,6 +30,11 @@ struct Runner {
 impl Maintenance {
     pub(in crate::upstream) fn start(&self, pool: &Arc<PoolInner>) {
         self.runner.lock().pool = Arc::downgrade(pool);
+        // A pool with a circuit breaker reads the votes together with the peers' circuits.
+        if pool.plan.check.kind.is_some() && pool.plan.breaker.is_none() && !pool.deps.peers.alone()
+        {
+            pool.checker.follow_votes(Arc::<PoolInner>::downgrade(pool));
+        }
         self.wake();
     }
 
@@ -68,14 +70,14 @@ impl Maintenance {
 /// Ends ejections, advances slow starts, evaluates circuits and reads the peers' votes. In a large
 /// pool, each round also publishes one batch of changes.
 async fn run(pool: Arc<PoolInner>) {
-    let has_shared_health = pool.plan.check.kind.is_some() || pool.plan.breaker.is_some();
-    let follows_peers = has_shared_health && !pool.deps.peers.alone();
+    let follows_peers = !pool.deps.peers.alone();
+    let shares_circuits = follows_peers && pool.plan.breaker.is_some();
     loop {
         let now = time::now();
         if follows_peers {
             pool.apply_votes(now);
         }
-        let next_votes = follows_peers.then(|| now + VOTES_INTERVAL);
+        let next_votes = shares_circuits.then(|| now + VOTES_INTERVAL);
         let next_round = pool.tick(now).into_iter().chain(next_votes).min();
         let batch_interval = pool.state.lock().batch_interval();
         if let Some(interval) = batch_interval {

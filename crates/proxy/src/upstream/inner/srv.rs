@@ -47,7 +47,7 @@ pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
                     known.clear();
                     pool.update_srv(&name, Vec::new());
                 }
-                if pool.source_failed(Source::Dns(name.clone()), reason.clone()) {
+                if pool.source_failed(Source::Lookup(name.clone()), reason.clone()) {
                     let kept = known.len();
                     tracing::warn!(target: LOG_TARGET, %rule, %name, kept, reason, "cannot resolve backend name");
                 }

@@ -150,7 +150,7 @@ impl Selection<'_> {
             follows_reload: self.wait_context.client.is_some(),
         };
         if let Some(mut entry) = self.wait_context.entry.take() {
-            entry.move_to_new_pool(request);
+            entry.move_to_new_pool(pool.queue(), request);
             return Ok(*entry);
         }
         let QueuePlan { size, timeout } = pool.plan().queue;

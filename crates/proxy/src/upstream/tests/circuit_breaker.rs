@@ -488,3 +488,15 @@ async fn later_backup_is_not_probed_while_the_first_is_usable() {
     tokio::time::sleep(4 * SHORT_DELAY).await;
     assert_eq!(request_counts(&pool, 5).await, HashMap::from([(first.1, 5)]));
 }
+
+#[tokio::test]
+async fn max_requests_counts_requests_from_before_a_move() {
+    let (backend, max_requests) = (dead_backend(), NonZeroU32::new(1));
+    let breaker = BreakerPlan { failures: 0, max_requests, ..BreakerPlan::default() };
+    let [old, new] = [(); 2].map(|()| start_pool(breaker_plan(&[backend.1], breaker)));
+    let held = acquire_lease(&old).await.unwrap();
+    new.adopt_connections(&old);
+    assert_eq!(acquire_lease(&new).await.unwrap_err().label(), "max_requests");
+    drop(held);
+    assert!(acquire_lease(&new).await.is_ok());
+}

@@ -217,7 +217,7 @@ async fn lookup_failure_after_close_is_ignored() {
     let (_socket, resolver) = silent_name_server();
     let pool = Pool::start(plan_with_host_name(80), PoolDeps { resolver, ..deps() }, None, 1);
     pool.close();
-    let source = Source::Dns(pool.plan().backends[0].address.clone());
+    let source = Source::Lookup(pool.plan().backends[0].address.clone());
     assert!(!pool.inner().source_failed(source, "too late".to_owned()));
     assert_eq!(pool.snapshot().total, 0);
 }

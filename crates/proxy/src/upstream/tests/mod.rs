@@ -26,11 +26,13 @@ mod caps;
 mod check_sharing;
 mod checks;
 mod circuit_breaker;
+mod datagram_checks;
 mod dialing;
 mod dns;
 mod draining;
 mod ejection;
 mod grpc;
+mod identical_checks;
 mod idle;
 mod last_resort;
 mod protocol_checks;
@@ -38,11 +40,13 @@ mod queue;
 mod reload;
 mod scale;
 mod selection;
+mod services;
 mod sources;
 mod srv;
 mod sticky;
 mod subsets;
 mod votes;
+mod zones;
 
 /// A backend that accepts and holds connections until it is stopped.
 struct Server {
@@ -128,6 +132,7 @@ fn fast_check(kind: CheckKind) -> CheckPlan {
 fn deps() -> PoolDeps {
     PoolDeps {
         resolver: Resolver::with_nameserver("127.0.0.1:1".parse().unwrap()),
+        discovery: None,
         verdicts: Arc::default(),
         peers: Arc::new(NoVotes),
         permits: Arc::default(),

@@ -42,6 +42,14 @@ impl Rule {
         old
     }
 
+    /// Switches to a pool with another key, as a move into an upstream does.
+    fn move_to(&self, pool: &Arc<Pool>) {
+        let old = self.pool();
+        pool.adopt_connections(&old);
+        *self.0.lock() = Arc::clone(pool);
+        old.close();
+    }
+
     /// Dials for a client that stays connected and follows pool replacements.
     async fn dial(&self, stream: &TcpStream) -> Result<Dialed, WaitingDialError> {
         let mut entry = None;
@@ -247,4 +255,46 @@ async fn limit_is_enforced_during_drains_and_reloads_under_load() {
     let status = rule.pool().snapshot();
     assert_eq!(status.queued, 0);
     assert!(status.backends.iter().all(|backend| backend.active == 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moved_waiter_respects_drains_of_the_new_pool() {
+    let (a, b) = (Server::start().await, Server::start().await);
+    let plan = single_slot_plan(&[a.address, b.address]);
+    let (rule, upstream) = (Rule::start(plan.clone()), start_pool(plan));
+    let drained = rule.pool().dial(client(), None).await.unwrap();
+    let other = rule.pool().dial(client(), None).await.unwrap();
+    let expected = other.lease.address().tcp().unwrap();
+    let waiter = rule.enqueue_dial(&a).await;
+    rule.move_to(&upstream);
+    upstream.drain(HashSet::from([Endpoint::from(drained.lease.address().tcp().unwrap())]));
+    drop(drained);
+    drop(other);
+    assert_eq!(wait_for_backend(waiter).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn merged_queues_keep_all_waiters_in_arrival_order() {
+    let server = Server::start().await;
+    let plan = single_slot_plan(&[server.address]);
+    let rules = [Rule::start(plan.clone()), Rule::start(plan.clone())];
+    let (mut held, mut waiters) = (Vec::new(), Vec::new());
+    for rule in &rules {
+        held.push(rule.pool().dial(client(), None).await.unwrap());
+    }
+    for index in [1, 0, 1, 0] {
+        waiters.push(rules[index].enqueue_dial(&server).await);
+    }
+    // Neither the size nor the timeout applies to waiters that were already admitted.
+    let queue = QueuePlan { size: 1, timeout: Duration::ZERO };
+    let upstream = start_pool(PoolPlan { queue, ..plan });
+    for rule in &rules {
+        rule.move_to(&upstream);
+    }
+    wait_until("all waiters have moved", || upstream.snapshot().queued == 4).await;
+    drop(held);
+    // A waiter that is served too early keeps the only slot, and blocks the others.
+    for waiter in waiters {
+        wait_for_backend(waiter).await;
+    }
 }

@@ -9,7 +9,8 @@ use futures_util::FutureExt as _;
 use super::*;
 use crate::health::BreakerPlan;
 use crate::upstream::check::CheckOutcome;
-use crate::upstream::check_slots::SLOTS;
+use crate::upstream::check_slots::{CheckSlots, SLOTS};
+use crate::upstream::checker::CheckedPool as _;
 
 const COUNT: usize = 200;
 
@@ -80,7 +81,7 @@ async fn lookups_are_merged_together() {
         |address: SocketAddr| -> Endpoint { format!("{}.test:1", address.ip()).parse().unwrap() };
     let backends = addresses().into_iter().map(name).map(backend).collect();
     let pool = start_pool(PoolPlan { backends, ..plan(&[]) });
-    let resolve = |address| pool.update(Source::Dns(name(address)), vec![backend(address)]);
+    let resolve = |address| pool.update(Source::Lookup(name(address)), vec![backend(address)]);
     assert_eq!(count_publications(&pool, resolve), 1);
     assert_eq!(selectable_count(&pool), COUNT);
 }
@@ -99,11 +100,12 @@ async fn maintenance_task_publishes_the_batch() {
 #[tokio::test]
 async fn checks_wait_for_a_slot_that_hanging_checks_release() {
     let (slots, started) = (CheckSlots::default(), Cell::new(0));
-    let hang = || {
+    let hang = || async {
+        let slot = slots.acquire().await;
         started.set(started.get() + 1);
-        pending::<()>()
+        slot.run(pending::<()>()).await;
     };
-    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(slots.run(hang))).collect();
+    let mut checks: Vec<_> = (0..3 * SLOTS).map(|_| Box::pin(hang())).collect();
     let mut poll_all = || {
         checks.iter_mut().for_each(|check| _ = tokio::task::unconstrained(check).now_or_never());
         started.get()
@@ -117,4 +119,14 @@ async fn idle_pool_has_no_task() {
     let _pool = start_pool(plan(&addresses()));
     let metrics = tokio::runtime::Handle::current().metrics();
     wait_until("no task is left", || metrics.num_alive_tasks() == 0).await;
+}
+
+#[tokio::test]
+async fn memo_reads_an_upstream_once_for_all_its_variants() {
+    let backend = dead_backend();
+    let plan = PoolPlan { upstream: Some("app".into()), ..plan(&[backend.1]) };
+    let pool = start_pool(plan.clone());
+    let mut memo = crate::upstream::PoolMemo::default();
+    assert_eq!(memo.get(&pool, |status| status.total), 1);
+    assert_eq!(memo.get(&pool.variant(plan), |_| unreachable!()), 1);
 }

@@ -17,7 +17,7 @@ fn host_name() -> Endpoint {
 }
 
 fn dns_source() -> Source {
-    Source::Dns(host_name())
+    Source::Lookup(host_name())
 }
 
 fn weighted_backend(address: impl Into<Endpoint>, weight: u32) -> BackendPlan {
@@ -148,7 +148,7 @@ async fn weight_change_keeps_health_and_connection_count() {
 async fn added_host_name_is_resolved_until_removed() {
     let socket = dead_backend();
     let (pool, _server) = start_without_dns(plan(&[]));
-    let lookups = || pool.inner().state.lock().dns_tasks.len();
+    let lookups = || pool.inner().state.lock().lookup_tasks.len();
     pool.update(Source::Admin, vec![backend(host_name())]);
     assert_eq!((lookups(), pool.members()[0].0.clone()), (1, host_name()));
     pool.update(dns_source(), vec![backend(socket.1)]);

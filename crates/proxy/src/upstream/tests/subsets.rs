@@ -337,7 +337,7 @@ async fn subset_mask_supports_more_than_64_backends() {
         let filter = |_: &Endpoint, address: &BackendSocket| address.tcp().unwrap().port() == port;
         let allowed = set.subset(&filter, 0);
         let seed = crate::balance::PickSeed::new(1, 0, 0);
-        let result = set.order_for(Some(&allowed)).unwrap().slots(seed).next(&[]);
+        let result = set.order_for(Some(&allowed)).unwrap().first_slot(seed, &[]);
         let crate::upstream::selection_order::SlotResult::Acquired(lease) = result else {
             panic!("{result:?}")
         };

@@ -77,3 +77,33 @@ async fn peer_majority_decides_before_first_local_check() {
     assert_eq!(backend_state(&pool, b.address), BackendState::Up);
     assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(b.address, 4)]));
 }
+
+#[tokio::test]
+async fn pools_follow_votes_without_a_task_each() {
+    let (server, peers) = (Server::start().await, Arc::new(FakeVotes::default()));
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let checker = crate::upstream::checker::Checker::default();
+    let mut plan = checked_plan(&[server.address]);
+    plan.check.interval = Duration::from_secs(3600);
+    let deps = PoolDeps { peers: Arc::clone(&peers) as Arc<dyn VoteSource>, ..deps() };
+    let start = |seed| {
+        Pool::start_in_node(
+            plan.clone(),
+            Arc::default(),
+            checker.clone(),
+            deps.clone(),
+            None::<&Pool>,
+            seed,
+        )
+    };
+    let mut pools: Vec<_> = (0..50).map(start).collect();
+    for pool in &pools {
+        pool.first_checks().await;
+    }
+    wait_until("the pools' tasks have ended", || metrics.num_alive_tasks() < 10).await;
+
+    pools.drain(10..20);
+    peers.set(server.address, &[Verdict::Up]);
+    let has_vote = |pool: &Arc<Pool>| backend_status(pool, server.address).votes.len() == 1;
+    wait_until("all pools have the vote", || pools.iter().all(has_vote)).await;
+}

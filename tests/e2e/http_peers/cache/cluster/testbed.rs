@@ -79,14 +79,14 @@ impl Testbed {
     /// owner whose `cache_addr` it has not received yet, or that has just failed.
     pub(super) fn wait_for_owners(&self) {
         for (node, name) in NODE_NAMES.into_iter().enumerate() {
-            let mut unused: Vec<usize> = (0..3).filter(|other| *other != node).collect();
-            wait_until(&format!("{name} fetches through both other nodes"), TIMEOUT, || {
-                let path = self.new_path();
-                if self.get(node, &path).has_cache_status("detail=peer") {
-                    unused.retain(|owner| !self.is_stored(*owner, &path));
-                }
-                unused.is_empty().then_some(())
-            });
+            for owner in (0..3).filter(|other| *other != node) {
+                wait_until(&format!("{name} fetches through node {owner}"), TIMEOUT, || {
+                    let (path, third) = (self.new_path(), 3 - node - owner);
+                    self.get(owner, &path);
+                    let is_copy = self.get(node, &path).has_cache_status("detail=peer");
+                    (is_copy && !self.is_stored(third, &path)).then_some(())
+                });
+            }
         }
     }
 

@@ -339,6 +339,24 @@ async fn response_may_precede_end_of_request() {
     assert_eq!(client.read_response().await.1, b"next");
 }
 
+/// Without a further frame, curl 7.88 waits forever for the end of a response of unknown length.
+#[tokio::test]
+async fn request_that_ends_after_its_response_is_followed_by_a_ping() {
+    let backend = ManualBackend::new().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    client.send_request(1, 0, &[]).await;
+    client.send(&frame(DATA, 0, 1, b"hello")).await;
+    let mut upstream = backend.accept().await;
+    upstream.read_until("hello\r\n").await;
+    upstream
+        .send("HTTP/1.1 413 Too Large\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n")
+        .await;
+    assert_eq!(client.read_response().await.1, b"no");
+    client.send(&frame(DATA, END_STREAM, 1, &[])).await;
+    client.wait_for_frame(&[PING]).await;
+}
+
 /// Some clients end every request with an empty DATA frame, and some backends reject a GET with a
 /// body.
 #[tokio::test]

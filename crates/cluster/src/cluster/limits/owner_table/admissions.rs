@@ -3,6 +3,7 @@
 use super::table_time::elapsed_since;
 use super::{KeySlot, OwnerTable, Reporter, Row, TableTime};
 use crate::base::KeyHash;
+use crate::cluster::limits::bf16::Bf16;
 use crate::crdt::{Counter, CounterReport};
 use crate::traffic::limiter::meter::Meter;
 
@@ -41,6 +42,35 @@ impl OwnerTable {
         (new_tokens > 0).then_some(KeySlot(entry.key))
     }
 
+    /// Like [`OwnerTable::count_admissions`], for tokens that were used under another plan.
+    pub fn mirror_admissions(
+        &mut self,
+        now: TableTime,
+        meter: &Meter,
+        (key, reporter): (KeyHash, Reporter),
+        (total, fresh): (u32, u32),
+    ) {
+        let Some(index) = self.find_or_insert(now, meter, key) else { return };
+        let before = self.entries[index].used;
+        self.count_admissions((now, now), meter, (key, reporter), (total, fresh));
+        let entry = &mut self.entries[index];
+        entry.used = meter.without_new_debt(before, entry.used, now.ticks);
+        // A reporter's level may have included these tokens already.
+        entry.excess = Bf16::new((entry.excess.get() - f64::from(fresh)).max(0.0));
+        if !std::mem::replace(&mut entry.changed, true) {
+            self.changed.push(KeySlot(entry.key));
+        }
+    }
+
+    /// The tokens in `report` that this table has not counted.
+    pub fn unseen_tokens(&self, key: KeyHash, reporter: Reporter, report: CounterReport) -> u32 {
+        let entry = self.find(KeySlot::from_key(key)).map(|index| &self.entries[index]);
+        match entry.and_then(|entry| self.rows.find(entry.first_row, reporter)).copied() {
+            Some(mut row) => row.counter.merge(report, false),
+            None => Counter::from_first_report(report).1,
+        }
+    }
+
     /// Returns the tokens debited for `reporter` beyond the `total` that it reports. They were
     /// reserved when the node stopped responding, and were assumed used. Its next requests get them
     /// first.
@@ -70,7 +100,7 @@ impl OwnerTable {
     /// Attributes `tokens` of the usage of the key at `index` to `reporter`.
     pub(super) fn add_share(&mut self, index: usize, reporter: Reporter, tokens: u32) {
         if let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) {
-            row.share += tokens as f32;
+            row.share += f64::from(tokens);
         }
     }
 
@@ -81,8 +111,7 @@ impl OwnerTable {
     pub(super) fn subtract_refill(&mut self, now: TableTime, meter: &Meter, index: usize) -> f64 {
         let (first_row, used) =
             (self.entries[index].first_row, self.tokens_used(now, meter, index));
-        let mut share_sum: f64 =
-            self.rows.iter_list(first_row).map(|row| f64::from(row.share)).sum();
+        let mut share_sum: f64 = self.rows.iter_list(first_row).map(|row| row.share).sum();
         while share_sum - used > MIN_REFILL {
             let with_share = self.rows.iter_list(first_row).filter(|row| row.share > 0.0);
             let oldest = with_share.max_by_key(|row| elapsed_since(row.reported_at, now.stamp()));
@@ -91,8 +120,8 @@ impl OwnerTable {
             else {
                 break;
             };
-            let refill = (share_sum - used).min(row.share.into());
-            row.share -= refill as f32;
+            let refill = (share_sum - used).min(row.share);
+            row.share -= refill;
             share_sum -= refill;
         }
         share_sum

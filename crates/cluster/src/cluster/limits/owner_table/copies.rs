@@ -21,9 +21,9 @@ pub struct KeyCopy {
     /// The key.
     pub key: KeyHash,
     /// Tokens used across the cluster.
-    pub used: f32,
+    pub used: f64,
     /// Each reporter's cumulative total, and its share of `used`. Legacy copies have no shares.
-    pub totals: Vec<(Reporter, u32, f32)>,
+    pub totals: Vec<(Reporter, u32, f64)>,
 }
 
 /// One side of a merge.
@@ -76,7 +76,7 @@ impl OwnerTable {
         let index = self.find(KeySlot::from_key(key))?;
         let rows = self.rows.iter_list(self.entries[index].first_row);
         let totals = rows.map(|row| (row.reporter(), row.counter.total(), row.share)).collect();
-        Some(KeyCopy { key, used: self.tokens_used(now, meter, index) as f32, totals })
+        Some(KeyCopy { key, used: self.tokens_used(now, meter, index), totals })
     }
 
     /// Whether `copy` has admissions that this table has not counted.
@@ -99,35 +99,35 @@ impl OwnerTable {
     /// shows the usage that only one side has seen, so nothing is counted twice. Returns whether
     /// the key's usage grew, or `None` if there is no room for the key.
     pub fn merge_copy(&mut self, now: TableTime, meter: &Meter, copy: &KeyCopy) -> Option<bool> {
-        let used = f64::from(copy.used).max(0.0);
+        let used = copy.used.max(0.0);
         let index = self.find_or_insert(now, meter, copy.key)?;
         let attributed = self.subtract_refill(now, meter, index);
         let local_used = self.tokens_used(now, meter, index);
         let mut local =
             MergeSide { used: local_used, attributed, exclusive: attributed, ahead: 0.0 };
-        let share_sum: f64 = copy.totals.iter().map(|(.., share)| f64::from(*share)).sum();
+        let share_sum: f64 = copy.totals.iter().map(|(.., share)| *share).sum();
         let mut remote =
             MergeSide { used, attributed: share_sum.min(used), ..MergeSide::default() };
         let scale = if share_sum > used { used / share_sum } else { 1.0 };
         for &(reporter, total, share) in &copy.totals {
-            let share = f64::from(share) * scale;
+            let share = share * scale;
             let (counter, _) =
                 Counter::from_first_report(CounterReport { total, tenure: 0, recent: 0 });
             let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) else {
                 remote.exclusive += share;
                 let mut row = Row::new(reporter, counter, now.stamp());
-                row.share = share as f32;
+                row.share = share;
                 self.add_row(now, index, row);
                 continue;
             };
-            let local_share = f64::from(row.share);
+            let local_share = row.share;
             let remote_lead = f64::from(total.wrapping_sub(row.counter.total()).cast_signed());
             let (remote_only, local_only) =
                 (remote_lead.min(share).max(0.0), (-remote_lead).min(local_share).max(0.0));
             local.exclusive -= local_share;
             local.ahead += local_only;
             remote.ahead += remote_only;
-            row.share = (local_share + remote_only).max(share + local_only) as f32;
+            row.share = (local_share + remote_only).max(share + local_only);
             if remote_lead > 0.0 {
                 (row.counter, row.reported_at) = (counter, now.stamp());
             }

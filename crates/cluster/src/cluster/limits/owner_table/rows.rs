@@ -16,7 +16,7 @@ pub(super) struct Row {
     pub(super) counter: Counter,
     /// This reporter's share of the key's usage. Refill is subtracted lazily, so the shares of a
     /// key can add up to more than its usage.
-    pub(super) share: f32,
+    pub(super) share: f64,
     next: u32,
     /// The level last sent to the reporter.
     pub(super) sent_level: f32,

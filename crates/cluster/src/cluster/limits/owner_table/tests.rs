@@ -406,8 +406,8 @@ fn key_flood_keeps_exhausted_keys_and_bounded_memory() {
 }
 
 #[test]
-fn key_takes_60_bytes_and_table_grows_on_demand() {
-    assert_eq!(size_of::<KeyEntry>() + size_of::<Row>(), 60);
+fn key_takes_64_bytes_and_table_grows_on_demand() {
+    assert_eq!(size_of::<KeyEntry>() + size_of::<Row>(), 64);
     let (mut table, meter) = (OwnerTable::new(1 << 16, 1, INTERVAL), meter(0.1, 100.0));
     assert!(table.memory_usage() < 4096, "{} B", table.memory_usage());
     let report = CounterReport { total: 5, tenure: 5, recent: 5 };
@@ -508,7 +508,7 @@ fn single_key_table_counts_each_report_once_across_restarts() {
                 table.apply_report(now, &meter, source, report, None).unwrap();
             }
             saved = table.copy_of(now, &meter, KEY).unwrap();
-            assert_eq!(saved.used.round(), f32::from(10 * nodes * (boot + 1)));
+            assert_eq!(saved.used.round(), f64::from(10 * nodes * (boot + 1)));
         }
     }
 }

@@ -37,6 +37,7 @@ impl LimitSync {
         }
         self.catalog = Some(Arc::clone(&catalog));
         self.refresh_families(now);
+        self.refresh_plans(now);
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
         }

@@ -32,8 +32,9 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+    /// Whether all requests are decided, and the owners have all usage.
+    pub(super) fn are_reported(&self) -> bool {
+        self.open.values().all(|(claim, _)| claim.has_only_holds())
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -115,6 +116,30 @@ impl LimitSync {
         self.claims.get_or_create(now, report).record_outcome(outcome, now);
     }
 
+    /// Counts the metered costs that their owners have not acknowledged in this node's own tables,
+    /// so that a snapshot includes them. No reservation would stand in for them after an upgrade.
+    pub fn keep_unreported_costs(
+        &mut self,
+        now: Instant,
+        usage: &dyn UsageSource,
+        levels: &dyn LevelSink,
+    ) {
+        self.collect_token_outcomes(now, usage, levels);
+        let open = self
+            .claims
+            .open
+            .iter()
+            .filter(|(key, (claim, _))| self.is_metered(key.0) && claim.unreplicated() > 0);
+        let costs: Vec<_> = open
+            .map(|(key, (claim, _))| (*key, (claim.report.total as u32, claim.unreplicated())))
+            .collect();
+        for (key, counts) in costs {
+            if let Some(meter) = self.ensure_table(now, key.0, None, levels) {
+                self.count_admissions(now, &meter, (key, self.local), counts, levels);
+            }
+        }
+    }
+
     /// Takes the replies to the workers' requests.
     pub fn take_replies(&mut self) -> Vec<(RequestId, OwnerReply)> {
         std::mem::take(&mut self.claims.replies)
@@ -143,7 +168,7 @@ impl LimitSync {
             let was_last = outcome.report.level.is_some_and(|level| level < outcome.cost as f32);
             let report_at = if reserved_on_peer && !was_last { next_batch_at } else { now };
             self.claims.get_or_create(now, outcome.report).record_outcome(outcome, report_at);
-            if outcome.token != TokenUse::Released {
+            if outcome.token.adds_usage() {
                 self.totals.reported += 1;
                 self.report_to_legacy_owners(now, &outcome.report, grantor, levels);
             }
@@ -189,12 +214,22 @@ impl LimitSync {
         let Some(meter) = self.meter(LimitId(info.id), levels) else { return };
         let same_window =
             meter.same_window(self.table_time(now).ticks, Duration::from_millis(window_left));
+        let is_metered = self.is_metered(LimitId(info.id));
         for (row, grant) in rows {
             let key = key_of(info, row);
+            let has_usage = same_window && grant.used > 0.0 && grant.used.is_finite();
+            if is_metered && has_usage && !self.is_outdated(request.0, key.1) {
+                levels.raise_usage(now, key.0, key.1, grant.used.into());
+            }
             let Some((claim, _)) = self.claims.open.get_mut(&key) else { continue };
             // Usage from another window must not be cached for this node's window.
             let level = meter.burst() - if same_window { f64::from(grant.used) } else { 0.0 };
-            self.claims.replies.extend(claim.record_grant(now, request, grant, level));
+            let replies = claim.record_grant(now, request, grant, level);
+            self.claims.replies.extend(replies.into_iter().map(|(id, reply)| match reply {
+                // The granted tokens will only be held, so they do not lower the level.
+                OwnerReply::Granted { .. } if is_metered => (id, OwnerReply::Granted { level }),
+                _ => (id, reply),
+            }));
             self.claims.changed.insert(key);
         }
     }

@@ -16,6 +16,9 @@ use crate::traffic::limiter::meter::Meter;
 /// released would take about as long as waiting for the next.
 const FAST_RATE_THRESHOLD: f64 = 50.0;
 
+/// The holds of a metered limit end if their node has not renewed them for this long.
+const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl LimitSync {
     /// Serves token request `seq` as the keys' owner: counts the admissions that `from` reports,
     /// and reserves the tokens that it wants. `from` may be this node. `same_view` is whether both
@@ -67,16 +70,23 @@ impl LimitSync {
     }
 
     /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
-    /// count as used, because it has probably admitted the requests.
+    /// count as used, because it has probably admitted the requests. The holds of a metered limit
+    /// never count as used, because only a settlement knows the cost.
     pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.reservations.forget_finished(now);
-        let overdue = |(_, holder, reservation): &(LimitedKey, Actor, Reservation)| {
-            now >= reservation.renewed_at + self.peers.timeout(*holder)
+        let overdue = |(key, holder, reservation): &(LimitedKey, Actor, Reservation)| {
+            let timeout = if self.is_metered(key.0) {
+                METERED_HOLD_TIMEOUT
+            } else {
+                self.peers.timeout(*holder)
+            };
+            now >= reservation.renewed_at + timeout
         };
         let overdue: Vec<_> = self.reservations.iter().filter(overdue).collect();
         for (key, holder, reservation) in overdue {
             let Reservation { total, tokens, renewed_at, .. } = reservation;
-            if holder != self.local && !self.peers.is_responsive(holder) {
+            if !self.is_metered(key.0) && holder != self.local && !self.peers.is_responsive(holder)
+            {
                 if let Some(meter) = self.meter(key.0, levels) {
                     self.count_admissions(
                         now,
@@ -101,7 +111,7 @@ impl LimitSync {
 
     /// Debits the last `fresh` requests that `node` admitted, out of its cumulative `total`.
     /// Returns whether any had not been counted yet.
-    fn count_admissions(
+    pub(super) fn count_admissions(
         &mut self,
         now: Instant,
         meter: &Meter,
@@ -109,8 +119,9 @@ impl LimitSync {
         (total, fresh): (u32, u32),
         levels: &dyn LevelSink,
     ) -> bool {
-        let granted_at =
-            self.reservations.get(key, node).map_or(now, |reservation| reservation.renewed_at);
+        self.prepare_plans(now, key, levels);
+        let reservation = self.reservations.get(key, node).filter(|_| !self.is_metered(key.0));
+        let granted_at = reservation.map_or(now, |reservation| reservation.renewed_at);
         let times = (self.table_time(now), self.table_time(granted_at));
         let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let Some(table) = self.tables.get_mut(&key.0) else { return false };
@@ -120,6 +131,7 @@ impl LimitSync {
             return false;
         };
         self.change_count += 1;
+        self.mirror_to_plans(now, (key, node), (total, fresh), levels);
         self.follow_move(now, key, levels);
         if self.is_primary(key) {
             // Lets a node that is later cut off reject this client from its local table.
@@ -145,7 +157,7 @@ impl LimitSync {
             .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
             .flatten();
         if reserved_elsewhere.is_some() {
-            self.adopt_cached_usage(now, meter, key, claim.cached);
+            self.adopt_cached_usage(now, meter, key, claim.cached.into());
         }
         let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst())
             + f64::from(self.prepaid_tokens(now, key, node, claim.total));
@@ -172,6 +184,11 @@ impl LimitSync {
                 node,
                 Reservation { seq, total: claim.total, tokens, granted, renewed_at: now },
             );
+        }
+        if self.is_metered(key.0) {
+            // Holds last too long to wait for, but they are not usage.
+            let retry = granted < claim.wanted && reserved_elsewhere.is_none();
+            return GrantRow { granted, used: (meter.burst() - level) as f32, retry };
         }
         // Below `FAST_RATE_THRESHOLD`, only used tokens justify a denial, because reserved tokens
         // may still be released. At that rate and above, reserved tokens count as used.
@@ -212,7 +229,7 @@ impl LimitSync {
         now: Instant,
         meter: &Meter,
         (limit, key): LimitedKey,
-        used: f32,
+        used: f64,
     ) {
         let table_time = self.table_time(now);
         let Some(table) = self.tables.get_mut(&limit) else { return };
@@ -231,6 +248,9 @@ impl LimitSync {
         node: Actor,
         total: u32,
     ) -> u32 {
+        if self.is_metered(limit) {
+            return 0;
+        }
         let table = self.tables.get(&limit).zip(self.reporters.get_or_assign(now, node));
         table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
     }

@@ -156,9 +156,15 @@ impl LimitSync {
 
     /// Queues a copy of the key's usage for its owners, other than this node and `except`.
     pub(super) fn forward_to_owners(&mut self, key: LimitedKey, except: Option<Actor>) {
+        let plans = self.plan_tiers(key.0);
         let owners = self.owners.for_key(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
         for owner in owners.filter(|owner| *owner != self.local && Some(*owner) != except) {
-            self.handover.queues.entry(owner).or_default().keys.insert(key);
+            let queue = &mut self.handover.queues.entry(owner).or_default().keys;
+            queue.insert(key);
+            plans
+                .iter()
+                .flat_map(|tiers| tiers.iter())
+                .for_each(|tier| queue.insert((*tier, key.1)));
             self.next_poll = self.next_poll.min(self.last_poll + super::BUSY_POLL_INTERVAL);
         }
     }

@@ -73,7 +73,10 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let Some(&to) = self.moves.targets.get(&(from, key)) else { return };
-        let Some(copy) = self.copy_for_tier(now, (from, key), to) else { return };
+        let Some(mut copy) = self.copy_for_tier(now, (from, key), to) else { return };
+        if let Some((source, target)) = self.meter(from, levels).zip(self.meter(to, levels)) {
+            copy.used = target.carry_over(&source, copy.used);
+        }
         self.merge_moved(now, to, &copy, levels);
     }
 
@@ -81,12 +84,7 @@ impl LimitSync {
     pub(super) fn restore_former_usage(&mut self, now: Instant, levels: &dyn LevelSink) {
         let meter_of = |limit| Some(levels.limit_spec(limit, self.started_at)?.meter);
         for (limit, key, used) in self.former.restore(now, meter_of) {
-            self.merge_moved(
-                now,
-                limit,
-                &KeyCopy { key, used: used as f32, totals: Vec::new() },
-                levels,
-            );
+            self.merge_moved(now, limit, &KeyCopy { key, used, totals: Vec::new() }, levels);
         }
     }
 

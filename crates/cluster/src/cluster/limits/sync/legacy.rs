@@ -94,7 +94,8 @@ impl LimitSync {
             let totals = row.totals.iter().filter_map(|&(index, total)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
             });
-            let (key, used) = (KeyHash::from_be_bytes(row.key), meter.burst() as f32 - row.level);
+            let (key, used) =
+                (KeyHash::from_be_bytes(row.key), meter.burst() - f64::from(row.level));
             // A starting node also sends these records, before it has read any reset log.
             if self.resets.log.has_reset_after(0, key) {
                 continue;
@@ -188,7 +189,7 @@ impl LimitSync {
                     });
                     (*index, total)
                 });
-                let (totals, level) = (totals.collect(), table.meter.burst() as f32 - copy.used);
+                let (totals, level) = (totals.collect(), (table.meter.burst() - copy.used) as f32);
                 record.rows.push(KeyRecordRow { key: copy.key.0.to_be_bytes(), level, totals });
             }
         }

@@ -30,9 +30,11 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         self.merge_siblings(now, (limit, key), levels);
+        let has_plans = self.prepare_plans(now, (limit, key), levels);
         let table_time = self.table_time(now);
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
+        let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
         let Some(slot) = table.keys.apply_report(
             table_time,
             meter,
@@ -46,6 +48,9 @@ impl LimitSync {
         let response = source
             .wants_response
             .then(|| table.keys.level_message_for(table_time, meter, slot, reporter));
+        if fresh > 0 {
+            self.mirror_to_plans(now, ((limit, key), source.actor), (counter.total, fresh), levels);
+        }
         self.follow_move(now, (limit, key), levels);
         if let Some(response) = response {
             if let Some(message) = response {

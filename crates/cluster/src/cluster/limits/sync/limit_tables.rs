@@ -108,7 +108,9 @@ impl LimitSync {
             Some(spec) => (spec.algorithm.into(), spec.meter),
             None => {
                 let reported = reported?;
-                (reported, Meter::new(reported.to_algorithm()?, self.unix_ms))
+                // Until the limits are loaded, any of them may turn out to be metered.
+                let is_metered = self.catalog.is_none() || self.is_metered(limit);
+                (reported, Meter::new(reported.to_algorithm()?, self.unix_ms).metered(is_metered))
             }
         };
         let table_time = self.table_time(now);
@@ -167,6 +169,7 @@ impl LimitSync {
         let limit = self.resolve_limit_id(info.id);
         let meter = self.ensure_table(now, limit, Some(info.algorithm), levels)?;
         self.tables.get_mut(&limit)?.declared_max_keys = info.max_keys as usize;
+        self.compare_windows(now, (limit, meter), info);
         Some((limit, meter))
     }
 

@@ -107,17 +107,19 @@ impl LimitSync {
         let sender = records.limit.algorithm.to_algorithm().map(|sender| Meter::new(sender, 0));
         let is_comparable = sender.is_none_or(|sender| sender.period() == meter.period());
         if is_comparable && !meter.same_window(self.table_time(now).ticks, window_left) {
+            self.defer_copy(now, limit, records);
             return;
         }
         let reporters: Vec<_> =
             records.actors.iter().map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
         for row in records.rows.iter().filter(|row| row.used.is_finite()) {
-            let totals = row.totals.iter().filter(|(.., share)| share.is_finite() && *share >= 0.0);
-            let totals = totals.filter_map(|&(index, total, share)| {
+            let totals =
+                row.exact_totals().filter(|(.., share)| share.is_finite() && *share >= 0.0);
+            let totals = totals.filter_map(|(index, total, share)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, share))
             });
             let key = KeyHash::from_be_bytes(row.key);
-            let copy = KeyCopy { key, used: row.used, totals: totals.collect() };
+            let copy = KeyCopy { key, used: row.exact_used(), totals: totals.collect() };
             if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
                 self.forward_to_owners((limit, key), forward_from);
             }
@@ -169,8 +171,9 @@ impl LimitSync {
                     break;
                 }
             }
-            let reserved =
-                self.reservations.reserved((limit, key), None).try_into().unwrap_or(u16::MAX);
+            let tiers = self.siblings((limit, key)).chain([limit]);
+            let reserved = tiers.map(|tier| self.reservations.reserved((tier, key), None));
+            let reserved = reserved.fold(0, u32::saturating_add).try_into().unwrap_or(u16::MAX);
             rows.push(FetchedRow { reserved, is_owner: self.is_primary((limit, key)) });
         }
         Response::Fetched(rows, builder.and_then(RecordsBuilder::finish))
@@ -195,7 +198,7 @@ impl LimitSync {
     }
 
     /// Returns each reporting node of `copy`, with its cumulative total and its share of the usage.
-    pub(super) fn totals_by_actor(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f32)> {
+    pub(super) fn totals_by_actor(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f64)> {
         let with_actor =
             |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));
         copy.totals.iter().filter_map(with_actor).collect()

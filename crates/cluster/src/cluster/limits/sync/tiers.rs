@@ -80,17 +80,22 @@ impl LimitSync {
     ) -> Option<KeyCopy> {
         let table = self.tables.get(&from)?;
         let copy = table.keys.copy_of(self.table_time(now), &table.meter, key)?;
+        let totals = self.totals_by_actor(&copy).into_iter().filter_map(|(actor, total, share)| {
+            let renamed = self.rename_for_tier(actor, from, to);
+            Some((self.reporters.get_or_assign(now, renamed)?, total, share))
+        });
+        Some(KeyCopy { totals: totals.collect(), ..copy })
+    }
+
+    /// The name that a reporter of the table of `from` has in the table of `to`.
+    pub(super) fn rename_for_tier(&self, actor: Actor, from: LimitId, to: LimitId) -> Actor {
         let mut mask = from.0 ^ to.0;
         if !self.owners.separates_tiers() {
             // A parent keeps its reporters' names if its ID changes, so its tiers must cancel the
             // change out. Older nodes do not, and all nodes must use the same names.
             mask ^= self.owners.family(from).0 ^ self.owners.family(to).0;
         }
-        let totals = self.totals_by_actor(&copy).into_iter().filter_map(|(actor, total, share)| {
-            let renamed = Actor { node: NodeId(actor.node.0 ^ mask), ..actor };
-            Some((self.reporters.get_or_assign(now, renamed)?, total, share))
-        });
-        Some(KeyCopy { totals: totals.collect(), ..copy })
+        Actor { node: NodeId(actor.node.0 ^ mask), ..actor }
     }
 
     /// Updates the families after a load or reload, and hands over the keys of tables that turn out
@@ -176,12 +181,17 @@ impl LimitSync {
         from: LimitId,
         (to, meter): (LimitId, &Meter),
     ) -> Option<KeyCopy> {
+        // A bucket has counted this usage already, and may have refilled it and dropped its rows.
+        if meter.refills() && self.was_mirrored(now, (from, copy.key), to) {
+            return None;
+        }
         let (source, target, now) =
             (self.tables.get(&from)?, self.tables.get(&to)?, self.table_time(now));
         let is_other_window = meter.period() == source.meter.period()
             && !meter.same_window(now.ticks, source.meter.window_left(now.ticks));
         let extra_rate = (meter.rate() - source.meter.rate()).max(0.0);
-        copy.used -= (extra_rate * source.keys.idle_time(now, copy.key).as_secs_f64()) as f32;
+        copy.used -= extra_rate * source.keys.idle_time(now, copy.key).as_secs_f64();
+        copy.used = meter.carry_over(&source.meter, copy.used);
         let applies = meter.lasts_as_long_as(&source.meter) && !is_other_window && copy.used > 0.0;
         (applies && target.keys.lacks_admissions_of(&copy)).then_some(copy)
     }

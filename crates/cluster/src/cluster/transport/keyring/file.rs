@@ -38,7 +38,11 @@ impl KeyFileError {
     pub fn hint(&self) -> String {
         match self {
             KeyFileError::Read(path, error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                format!("make the user that runs tidegate its owner: chown USER {}", path.display())
+                format!(
+                    "make the user that runs tidegate its owner: chown USER {} \
+                     (65532 in the container image)",
+                    path.display()
+                )
             }
             _ => "specify a file created by `tidegate keys generate`, identical on every node"
                 .to_owned(),

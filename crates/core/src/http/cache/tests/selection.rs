@@ -48,7 +48,15 @@ fn key_has_the_headers_that_change_the_url_but_not_the_client_address() {
     let key = |trusted: bool, headers: &str| {
         let (client, scheme) = (Ipv4Addr::LOCALHOST.into(), Scheme::Http);
         let connection = Connection { peer: client, scheme, port: 80 };
-        let origin = Origin { connection, trusted, client, scheme, host: None, port: 80 };
+        let origin = Origin {
+            connection,
+            trusted,
+            client,
+            is_client_from_cdn: false,
+            scheme,
+            host: None,
+            port: 80,
+        };
         let mut out = Vec::new();
         write_url_headers(&mut out, fields(headers).iter(), &origin);
         out

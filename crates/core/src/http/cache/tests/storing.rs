@@ -19,8 +19,12 @@ struct Case {
 impl Case {
     fn evaluate(&self, status: u16, headers: &str) -> Result<Freshness, Uncacheable> {
         let request = fields(self.request);
-        let exchange =
-            Exchange { requester: self.requester, request_fields: request.iter(), unix_now: NOW };
+        let exchange = Exchange {
+            requester: self.requester,
+            request_fields: request.iter(),
+            unix_now: NOW,
+            status_ttl: None,
+        };
         evaluate(&head(status, headers), &exchange, &self.defaults)
     }
 
@@ -163,4 +167,15 @@ fn not_modified_updates_all_headers_except_those_of_the_content() {
     let expected = head(200, "ETag: W/\"a\"|Content-Encoding: gzip|Kept: 1|link: 3");
     assert_eq!(stored.updated_by(&update), Some(expected));
     assert_eq!(stored.updated_by(&head(304, "ETag: \"b\"")), None);
+}
+
+#[test]
+fn configured_stale_periods_do_not_extend_a_stored_error() {
+    let period = seconds(50);
+    let defaults = Defaults { ttl: period, stale_while_revalidate: period, stale_if_error: period };
+    let case = Case { defaults, ..Case::default() };
+    for (status, expected) in [(404, Usability::WhileRevalidating), (503, Usability::Expired)] {
+        let freshness = case.evaluate(status, "Cache-Control: max-age=1").unwrap();
+        assert_eq!(freshness.usability(seconds(2), &Directives::default()), expected);
+    }
 }

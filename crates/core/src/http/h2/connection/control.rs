@@ -12,6 +12,10 @@ const SETTINGS_COST: u32 = 10;
 /// The largest valid value of `SETTINGS_MAX_FRAME_SIZE`.
 const MAX_FRAME_SIZE_LIMIT: usize = (1 << 24) - 1;
 
+/// The payload of a PING that only makes the peer read. Its acknowledgement is ignored, so that it
+/// cannot end the first phase of a graceful shutdown.
+pub(super) const WAKE_UP_PING: &[u8] = b"finished";
+
 impl<R: Role> Connection<R> {
     pub(super) fn receive_control(
         &mut self,
@@ -42,6 +46,7 @@ impl<R: Role> Connection<R> {
                     false => Ok(()),
                 }
             }
+            (kind::PING, WAKE_UP_PING) if is_ack => Ok(()),
             (kind::PING, [_, _, _, _, _, _, _, _]) if is_ack => {
                 R::on_event(self, Event::PingAck, now)
             }

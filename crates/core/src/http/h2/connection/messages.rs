@@ -2,14 +2,12 @@
 
 use std::time::Instant;
 
-use super::super::field_block::FieldBlock;
-use super::super::frame::{ErrorCode, FrameHeader, StreamId, flag};
+use super::super::field_block::{FieldBlock, MIN_TRAILER_LIMIT};
+use super::super::frame::{ErrorCode, FrameHeader, StreamId, flag, kind};
+use super::control::WAKE_UP_PING;
 use super::input::BlockStart;
 use super::stream::Receiving;
 use super::{Connection, Event, ReceivedBlock, Role, StreamError};
-
-/// The limit on trailers, if the limit on a head is lower.
-const MIN_TRAILER_LIMIT: usize = 64 * 1024;
 
 impl<R: Role> Connection<R> {
     /// Decodes a complete header block, whatever the state of its stream, and passes it on.
@@ -134,6 +132,10 @@ impl<R: Role> Connection<R> {
         stream.update_charge();
         stream.wake();
         self.open_streams -= usize::from(!stream.is_open());
+        // If its own END_STREAM closes a stream, curl 7.88 notices that only when another frame arrives.
+        if R::IS_SERVER && !stream.is_sending {
+            self.output.control(kind::PING, 0, 0, WAKE_UP_PING);
+        }
         Ok(())
     }
 

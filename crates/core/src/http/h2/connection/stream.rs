@@ -9,11 +9,14 @@ use super::super::byte_queue::ByteQueue;
 use super::super::frame::DEFAULT_WINDOW;
 use super::StreamError;
 use super::window::ReceiveWindow;
-use super::window_tuner::WindowTuner;
+use super::window_tuner::{NEARBY_WINDOW, WindowTuner};
 
 /// The budget of one client for enlarged windows. The memory that the client holds counts against it
 /// too, so a client with hundreds of streams gets only a few large windows.
 pub(super) const MAX_MEMORY_FOR_GROWTH: usize = 8 * 1024 * 1024;
+/// The part of that budget for windows above [`NEARBY_WINDOW`]. A granted window cannot be withdrawn,
+/// so a few idle streams must not be able to hold the entire budget.
+const MAX_MEMORY_FOR_LARGE_WINDOWS: usize = 5 * 1024 * 1024;
 
 /// One stream. `S` is the state that depends on the connection's role.
 #[derive(Debug)]
@@ -151,6 +154,8 @@ impl<S> Stream<S> {
             .saturating_sub(self.charge.bytes() + reservation.bytes());
         // A stream keeps its window if it falls silent, so it leaves half for later streams.
         let share = MAX_MEMORY_FOR_GROWTH.saturating_sub(used_by_others) / 2;
+        let max_large = MAX_MEMORY_FOR_LARGE_WINDOWS.saturating_sub(used_by_others);
+        let share = share.min(max_large.max(NEARBY_WINDOW as usize));
         let increment = self.receive_window.grow((share as u32).clamp(size, self.tuner.target()));
         self.update_charge();
         increment

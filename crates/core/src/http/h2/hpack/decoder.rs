@@ -75,13 +75,13 @@ impl Decoder {
             };
             let name_index = integer::decode(&mut block, prefix_bits)?;
             let (name, name_size) = if name_index == 0 {
-                let name = decode_string(&mut block, &mut name_buffer)?;
+                let name = decode_string(&mut block, 7, &mut name_buffer)?;
                 (validate_name(name).unwrap_or_default(), field_size(name, &[]))
             } else {
                 let entry = self.get(name_index)?;
                 (entry.name, entry.size - entry.value.len())
             };
-            let value = decode_string(&mut block, &mut value_buffer)?;
+            let value = decode_string(&mut block, 7, &mut value_buffer)?;
             let is_valid = !name.is_empty() && is_valid_value(value);
             let size = name_size + value.len();
             if !on_field(DecodedField { name, value, is_valid, size }) {
@@ -125,12 +125,14 @@ impl Decoder {
 
 /// Decodes the string literal at the start of `input`, and advances past it. `buffer` receives the
 /// string only if it is Huffman-coded.
-fn decode_string<'s, 'i: 's>(
+#[inline]
+pub(in crate::http) fn decode_string<'s, 'i: 's>(
     input: &mut &'i [u8],
+    prefix_bits: u32,
     buffer: &'s mut Vec<u8>,
 ) -> Result<&'s [u8], CompressionError> {
-    let is_huffman_coded = input.first().is_some_and(|first| first & 0x80 != 0);
-    let length = integer::decode(input, 7)?;
+    let is_huffman_coded = input.first().is_some_and(|first| first & (1 << prefix_bits) != 0);
+    let length = integer::decode(input, prefix_bits)?;
     let literal = input.split_off(..length).ok_or(CompressionError)?;
     if !is_huffman_coded {
         return Ok(literal);
@@ -141,7 +143,8 @@ fn decode_string<'s, 'i: 's>(
 }
 
 /// Returns `name` if it is a lowercase token, optionally after the colon of a pseudo-header.
-fn validate_name(name: &[u8]) -> Option<&str> {
+#[inline]
+pub(in crate::http) fn validate_name(name: &[u8]) -> Option<&str> {
     let is_allowed = |byte: &u8| {
         matches!(byte, b'a'..=b'z' | b'-' | b'0'..=b'9') || b"!#$%&'*+.^_`|~".contains(byte)
     };
@@ -150,7 +153,8 @@ fn validate_name(name: &[u8]) -> Option<&str> {
 }
 
 /// Whether `value` has no control characters other than tabs, as HTTP/1.1 requires too.
-fn is_valid_value(value: &[u8]) -> bool {
+#[inline]
+pub(in crate::http) fn is_valid_value(value: &[u8]) -> bool {
     // A loop without an early exit is vectorized.
     !value.iter().fold(false, |found, byte| found | (byte.is_ascii_control() & (*byte != b'\t')))
 }

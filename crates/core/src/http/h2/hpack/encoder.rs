@@ -49,7 +49,7 @@ const INDEXED_NAMES: [&str; 36] = [
     "x-frame-options",
 ];
 /// Headers that later intermediaries must not index either.
-const NEVER_INDEXED_NAMES: [&str; 4] =
+pub(in crate::http) const NEVER_INDEXED_NAMES: [&str; 4] =
     ["authorization", "cookie", "proxy-authorization", "set-cookie"];
 /// A larger entry would evict too many others.
 const MAX_ENTRY_SIZE: usize = 512;
@@ -193,16 +193,22 @@ impl BlockEncoder<'_> {
             integer::encode(self.out, 0, 7, name.len());
             self.out.extend(name.bytes().map(|byte| byte.to_ascii_lowercase()));
         }
-        let huffman_len = (value.len() >= MIN_HUFFMAN_LEN).then(|| huffman::encoded_len(value));
-        match huffman_len.filter(|length| *length < value.len()) {
-            Some(length) => {
-                integer::encode(self.out, 0x80, 7, length);
-                huffman::encode(self.out, value);
-            }
-            None => {
-                integer::encode(self.out, 0, 7, value.len());
-                self.out.extend_from_slice(value);
-            }
+        encode_value(self.out, value);
+    }
+}
+
+/// Appends a field value as a string literal.
+#[inline]
+pub(in crate::http) fn encode_value(out: &mut Vec<u8>, value: &[u8]) {
+    let huffman_len = (value.len() >= MIN_HUFFMAN_LEN).then(|| huffman::encoded_len(value));
+    match huffman_len.filter(|length| *length < value.len()) {
+        Some(length) => {
+            integer::encode(out, 0x80, 7, length);
+            huffman::encode(out, value);
+        }
+        None => {
+            integer::encode(out, 0, 7, value.len());
+            out.extend_from_slice(value);
         }
     }
 }
@@ -222,7 +228,7 @@ fn find_name(name: &str) -> Option<(u8, &'static KnownName)> {
 }
 
 /// A hash of the length and of the first and last characters, which ignores their case.
-const fn hash_name(name: &str) -> u8 {
+pub(in crate::http) const fn hash_name(name: &str) -> u8 {
     match name.as_bytes() {
         [first, .., last] => {
             (name.len() * 37 + (*first | 0x20) as usize * 11 + (*last | 0x20) as usize * 3) as u8

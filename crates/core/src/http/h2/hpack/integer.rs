@@ -5,7 +5,7 @@ use super::CompressionError;
 /// Appends `value` in the low `prefix_bits` of a byte whose other bits are `pattern`, followed by
 /// more bytes if it does not fit.
 #[inline]
-pub(super) fn encode(out: &mut Vec<u8>, pattern: u8, prefix_bits: u32, value: usize) {
+pub(in crate::http) fn encode(out: &mut Vec<u8>, pattern: u8, prefix_bits: u32, value: usize) {
     let prefix_max = (1 << prefix_bits) - 1;
     if value < prefix_max {
         return out.push(pattern | value as u8);
@@ -22,7 +22,10 @@ pub(super) fn encode(out: &mut Vec<u8>, pattern: u8, prefix_bits: u32, value: us
 /// Decodes the integer at the start of `input`, and advances past it. Integers of more than six
 /// bytes are rejected, because no valid length or index needs them.
 #[inline]
-pub(super) fn decode(input: &mut &[u8], prefix_bits: u32) -> Result<usize, CompressionError> {
+pub(in crate::http) fn decode(
+    input: &mut &[u8],
+    prefix_bits: u32,
+) -> Result<usize, CompressionError> {
     let mut next_byte = || input.split_off_first().map(|byte| u64::from(*byte));
     let prefix_max = (1 << prefix_bits) - 1;
     let mut value = next_byte().ok_or(CompressionError)? & prefix_max;

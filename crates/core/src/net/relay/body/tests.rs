@@ -14,7 +14,8 @@ use crate::traffic::Pacer;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TRANSPORTS: [TestTransport; 2] = [TestTransport::Tcp, TestTransport::Tls];
-const MIB: usize = 1024 * 1024;
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
 
 type Transfer<'a> = BodyTransfer<'a>;
 
@@ -78,7 +79,7 @@ async fn fixed_length_body_leaves_the_next_message_unread() {
 
 #[tokio::test]
 async fn only_large_bodies_are_spliced() {
-    for (length, spliced) in [(MIB - 1, false), (MIB, true)] {
+    for (length, spliced) in [(64 * KIB - 1, false), (64 * KIB, true), (MIB, true)] {
         let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
         let sent = random_bytes(length + 100, 3);
         let Fixture { sender, from, to, receiver } = &mut fixture;
@@ -103,6 +104,54 @@ async fn only_large_bodies_are_spliced() {
             fixture.finish_and_read_all().await == sent[length..],
             "data after the body was lost"
         );
+    }
+}
+
+#[tokio::test]
+async fn urgent_byte_does_not_end_a_spliced_body() {
+    let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+    fixture.sender.write_all(b"before ").await.unwrap();
+    SockRef::from(fixture.sender.socket()).send_out_of_band(b"!").unwrap();
+    fixture.sender.write_all(b"after").await.unwrap();
+    fixture.sender.shutdown().await.unwrap();
+    // The declared length only selects splicing, so the body ends early.
+    fixture.run_transfer(&mut Transfer::with_length(MIB as u64)).await.unwrap_err();
+    assert_eq!(fixture.finish_and_read_all().await, b"before after");
+}
+
+#[tokio::test]
+async fn pipe_of_an_abandoned_body_is_closed() {
+    let Fixture { mut sender, mut from, mut to, receiver: _stalled } =
+        Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+    let filler = vec![0; 64 * KIB];
+    SockRef::from(to.socket().unwrap()).set_send_buffer_size(4 * KIB).unwrap();
+    to.socket().unwrap().writable().await.unwrap();
+    sender.write_all(b"private").await.unwrap();
+    from.socket().unwrap().readable().await.unwrap();
+    while to.socket().unwrap().try_write(&filler).is_ok() {}
+
+    let mut body = Transfer::with_length(100 * KIB as u64);
+    assert!(poll_fn(|cx| Poll::Ready(body.poll(cx, &mut from, &mut to))).await.is_pending());
+    assert!(body.is_write_blocked());
+    assert_eq!((body.bytes_transferred(), splice::open_and_spare_counts()), (0, (1, 0)));
+    drop(body);
+    assert_eq!(splice::open_and_spare_counts(), (0, 0));
+}
+
+#[tokio::test]
+async fn tls_chunks_are_large_only_if_the_send_buffer_has_room() {
+    // The kernel doubles the requested buffer size.
+    for (send_buffer, expected) in [(16 * KIB, 64 * KIB), (150 * KIB, 128 * KIB)] {
+        let (_sender, from) = stream_pair(TestTransport::Tcp).await;
+        let mut from = MessageStream::new(from, random_bytes(MIB, 3));
+        let (mut to, _receiver) = stream_pair(TestTransport::Tls).await;
+        SockRef::from(to.socket()).set_send_buffer_size(send_buffer).unwrap();
+        let Transfer { mut direction, remaining, mut active } = Transfer::with_length(MIB as u64);
+        let chunk = poll_fn(|cx| {
+            direction.poll_transfer_chunk(cx, &mut from, &mut to, remaining, &mut active)
+        });
+        assert_eq!(chunk.await.unwrap(), expected);
+        assert_eq!(direction.bytes_transferred(), expected as u64);
     }
 }
 
@@ -269,7 +318,7 @@ async fn one_task_transfers_bodies_in_both_directions() {
 #[tokio::test]
 async fn early_response_is_readable_after_a_write_error() {
     for transport in TRANSPORTS {
-        for length in [MIB as u64 / 2, 1 << 40] {
+        for length in [60 * KIB as u64, 1 << 40] {
             let Fixture { mut sender, mut from, mut to, mut receiver } =
                 Fixture::new(transport, transport).await;
             receiver.write_all(b"too large").await.unwrap();
@@ -285,7 +334,7 @@ async fn early_response_is_readable_after_a_write_error() {
             let result = timeout(TIMEOUT, poll_fn(|cx| body.poll(cx, &mut from, &mut to))).await;
             let result = result.expect("the transfer timed out");
             assert!(matches!(result, Err(TransferError::Write(_))), "{transport:?}: {result:?}");
-            let response = poll_fn(|cx| to.poll_head(cx, |_, read, _| (read.len(), read.to_vec())));
+            let response = poll_fn(|cx| to.poll_head(cx, |_, read| (read.len(), read.to_vec())));
             assert_eq!(response.await.unwrap().unwrap(), b"too large");
             drop(from);
             timeout(TIMEOUT, sending).await.unwrap().unwrap();

@@ -4,11 +4,11 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use socket2::SockRef;
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 
 use crate::net::client_watch::{ClientWatch, ReceivedData};
+use crate::net::relay::corked::poll_write_more;
 use crate::net::relay::transport::{MaybeTlsStream, RelayIo};
 use crate::net::tcp_info::unacknowledged_bytes;
 
@@ -23,6 +23,7 @@ pub(super) enum MessageTransport {
 
 impl MessageTransport {
     /// See [`MaybeTlsStream::is_reusable`]. A multiplexed stream carries only one exchange.
+    #[inline]
     pub(super) fn is_reusable(&mut self, query_kernel: bool) -> bool {
         match self {
             MessageTransport::Dedicated(stream) => stream.is_reusable(query_kernel),
@@ -64,6 +65,7 @@ impl MessageTransport {
     }
 
     /// Returns a disconnect watcher for a client that has sent its request.
+    #[inline]
     pub(super) fn watch(&self) -> ClientWatch<'_> {
         match self {
             MessageTransport::Dedicated(stream) => {
@@ -81,13 +83,7 @@ impl MessageTransport {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let Some(socket) = self.plain_socket() else { return self.poll_write(cx, bytes) };
-        let flags = libc::MSG_MORE | libc::MSG_NOSIGNAL;
-        let written = SockRef::from(&*socket).send_with_flags(bytes, flags);
-        match written {
-            // The ordinary write registers the waker.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.poll_write(cx, bytes),
-            written => Poll::Ready(written),
-        }
+        poll_write_more(socket, cx, bytes)
     }
 
     /// Writes `parts` (headers, then body) without concatenating them. Returns `None` for TLS,
@@ -131,6 +127,7 @@ impl RelayIo for MessageTransport {
         }
     }
 
+    #[inline]
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -143,6 +140,7 @@ impl RelayIo for MessageTransport {
         }
     }
 
+    #[inline]
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             MessageTransport::Dedicated(stream) => RelayIo::poll_write(stream, cx, bytes),

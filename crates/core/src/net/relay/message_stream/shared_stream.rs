@@ -60,6 +60,9 @@ pub trait SharedStream: RelayIo + CancellableStream + Send {
 
 /// The stream of a client's request.
 pub trait InboundStream: Send {
+    /// Enables [`InboundStream::abort_call`]. Call this before the response starts.
+    fn mark_as_grpc_call(&mut self);
+
     /// Ends an unfinished gRPC response so that the client reports `status`, which is also in
     /// `trailers`. Does nothing if the stream can only be reset as usual.
     fn abort_call(&mut self, status: GrpcStatus, trailers: HeaderList);

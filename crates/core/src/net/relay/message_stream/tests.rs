@@ -21,7 +21,7 @@ async fn connected_pair(transport: TestTransport) -> (MaybeTlsStream, MessageStr
 async fn read_head(stream: &mut MessageStream) -> io::Result<Option<String>> {
     let read = poll_fn(|cx| {
         loop {
-            let polled = stream.poll_head(cx, |_, bytes, _| {
+            let polled = stream.poll_head(cx, |_, bytes| {
                 match bytes.iter().position(|byte| *byte == b'.') {
                     None => (0, None),
                     Some(end) => {
@@ -47,11 +47,9 @@ async fn head_is_read_rewritten_and_forwarded_in_one_poll() {
         client.write_all(b"question?and more").await.unwrap();
         let polls = std::cell::Cell::new(0);
         poll_fn(|cx| {
-            let sent = from.poll_head(cx, |cx, read, outgoing| {
+            let sent = from.poll_head(cx, |cx, read| {
                 polls.set(polls.get() + 1);
-                assert!(outgoing.is_empty(), "the output buffer has stale data");
-                outgoing.extend_from_slice(&read[..8].to_ascii_uppercase());
-                (9, to.send(cx, outgoing))
+                (9, to.send(cx, &read[..8].to_ascii_uppercase()))
             });
             sent.map(|sent| sent.unwrap().unwrap().unwrap())
         })
@@ -109,8 +107,8 @@ async fn nested_head_reads_use_separate_buffers() {
     second.write_all(b"inner").await.unwrap();
     inner.socket().unwrap().readable().await.unwrap();
     poll_fn(|cx| {
-        outer.poll_head(cx, |cx, bytes, _| {
-            let nested = inner.poll_head(cx, |_, bytes, _| (bytes.len(), bytes.to_vec()));
+        outer.poll_head(cx, |cx, bytes| {
+            let nested = inner.poll_head(cx, |_, bytes| (bytes.len(), bytes.to_vec()));
             assert!(matches!(nested, Poll::Ready(Ok(Some(read))) if read == b"inner"));
             assert_eq!(bytes, b"outer");
             (bytes.len(), ())

@@ -188,7 +188,9 @@ async fn read_returns_at_least_one_record_and_respects_the_limit() {
 #[tokio::test]
 async fn unsent_output_is_bounded_and_flushed_later() {
     let mut pair = SessionPair::establish().await;
-    let plaintext = test_bytes(MAX_WRITE_SIZE);
+    // Writes are multiples of the block, so the received data repeats it.
+    let block = test_bytes(DEFAULT_WRITE_SIZE);
+    let plaintext = block.repeat(8);
     let mut accepted = 0;
     loop {
         let SessionPair { client, client_socket, .. } = &mut pair;
@@ -200,7 +202,8 @@ async fn unsent_output_is_bounded_and_flushed_later() {
         accepted += n;
     }
     assert!(!pair.client.unsent.is_empty());
-    assert!(pair.client.unsent.len() <= CIPHERTEXT_SIZE, "{}", pair.client.unsent.len());
+    let unsent = pair.client.unsent.len();
+    assert!(unsent <= max_ciphertext_len(DEFAULT_WRITE_SIZE), "{unsent}");
     let mut buf = vec![0; 64 * 1024];
     let mut received = Vec::new();
     while received.len() < accepted {
@@ -212,7 +215,7 @@ async fn unsent_output_is_bounded_and_flushed_later() {
         let n = n.await.unwrap();
         received.extend_from_slice(&buf[..n]);
     }
-    assert!(received.chunks(MAX_WRITE_SIZE).all(|chunk| chunk == plaintext));
+    assert!(received.chunks(block.len()).all(|chunk| chunk == block));
     assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server));
 }
 

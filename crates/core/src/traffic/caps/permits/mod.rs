@@ -262,6 +262,11 @@ impl PermitStore {
         acquired
     }
 
+    /// Returns this node's equal share of `cap`, rounded up.
+    pub(super) fn equal_share(&self, cap: u32) -> u32 {
+        self.agent.equal_share(cap)
+    }
+
     /// Returns the number of current and very recent clients.
     pub fn clients(&self) -> usize {
         self.clients.iter().map(|shard| shard.lock().len()).sum()
@@ -435,6 +440,20 @@ impl AgentLink {
 }
 
 impl SharedCap {
+    /// Acquires a permit for a connection that is already open, even if that exceeds the limit.
+    #[doc(hidden)]
+    pub fn force_acquire(&self) {
+        self.change(|count| count.acquire_unconfirmed(u32::MAX));
+    }
+
+    /// Acquires a permit if this node uses less than its equal share, without a grant from the owner.
+    #[doc(hidden)]
+    pub fn acquire_share(&self) -> bool {
+        let share = self.agent.equal_share(self.cap.load(Ordering::Relaxed));
+        self.change(|count| count.acquire_unconfirmed(share).filter(|count| count.used <= share))
+            .is_some()
+    }
+
     /// Acquires a held permit. Returns `false` if one must be requested.
     pub fn acquire(&self) -> bool {
         self.change(PermitCount::acquire).is_some()

@@ -135,3 +135,25 @@ fn threshold_wakes_agent_once_per_drain() {
         drain(&registry, start, 100);
     }
 }
+
+#[test]
+fn corrected_window_ends_at_midnight_and_keeps_the_usage_of_its_day() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let unix_ms = |hour: u64| (240 + hour) * 3_600_000;
+    let algorithm = Algorithm::FixedWindow { limit: 10.try_into().unwrap(), window: 24 * HOUR };
+    for (wrong, correct, hours_left) in
+        [(23, 12, Some(12)), (25, 14, Some(10)), (4, 12, Some(12)), (23, 25, None)]
+    {
+        let (at, plan, registry) = (now(), test_support::plan(algorithm), LimiterRegistry::new());
+        let origin = ClockOrigin { at, unix_ms: unix_ms(wrong) };
+        let old = Arc::new(Limiter::new(plan.clone(), 11, 22, origin));
+        registry.replace(vec![Arc::clone(&old)]);
+        exhaust(&old, client(1), at);
+        registry.align_windows(at, unix_ms(correct));
+        let reloaded = Arc::new(old.succeed(plan, at));
+        registry.replace(vec![Arc::clone(&reloaded)]);
+        let expected = hours_left
+            .map_or(Decision::Admit, |hours: u32| Decision::Refuse { retry_after: hours * HOUR });
+        assert_eq!(reloaded.admit(client(1), at), expected, "{wrong} to {correct}");
+    }
+}

@@ -9,6 +9,8 @@
 //! its quota returns, it continues its cumulative totals. A new limiter would start with much higher
 //! totals, and owners that compare them would count the earlier usage twice.
 
+mod plan_tiers;
+
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::path::PathBuf;
@@ -48,6 +50,8 @@ pub struct OverrideSyntax {
     pub is_address: Vec<bool>,
     /// The number of leading bits that identify an IPv6 client.
     pub ipv6_prefix: u8,
+    /// The tokens of `charge.reserve`, which every quota must hold, or 0 without `charge`.
+    pub reserve: u32,
 }
 
 /// The override of one key.
@@ -76,6 +80,10 @@ pub(super) struct Overrides {
     base: Arc<Limiter>,
     /// The index in `tiers` for each key hash, or `None` if the key is exempt.
     keys: Arc<HashMap<u64, Option<u32>>>,
+    /// The name of each plan and its index in `tiers`, or `None` if the plan is exempt.
+    plans: Vec<Option<(Box<str>, u32)>>,
+    /// The number of tiers that belong to plans. They come first.
+    plan_tier_count: usize,
     tiers: Vec<Tier>,
 }
 
@@ -110,17 +118,22 @@ impl RequestLimit {
     ) -> Arc<Self> {
         let is_unchanged = match &self.overrides {
             Some(old) => Arc::ptr_eq(&old.base, self.limiter()) && old.plan.as_ref() == plan,
-            None => plan.is_none(),
+            None => plan.is_none() && self.accounts.is_none(),
         };
         if is_unchanged {
             return self;
         }
         let overrides = Overrides::new(&self, plan, origin);
-        let is_needed = plan.is_some() || !overrides.tiers.is_empty();
+        let is_needed = plan.is_some() || !overrides.tiers.is_empty() || self.accounts.is_some();
         let mut next = RequestLimit::clone(&self);
         next.overrides = is_needed.then(|| Arc::new(overrides));
         next.expect_moved_keys(&self, origin);
-        Arc::new(next)
+        next.expect_plan_usage(&self, origin.at);
+        let next = Arc::new(next);
+        if let Some(accounts) = &next.accounts {
+            accounts.add_version(&next);
+        }
+        next
     }
 
     /// Sets the most tokens that one request takes, which affects `consistency: auto`.
@@ -167,9 +180,20 @@ impl RequestLimit {
         let removed = old.into_iter().flat_map(|old| old.keys.keys()).filter(is_removed);
         for key in new.into_iter().flat_map(|new| new.keys.keys()).chain(removed) {
             let key = TableKey::new(*key);
-            let (source, target) = (previous.limiter_for(key), self.limiter_for(key));
-            if !source.shares_state_with(target) {
-                target.expect_key(key, source, origin.at);
+            let (current, target) = (previous.limiter_for(key), self.limiter_for(key));
+            let source = previous.usage_source(current, target);
+            if source.shares_state_with(target) {
+                continue;
+            }
+            target.expect_key(key, source, origin.at);
+            if previous.plan_limiters().any(|plan| plan.shares_state_with(source)) {
+                // The key may have used more under another plan than the source's bucket can hold.
+                let others = previous.plan_limiters().filter(|plan| {
+                    !plan.shares_state_with(source) && !plan.shares_state_with(target)
+                });
+                for plan in others.filter(|plan| target.lasts_as_long_as(plan)) {
+                    target.expect_key(key, plan, origin.at);
+                }
             }
         }
     }
@@ -181,18 +205,23 @@ impl Overrides {
     fn new(limit: &RequestLimit, plan: Option<&Arc<OverridePlan>>, origin: ClockOrigin) -> Self {
         let base = limit.limiter();
         let mut keys = HashMap::new();
-        let mut quotas: Vec<&Arc<OverrideQuota>> = Vec::new();
+        let mut quotas: Vec<Arc<OverrideQuota>> = Vec::new();
         let mut indexes: HashMap<String, u32> = HashMap::new();
+        let mut tier_index = |quota: &Arc<OverrideQuota>| {
+            *indexes.entry(quota.tier_name()).or_insert_with(|| {
+                quotas.push(Arc::clone(quota));
+                quotas.len() as u32 - 1
+            })
+        };
+        let plans = limit.plan.plans.iter().flat_map(|plans| &plans.quotas);
+        let plans: Vec<_> =
+            plans.map(|(name, quota)| Some((name.clone(), tier_index(quota.as_ref()?)))).collect();
+        let plan_tier_count =
+            plans.iter().flatten().map(|(_, tier)| *tier as usize + 1).max().unwrap_or(0);
         let entries = plan.into_iter().flat_map(|plan| plan.from_file.iter().chain(&plan.inline));
         for KeyOverride { key, quota } in entries {
             let Some(key) = limit.key_of_text(key) else { continue };
-            let index = quota.as_ref().map(|quota| {
-                *indexes.entry(quota.tier_name()).or_insert_with(|| {
-                    quotas.push(quota);
-                    quotas.len() as u32 - 1
-                })
-            });
-            keys.insert(key.hash(), index);
+            keys.insert(key.hash(), quota.as_ref().map(&mut tier_index));
         }
         let previous: HashMap<LimitId, _> =
             limit.tiers().map(|(limiter, _)| (limiter.plan().id, limiter)).collect();
@@ -202,13 +231,15 @@ impl Overrides {
             let (id, algorithm) = (base.plan().id.part(&quota.tier_name()), quota.algorithm);
             let plan = LimitPlan { id, algorithm, max_keys, ..base.plan().clone() };
             let limiter = match previous.get(&id) {
-                Some(old) if *old.plan() == plan => Arc::clone(old),
-                Some(old) => Arc::new(old.succeed(plan, origin).with_parent(base.plan().id)),
-                None => Arc::new(base.for_override(plan, origin).with_parent(base.plan().id)),
+                Some(old) if *old.plan() == plan && old.accounting() == base.accounting() => {
+                    Arc::clone(old)
+                }
+                Some(old) => Arc::new(old.succeed(plan, origin).with_parent(base)),
+                None => Arc::new(base.for_override(plan, origin).with_parent(base)),
             };
             Tier { limiter, quota: Arc::clone(quota), retired_at: None }
         };
-        let mut tiers: Vec<Tier> = quotas.into_iter().map(tier).collect();
+        let mut tiers: Vec<Tier> = quotas.iter().map(tier).collect();
         let active: HashSet<LimitId> = tiers.iter().map(|tier| tier.limiter.plan().id).collect();
         // Active tiers come first, so the most recently retired ones are kept.
         let retired = limit.overrides.iter().flat_map(|old| &old.tiers);
@@ -216,8 +247,17 @@ impl Overrides {
         tiers.extend(retired.filter_map(|tier| tier.retire(origin.at)).take(MAX_RETIRED_TIERS));
         let (keys, ids) =
             (Arc::new(keys), tiers.iter().map(|tier| tier.limiter.plan().id).collect());
-        base.set_tier_index(TierIndex { keys: Arc::clone(&keys), ids });
-        Overrides { plan: plan.cloned(), base: Arc::clone(base), keys, tiers }
+        let plan_ids = tiers[..plan_tier_count].iter().map(|tier| tier.limiter.plan().id);
+        let plan_ids = [base.plan().id].into_iter().chain(plan_ids).collect();
+        base.set_tier_index(TierIndex { keys: Arc::clone(&keys), ids, plans: plan_ids });
+        Overrides {
+            plan: plan.cloned(),
+            base: Arc::clone(base),
+            keys,
+            plans,
+            plan_tier_count,
+            tiers,
+        }
     }
 }
 
@@ -257,6 +297,7 @@ mod tests {
             window: Duration::ZERO,
             is_address: vec![true],
             ipv6_prefix: 64,
+            reserve: 0,
         };
         let overrides =
             Arc::new(OverridePlan { inline, file: None, from_file: Vec::new(), syntax });
@@ -265,6 +306,9 @@ mod tests {
             limit: test_support::plan(daily(10.0)),
             header: None,
             per_user: false,
+            claim: None,
+            plans: None,
+            charge: None,
             advertise_quota: false,
             status: 429,
         };

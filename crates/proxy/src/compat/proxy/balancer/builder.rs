@@ -180,6 +180,7 @@ impl BalancerBuilder {
         let BalancerBuilder { pool, client_bandwidth: rates, idle_timeout, .. } = self;
         let deps = PoolDeps {
             resolver: Resolver::from_system()?,
+            discovery: None,
             verdicts: Arc::new(LocalVerdicts::default()),
             peers: Arc::new(NoVotes),
             permits: Arc::default(),

@@ -42,6 +42,8 @@ pub(in crate::proxy::http) enum Decision {
         backend_headers: HeaderList,
         client_headers: HeaderList,
         user: Option<String>,
+        /// The headers that select the plans of the route's limits.
+        plan_headers: HeaderList,
     },
     /// The client gets this response.
     Deny(Box<BufferedResponse>),
@@ -167,7 +169,16 @@ impl Subrequest<'_> {
         });
         let (backend_headers, client_headers) =
             (copy_named_fields(&plan.backend_headers), copy_named_fields(&plan.client_headers));
-        Decision::Allow { backend_headers, client_headers, user }
+        let limits = &self.auth.route.parts.limits;
+        let selects_plan = |name: &str| {
+            limits
+                .iter()
+                .filter_map(|limit| limit.plan().plans.as_ref())
+                .any(|plans| plans.source.is_auth_header(name))
+        };
+        let plan_headers =
+            head.fields.iter().filter(|field| selects_plan(field.name)).copied().collect();
+        Decision::Allow { backend_headers, client_headers, user, plan_headers }
     }
 
     /// Stores `frame` as part of a denial. Returns `false` if the body is too large to keep.

@@ -1,16 +1,21 @@
-//! The authenticators behind the auth filter: a password file, or an auth service.
+//! The authenticators behind the auth filter: a password file, an auth service, or JWT issuers.
 
 mod basic;
 mod forward;
+mod jwt;
 mod threads;
 
 use std::sync::Arc;
 
+use crate::auth::jwt::TokenCache;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::proxy::jwt_keys::KeyRegistry;
 use crate::upstream::{Pool, PoolPlan};
 
 pub(super) use basic::{BasicAuth, Verdict};
 pub(super) use forward::{AuthRequest, Decision};
+use jwt::JwtCounters;
+pub(super) use jwt::{AcceptedToken, JwtAuth};
 pub use threads::PasswordThreads;
 
 /// The running state of a route's `auth`.
@@ -22,15 +27,17 @@ pub struct Authenticator {
 pub(super) enum Method {
     Basic(Arc<BasicAuth>),
     Forward(Arc<Pool>),
+    Jwt(Box<JwtAuth>),
 }
 
 impl Authenticator {
     /// Builds the authenticator for `plan`. Passwords are verified on `threads`, and `start_pool`
     /// creates the pool of an auth service. The credential cache is inherited from a previous
-    /// authenticator with the same password file.
+    /// authenticator with the same password file. JWTs use the node's `jwt_keys` and `tokens`.
     pub fn new<'a>(
         plan: Arc<AuthPlan>,
         threads: &Arc<PasswordThreads>,
+        (jwt_keys, tokens): (&Arc<KeyRegistry>, &Arc<TokenCache>),
         previous_authenticators: impl IntoIterator<Item = &'a Arc<Authenticator>>,
         start_pool: impl FnOnce(&PoolPlan) -> Arc<Pool>,
     ) -> Arc<Authenticator> {
@@ -42,6 +49,10 @@ impl Authenticator {
                 Method::Basic(BasicAuth::new(Arc::clone(file), Arc::clone(threads), previous))
             }
             AuthMethod::Forward(forward) => Method::Forward(start_pool(&forward.pool)),
+            AuthMethod::Jwt(jwt) => {
+                let sibling = previous_authenticators.into_iter().find_map(|auth| auth.jwt());
+                Method::Jwt(Box::new(JwtAuth::new(jwt, jwt_keys, tokens, sibling)))
+            }
         };
         Arc::new(Authenticator { plan, method })
     }
@@ -51,18 +62,28 @@ impl Authenticator {
         &self.plan
     }
 
-    /// The pool of the auth service, or `None` for basic auth.
+    /// The pool of the auth service, or `None` for other methods.
     pub fn pool(&self) -> Option<&Arc<Pool>> {
         match &self.method {
-            Method::Basic(_) => None,
+            Method::Basic(_) | Method::Jwt(_) => None,
             Method::Forward(pool) => Some(pool),
         }
+    }
+
+    /// The JWT counters of the authenticator's rule.
+    pub(in crate::proxy) fn jwt_counters(&self) -> Option<&JwtCounters> {
+        Some(&self.jwt()?.counters)
+    }
+
+    pub(super) fn jwt(&self) -> Option<&JwtAuth> {
+        let Method::Jwt(jwt) = &self.method else { return None };
+        Some(jwt)
     }
 
     fn basic(&self) -> Option<&BasicAuth> {
         match &self.method {
             Method::Basic(basic) => Some(basic),
-            Method::Forward(_) => None,
+            Method::Forward(_) | Method::Jwt(_) => None,
         }
     }
 }

@@ -16,9 +16,11 @@ use super::fill_request::{ClientConnection, FillRequest};
 /// sent. Two spellings that a backend treats differently therefore never share a response.
 pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) -> CacheKey {
     let (head, origin) = (&request.head, request.origin());
-    let url = resource_url(request.public_host(), head.path(), head.query());
+    let query = cache.settings.keyed_query(head.query());
+    let url = resource_url(request.public_host(), head.path(), query.as_deref());
     // The URL already has a path that is in normal form.
-    let is_normal = url.strip_prefix(head.path()).is_some_and(|rest| rest.starts_with([' ', '?']));
+    let is_normal =
+        matches!(url.as_bytes().strip_prefix(head.path().as_bytes()), Some([b' ' | b'?', ..]));
     let mut digits = itoa::Buffer::new();
     let prefix = KeyPrefix {
         route_digest: cache.digest,
@@ -28,9 +30,10 @@ pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) ->
         raw_path: if is_normal { "" } else { head.path() },
         port: if route.options.disclosure.forwarded_port { digits.format(origin.port) } else { "" },
         rewrites_responses: cache.rewrites_responses,
+        ignored_query: cache.settings.ignored_query.as_ref().map_or("", |names| names.id()),
     };
     let mut context = prefix.encode();
-    if let Some(query) = head.query().filter(|query| !query.is_ascii()) {
+    if let Some(query) = query.filter(|query| !query.is_ascii()) {
         context.extend([b"raw-query:", query.as_bytes(), b"\n"].concat());
     }
     write_url_headers(&mut context, head.fields(), &origin);
@@ -48,7 +51,7 @@ pub(super) fn requester(route: &Route, cache: &RouteCache, headers: &RequestHead
 
 pub(super) fn backend_head(cx: &RequestContext<'_>, route: &Route) -> BackendHead {
     let mut head = BackendHead::default();
-    cx.request.write_backend_head(&mut head, route, cx.info.identity(), route.keeps_connections);
+    cx.request.write_fill_head(&mut head, route, cx.info.identity());
     head
 }
 
@@ -78,6 +81,7 @@ pub(super) fn fill_request(
         profile: OnceLock::new(),
         started_at: request.started_at,
         client: request.client,
+        hash_key: request.hash_key,
         client_key: request.client_key(&cx.info.private_connections),
         connection: Some(connection),
     })

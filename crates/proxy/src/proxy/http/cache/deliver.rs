@@ -90,8 +90,8 @@ fn start(
     if let (Some(coding), Body::Complete(content)) = (coding, &body) {
         if let Some(encoder) = compressor.take() {
             let request = &*cx.request;
-            let url =
-                resource_url(request.public_host(), request.head.path(), request.head.query());
+            let query = cache.settings.keyed_query(request.head.query());
+            let url = resource_url(request.public_host(), request.head.path(), query.as_deref());
             compressor = Some(RecordingCompressor::wrap(
                 encoder,
                 content.record_encoding(coding, now),
@@ -136,7 +136,8 @@ fn encode_head(
         }
         _ => None,
     };
-    let mut fields = Vec::with_capacity(24);
+    let (mut age_digits, mut length_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut fields = Vec::with_capacity(16);
     for mut field in stored.fields.iter() {
         let is = |name: &str| field.name.eq_ignore_ascii_case(name);
         let is_omitted = match status {
@@ -151,25 +152,26 @@ fn encode_head(
             // The backend has echoed the ID of the request that fetched the response.
             field.value = cx.request.head.request_id().as_bytes();
         }
-        fields.extend((!is_omitted).then_some(field));
+        if !is_omitted {
+            fields.push(field);
+        }
     }
-    let (mut age_digits, mut length_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let sent_length = length.map(|_| range.end - range.start).filter(|_| status != 304);
-    let added = [
-        ("Age", age.map(|age| age_digits.format(age))),
-        ("Content-Range", content_range.as_deref()),
-        ("Content-Length", sent_length.map(|length| length_digits.format(length))),
-    ];
-    fields.extend(
-        added
-            .into_iter()
-            .filter_map(|(name, value)| Some(Field { name, value: value?.as_bytes() })),
-    );
     let framing = match head {
         _ if cx.request.is_head || status == 304 => Framing::None,
         Head::Private { framing, .. } if is_unchanged => *framing,
         _ => framing_of(sent_length),
     };
+    if let Some(age) = age {
+        fields.push(Field { name: "Age", value: age_digits.format(age).as_bytes() });
+    }
+    if let Some(range) = &content_range {
+        fields.push(Field { name: "Content-Range", value: range.as_bytes() });
+    }
+    if let Some(length) = sent_length {
+        fields
+            .push(Field { name: "Content-Length", value: length_digits.format(length).as_bytes() });
+    }
     let content = match (head, body) {
         (Head::Shared(_), Body::Complete(content)) => Some(&**content),
         _ => None,

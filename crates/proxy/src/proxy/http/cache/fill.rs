@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use crate::base::time;
 use crate::cache::{Abandonment, Coalescing, Fill, FillWaiter, Joined, Store, Stored};
@@ -13,6 +13,7 @@ use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Usability, is_error_status};
 use crate::http::cache::status::{CacheResult, ForwardReason};
 use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::meter::Meter;
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
 
@@ -87,6 +88,7 @@ pub(super) fn start_in_background(request: &Arc<FillRequest>, stale: Option<&Sto
             is_shared: true,
             owner,
             _permit: None,
+            meter: None,
             is_passthrough: false,
             reason: ForwardReason::Stale,
         };
@@ -98,6 +100,7 @@ pub(super) fn start_in_background(request: &Arc<FillRequest>, stale: Option<&Sto
 async fn run(mut sink: FillSink, permit: Option<OwnedSemaphorePermit>) {
     let (request, abandonment) = (Arc::clone(&sink.request), sink.fill.abandonment());
     let store = sink.plan.is_shared.then_some(&*request.store);
+    let meter = sink.plan.meter.clone();
     let fetched = async {
         // Boxed, because most fills do not use it.
         let is_done = match sink.plan.owner {
@@ -111,7 +114,7 @@ async fn run(mut sink: FillSink, permit: Option<OwnedSemaphorePermit>) {
     tokio::select! {
         biased;
         () = fetched => {}
-        () = wait_until_unwanted(&abandonment, store, permit) => {}
+        () = wait_until_unwanted(&abandonment, store, permit, meter.as_ref()) => {}
         never = wake_on_cuts(&request.worker) => match never {},
     }
 }
@@ -122,11 +125,16 @@ async fn wait_until_unwanted(
     abandonment: &Abandonment,
     store: Option<&Store>,
     mut permit: Option<OwnedSemaphorePermit>,
+    meter: Option<&Meter>,
 ) {
     loop {
         abandonment.wait().await;
+        let drain_deadline = meter.and_then(Meter::start_draining);
         if let Some(_permit) = permit.take().or_else(|| store?.allow_abandoned_fetch()) {
             sleep(MAX_UNATTENDED).await;
+        }
+        if let Some(deadline) = drain_deadline {
+            sleep_until(deadline.into()).await;
         }
         if abandonment.confirm() {
             return;

@@ -1,5 +1,6 @@
 //! Everything that a fetch for the cache needs, independent of the client's connection.
 
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -11,9 +12,12 @@ use crate::http::cache::freshness::Freshness;
 use crate::http::cache::request::{Audience, Requester};
 use crate::http::cache::storable::{Exchange, Uncacheable, evaluate};
 use crate::http::cache::stored_head::StoredHead;
+use crate::http::cache::vary;
+use crate::http::field_name::is_alias;
 use crate::http::header_list::Fields;
 use crate::http::message::ResponseHead;
 use crate::net::h2::ClientKey;
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 use crate::proxy::http::filter::Filter;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::sticky::Binding;
@@ -38,6 +42,8 @@ pub(super) struct FillRequest {
     pub(super) profile: OnceLock<RequestProfile>,
     pub(super) started_at: Instant,
     pub(super) client: ClientAddr,
+    /// The result of `hash_by`, which replaces the client in consistent hashing.
+    pub(super) hash_key: Option<NonZeroU64>,
     pub(super) client_key: ClientKey,
     /// `None` if another node sent the request.
     pub(super) connection: Option<ClientConnection>,
@@ -90,12 +96,22 @@ impl FillRequest {
 
     /// Decides whether the response `head` for this request may be stored.
     pub(super) fn evaluate(&self, head: &StoredHead) -> Result<Freshness, Uncacheable> {
+        let status_ttls = self.settings.status_ttls.as_ref();
         let exchange = Exchange {
             requester: self.requester,
             request_fields: self.fields(),
             unix_now: time::unix_ms() / 1000,
+            status_ttl: status_ttls.and_then(|ttls| ttls.get(&head.status).copied()),
         };
-        evaluate(head, &exchange, &self.settings.defaults)
+        let freshness = evaluate(head, &exchange, &self.settings.defaults)?;
+        // Variants are selected by the backend's headers, in which all users would look alike.
+        if let Some(auth) = &self.route.options.auth
+            && let Some(names) = vary::header_names(head.fields.iter())
+            && names.split_terminator(',').any(|name| self.hides_credentials_in(name, auth))
+        {
+            return Err(Uncacheable::VaryAll);
+        }
+        Ok(freshness)
     }
 
     /// The stored response for this request, whatever its age.
@@ -122,6 +138,29 @@ impl FillRequest {
             grpc: None,
             first_byte: self.route.options.first_byte_timeout,
             idle: self.rule.plan.idle_timeout,
+        }
+    }
+
+    /// Whether the lowercase header `name` may carry credentials that the backend does not receive.
+    fn hides_credentials_in(&self, name: &str, auth: &AuthPlan) -> bool {
+        let edits = &self.route.request_edits.edits;
+        let is_withheld = edits.replaces(name)
+            && !auth.backend_headers().iter().any(|header| is_alias(header, name));
+        match (&auth.by, name) {
+            (AuthMethod::Jwt(jwt), "cookie") => jwt.token_cookies().any(|cookie| {
+                let ignored = self.settings.ignored_cookies.as_ref();
+                is_withheld
+                    || auth.hide_credentials
+                    || ignored.is_some_and(|names| names.contains(cookie.as_bytes()))
+            }),
+            // Only the auth service knows which cookie identifies the session.
+            (AuthMethod::Forward(_), "cookie") if self.settings.ignored_cookies.is_some() => true,
+            _ if !is_withheld => false,
+            (_, "authorization") => true,
+            (AuthMethod::Basic { .. }, _) => false,
+            (AuthMethod::Jwt(jwt), _) => jwt.token_headers().any(|header| is_alias(header, name)),
+            // An auth service can read credentials from any header but those for content negotiation.
+            (AuthMethod::Forward(_), _) => !name.starts_with("accept"),
         }
     }
 

@@ -21,6 +21,7 @@ use crate::proxy::http::fetch::{
     ReceivedResponse, RetryPolicy, fetch,
 };
 use crate::proxy::http::filter::sticky_pool;
+use crate::proxy::http::meter::Meter;
 use crate::proxy::http::route::{Action, Groups};
 use crate::proxy::http::sticky::Binding;
 use crate::proxy::http::stream::{BodyReader, BodyRules, OutgoingHead, YIELD_BUDGET_BYTES};
@@ -28,22 +29,11 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
-use super::expected_prefix::ExpectedPrefix;
 use super::fill_request::FillRequest;
 use super::sink::FillSink;
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
-    fetch_into(sink, None).await;
-}
-
-/// Like [`fetch_from_backend`], but leaves `sink` unpublished unless the backend returns 200 with a
-/// body that starts with `prefix`.
-pub(super) async fn try_fetch_from_backend(sink: &mut FillSink, prefix: &[u8]) {
-    fetch_into(sink, Some(prefix)).await;
-}
-
-async fn fetch_into(sink: &mut FillSink, fallback: Option<&[u8]>) {
     let request = Arc::clone(&sink.request);
     let Action::Forward(groups) = &request.route.action else { return };
     let retries = request.route.options.retries.as_deref();
@@ -57,8 +47,6 @@ async fn fetch_into(sink: &mut FillSink, fallback: Option<&[u8]>) {
         private_connections: PrivateConnections::default(),
         timeouts: request.timeouts(now),
         sent_at: now,
-        fallback,
-        expected: ExpectedPrefix::new(&[]),
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -66,10 +54,10 @@ async fn fetch_into(sink: &mut FillSink, fallback: Option<&[u8]>) {
             Some(pool) => fetch(pool, &mut caller, policy).await.map(drop),
             None => Err(ProxyError::upstream(503, Reason::NoBackend)),
         };
-        if fallback.is_some() && !caller.sink.is_published() {
-            return;
-        }
         if let Err(error) = result {
+            if let Some(meter) = caller.meter().filter(|_| !caller.sink.is_published()) {
+                meter.refund();
+            }
             caller.sink.fail(error);
         }
     }
@@ -89,10 +77,6 @@ struct FillCaller<'a> {
     timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
-    /// The start of the owner's response, if that response is still available.
-    fallback: Option<&'a [u8]>,
-    /// Compares the current response with `fallback`.
-    expected: ExpectedPrefix<'a>,
 }
 
 impl<'a> FillCaller<'a> {
@@ -108,6 +92,10 @@ impl<'a> FillCaller<'a> {
         self.request.connection.as_ref()?.binding.as_ref()
     }
 
+    fn meter(&self) -> Option<&Meter> {
+        self.sink.plan.meter.as_ref()
+    }
+
     fn random_below(&self, bound: u32) -> u32 {
         self.request.worker.http.lock().random_below(bound)
     }
@@ -117,20 +105,7 @@ impl<'a> FillCaller<'a> {
         self.sink.plan.stale.iter().flat_map(|stale| stale.entry.head.validators())
     }
 
-    /// Publishes the response, unless it has yet to repeat the start of the owner's response.
-    fn publish(&mut self) {
-        if self.expected.is_confirmed() {
-            self.sink.publish();
-        }
-    }
-
     fn consume(&mut self, frame: Frame<'_>) {
-        match self.expected.advance(frame.data) {
-            Some([]) => {}
-            Some(held) => self.sink.append(held),
-            None if self.expected.differs() => return self.sink.discard_response(),
-            None => return,
-        }
         self.sink.append(frame.data);
         if frame.end {
             self.sink.finish(frame.trailers.cloned());
@@ -176,7 +151,8 @@ impl Caller for FillCaller<'_> {
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
-        let choice = pool.selection_params(self.request.client);
+        let mut choice = pool.selection_params(self.request.client);
+        choice.hash_key = self.request.hash_key.map_or(choice.hash_key, u64::from);
         match self.binding() {
             Some(binding) => binding.apply(choice),
             None => choice,
@@ -199,22 +175,25 @@ impl Caller for FillCaller<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
-        self.expected = ExpectedPrefix::new(self.fallback.unwrap_or_default());
         if head.status == 304 && self.validators().next().is_some() {
             if self.sink.confirm_stale(head, self.sent_at) {
-                self.publish();
+                if let Some(meter) = self.meter() {
+                    meter.on_revalidated(head);
+                }
+                self.sink.publish();
             }
             return Ok(None);
         }
-        let is_wanted = head.status == 200 || self.fallback.is_none();
-        if is_wanted {
-            self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
-        } else {
-            // The sink then ignores the body, and reports no demand for the rest.
-            self.sink.discard_response();
+        self.sink.start(head, self.sent_at.into(), CacheResult::Miss);
+        if let Some(meter) = self.meter() {
+            meter.on_head(head, start.kind(head.body));
         }
-        let rules =
-            BodyRules { max_header: self.request().response_limits.head, ..BodyRules::default() };
+        let meter = self.meter().filter(|meter| meter.is_pending()).cloned();
+        let rules = BodyRules {
+            max_header: self.request().response_limits.head,
+            meter,
+            ..BodyRules::default()
+        };
         let mut reader = BodyReader::new(head.body, &start, rules);
         match &mut reader {
             None => self.sink.finish(None),
@@ -224,18 +203,18 @@ impl Caller for FillCaller<'_> {
                 read.map_err(|_| RequestReason::BadResponseChunk)?;
             }
         }
-        if is_wanted && !self.sink.should_hold_head() {
-            self.publish();
+        if !self.sink.should_hold_head() {
+            self.sink.publish();
         }
         Ok(reader.filter(|reader| !reader.has_ended()))
     }
 
     /// Reads the rest of the body, as fast as the sink takes it.
-    fn receive_body(
+    async fn receive_body(
         &mut self,
         mut reader: BodyReader,
         attempt: &mut Attempt<'_>,
-    ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send {
+    ) -> Result<BodyEnd, ProxyError> {
         let mut transfer = BodyTransfer::until_close().with_pacers(attempt.pacers());
         let timeouts = self.timeouts;
         let held_until = timeouts.deadline_after(time::now(), timeouts.first_byte());
@@ -244,7 +223,7 @@ impl Caller for FillCaller<'_> {
             if sink.is_published() { idle } else { idle.min(held_until) }
         };
         self.timer.set(deadline(self.sink));
-        poll_fn(move |cx| {
+        let end = poll_fn(|cx| {
             if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(reason.into()));
             }
@@ -265,7 +244,7 @@ impl Caller for FillCaller<'_> {
                         self.consume(frame)
                     });
                 match reader.poll_frame(cx, &mut transfer, attempt.backend, max, consume) {
-                    Poll::Ready(Ok(())) => self.publish(),
+                    Poll::Ready(Ok(())) => self.sink.publish(),
                     Poll::Ready(Err(_)) => {
                         return Poll::Ready(Err(ProxyError::upstream(
                             502,
@@ -284,12 +263,20 @@ impl Caller for FillCaller<'_> {
             }
             Poll::Ready(Ok(BodyEnd::Complete))
         })
+        .await?;
+        if end == BodyEnd::Abandoned && reader.meter().is_some() {
+            Box::pin(attempt.drain(&mut reader, &mut self.timer)).await;
+        }
+        Ok(end)
     }
 
     /// Applies the progress of the fetch to the leader's log record and sticky session.
     fn observe(&mut self, event: FetchEvent<'_>) {
         if let FetchEvent::Retried(retry) = event {
             return self.request.rule.stats.retries.record(retry);
+        }
+        if let (FetchEvent::Connected { .. }, Some(meter)) = (&event, self.meter()) {
+            meter.on_connected();
         }
         let Some(result) = self.sink.result() else { return };
         let (pool, lease) = match event {

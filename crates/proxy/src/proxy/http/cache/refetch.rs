@@ -180,6 +180,7 @@ async fn fetch(request: &Arc<FillRequest>) -> Option<CachedResponse> {
         is_shared: false,
         owner: None,
         _permit: None,
+        meter: None,
         is_passthrough: false,
         reason: ForwardReason::Request,
     };

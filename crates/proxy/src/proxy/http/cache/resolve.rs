@@ -4,15 +4,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::time::timeout;
+
 use crate::base::time;
-use crate::cache::{Coalescing, Entry, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
+use crate::cache::{Coalescing, Entry, Fill, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::request::Audience;
 use crate::http::cache::status::{CacheResult, ForwardReason};
+use crate::proxy::http::meter::Meter;
 use crate::traffic::Permit;
 
-use super::fill::{self, Leader};
+use super::fill;
 use super::fill_request::FillRequest;
 use super::response::{Body, CachedResponse};
 use super::sink::FillPlan;
@@ -32,13 +35,14 @@ pub(super) struct Lookup {
     pub(super) has_range: bool,
     /// The request's concurrency permit.
     pub(super) permit: Option<Arc<Permit>>,
+    pub(super) meter: Option<Meter>,
 }
 
 /// The result of [`resolve`].
 pub(super) enum Resolution {
     Found(Box<CachedResponse>),
-    /// The request has started a fill.
-    Leading(Leader),
+    /// The request must start this fill.
+    Leading(Fill, FillPlan),
     /// The cache has nothing to add: the request goes directly to a backend.
     Forward,
     /// The request has `only-if-cached`, and nothing is usable.
@@ -61,7 +65,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
     let mut may_wait =
         !(no_cache || max_age.is_some() || min_fresh.is_some() || requester.no_store);
     let mut other_variant = None::<Arc<Entry>>;
-    let mut round = 0;
+    let (mut round, started_at) = (0, time::now());
     loop {
         round += 1;
         let now = time::now();
@@ -90,12 +94,15 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
         if !is_shared && request.connection.is_none() {
             return Resolution::Forward;
         }
-        let owner = is_shared.then(|| request.remote_owner()).flatten();
+        // The owner's reply does not show which request caused a fetch and has to pay for it.
+        let owner = (is_shared && lookup.meter.is_none()).then(|| request.remote_owner()).flatten();
         let (joined, reason) = {
             let resource = store.peek(&key.url);
             let stored_vary = resource.as_ref().and_then(|resource| resource.vary(&key.context));
             let reason = match (&found, stored_vary) {
-                (Some(stored), _) if stored.entry.age(now) < stored.entry.freshness.lifetime => {
+                (Some(stored), _)
+                    if stored.entry.age(now) < stored.entry.current_freshness().lifetime =>
+                {
                     ForwardReason::Request
                 }
                 (Some(_), _) => ForwardReason::Stale,
@@ -115,12 +122,16 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
             Joined::Waiter(waiter) => waiter,
             Joined::Leader(fill) => {
                 let (stale, _permit) = (usable.cloned(), lookup.permit.clone());
-                let plan = FillPlan { stale, is_shared, owner, _permit, is_passthrough, reason };
-                return Resolution::Leading(fill::start(request, fill, plan));
+                let meter = lookup.meter.clone();
+                let plan =
+                    FillPlan { stale, is_shared, owner, _permit, meter, is_passthrough, reason };
+                return Resolution::Leading(fill, plan);
             }
         };
         drop(found);
-        match wait_for_fill(request, waiter, reason).await {
+        let waited = now.saturating_duration_since(started_at);
+        let max_wait = request.settings.wait_timeout.map(|limit| limit.saturating_sub(waited));
+        match wait_for_fill(request, waiter, reason, max_wait).await {
             AfterWait::Use(response) => return Resolution::Found(response),
             AfterWait::Retry(variant) => other_variant = variant.or(other_variant),
             AfterWait::FetchAlone => may_wait = false,
@@ -157,10 +168,22 @@ async fn wait_for_fill(
     request: &FillRequest,
     mut waiter: FillWaiter,
     reason: ForwardReason,
+    max_wait: Option<Duration>,
 ) -> AfterWait {
     let joined_late = waiter.has_outcome();
+    if let Some(max_wait) = max_wait
+        && timeout(max_wait, waiter.outcome()).await.is_err()
+    {
+        // The fetch may hang, so later requests share a new one.
+        waiter.stop_sharing(&request.store);
+        return AfterWait::FetchAlone;
+    }
     let (entry, body) = match waiter.outcome().await {
         FillOutcome::Shared(entry, body) => (entry, body),
+        FillOutcome::Lost => return AfterWait::Retry(None),
+        FillOutcome::Unresumable if request.connection.is_some() => return AfterWait::Retry(None),
+        // The requesting node is declined, and shares a fetch among its own clients.
+        FillOutcome::Unresumable => return AfterWait::FetchAlone,
         FillOutcome::Personal if !request.is_personal() => return AfterWait::Retry(None),
         // If the backend has failed, the next round may find a stale response that covers for it.
         FillOutcome::Personal | FillOutcome::NotShared => return AfterWait::FetchAlone,
@@ -178,7 +201,7 @@ async fn wait_for_fill(
     };
     // The requests that arrive after the lifetime of a slow body share the next fetch.
     let has_expired = joined_late && !is_usable_now && entry.freshness.is_reusable();
-    if is_stalled || has_expired || request.store.has_purged_tag(&entry) {
+    if is_stalled || has_expired || request.store.has_outdated_tag(&entry) {
         waiter.stop_sharing(&request.store);
         return AfterWait::Retry(None);
     }

@@ -52,7 +52,7 @@ impl CachedResponse {
         (result, forward_reason): (CacheResult, Option<ForwardReason>),
         now: Instant,
     ) -> Self {
-        let ttl = Some(entry.freshness.ttl_seconds(entry.age(now)));
+        let ttl = Some(entry.current_freshness().ttl_seconds(entry.age(now)));
         let status = CacheStatus { ttl, ..CacheStatus::new(result, forward_reason) };
         CachedResponse { head: Head::Shared(entry), body, status, interest: None }
     }

@@ -68,6 +68,9 @@ pub(in crate::proxy::http) async fn serve(
     };
     report(cx, cache, status);
     let Some(response) = response? else { return Ok(None) };
+    if let Some(meter) = &cx.record.meter {
+        meter.refund_if_unsent();
+    }
     Ok(Some(deliver(cx, route, cache, response, &headers).await))
 }
 
@@ -125,6 +128,7 @@ fn find_fresh(
         is_head: request.is_head,
         has_range: headers.has_range,
         permit: cx.permit.clone(),
+        meter: cx.record.meter.clone(),
     };
     Err((fill_request(cx, (route, cache), key, requester, head), Box::new(lookup)))
 }
@@ -137,7 +141,7 @@ async fn obtain(
 ) -> Result<Option<CachedResponse>, ProxyError> {
     let mut leader = match wait(cx, resolve(request, lookup)).await? {
         Resolution::Found(response) => return Ok(Some(*response)),
-        Resolution::Leading(leader) => leader,
+        Resolution::Leading(fill, plan) => fill::start(request, fill, plan),
         Resolution::Forward => return Ok(None),
         Resolution::NotStored => return Err(ProxyError::proxy(504, RequestReason::NotCached)),
     };

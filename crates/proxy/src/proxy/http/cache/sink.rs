@@ -1,4 +1,4 @@
-//! Receives the response of a fill, from a backend or from the owner. It decides whether the response
+//! Receives the response of a fill, from a backend or from another node. It decides whether the response
 //! is stored, and passes it to the leader and the waiters.
 
 mod body;
@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::base::time;
 use crate::cache::peer::CacheNode;
 use crate::cache::{
-    Entry, FetchTimes, FetchedHead, Fill, FillOutcome, SharedBody, Stored, UncacheableResponse,
+    Entry, FetchTimes, FetchedHead, Fill, FillOutcome, FillWaiter, SharedBody, Stored,
+    UncacheableResponse,
 };
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Freshness, Usability, is_error_status};
@@ -25,6 +26,7 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
 use crate::proxy::http::backend_timings::BackendTimings;
 use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::meter::Meter;
 use crate::proxy::http::sticky::Binding;
 use crate::traffic::Permit;
 
@@ -42,6 +44,8 @@ pub(super) struct FillPlan {
     pub(super) owner: Option<CacheNode>,
     /// The leader's concurrency permit. Disconnecting must not free it while the fetch continues.
     pub(super) _permit: Option<Arc<Permit>>,
+    /// The leader's meter. The leader pays for the complete response, whichever part it receives.
+    pub(super) meter: Option<Meter>,
     /// Whether the backend gets the client's conditions and range. Otherwise it is asked for the
     /// whole response, which any client can use.
     pub(super) is_passthrough: bool,
@@ -84,6 +88,8 @@ pub(super) struct FillSink {
     /// The leader's result and the waiters' outcome, until [`FillSink::publish`] sends them.
     pending: Option<(Box<FillResult>, FillOutcome)>,
     body: Option<IncomingBody>,
+    /// See [`FillSink::subscribe_on_publish`].
+    subscriber: Option<oneshot::Sender<FillWaiter>>,
 }
 
 impl FillSink {
@@ -102,6 +108,7 @@ impl FillSink {
             leader,
             pending: Some((result, FillOutcome::NotShared)),
             body: None,
+            subscriber: None,
         }
     }
 
@@ -167,7 +174,7 @@ impl FillSink {
     }
 
     /// Decides whether a response may be stored, regardless of its size.
-    pub(super) fn evaluate(
+    fn evaluate(
         &self,
         head: &ResponseHead<'_>,
         stored_head: &StoredHead,
@@ -183,18 +190,11 @@ impl FillSink {
         }
     }
 
-    /// Forgets an unpublished response, and the backend that sent it.
-    pub(super) fn discard_response(&mut self) {
-        if let Some((result, outcome)) = &mut self.pending {
-            **result = FillResult::new(&self.request, Err(ProxyError::CLIENT_GONE));
-            *outcome = FillOutcome::NotShared;
-            self.body = None;
-        }
-    }
-
-    /// Whether the request that started the fill is still waiting for the response head.
-    pub(super) fn is_leader_waiting(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| !leader.is_closed())
+    /// Returns a waiter once the outcome is published. Until then, the fill can still be abandoned.
+    pub(super) fn subscribe_on_publish(&mut self) -> oneshot::Receiver<FillWaiter> {
+        let (sender, receiver) = oneshot::channel();
+        self.subscriber = Some(sender);
+        receiver
     }
 
     /// Applies a 304 to the stale response. Returns `false` if the 304 is about another response, in
@@ -233,10 +233,19 @@ impl FillSink {
     pub(super) fn publish(&mut self) {
         let Some((result, outcome)) = self.pending.take() else { return };
         self.fill.publish(outcome);
+        if let Some(subscriber) = self.subscriber.take() {
+            let _ = subscriber.send(self.fill.subscribe());
+        }
         if let Some(leader) = self.leader.take() {
             // This fails if the leader's client has disconnected.
             let _ = leader.try_send(LeaderEvent::Done(result));
         }
+    }
+
+    /// Makes the waiters of a fill without a leader fetch again. The body is still stored.
+    pub(super) fn release_waiters(&mut self) {
+        self.pending = None;
+        self.fill.publish(FillOutcome::Unresumable);
     }
 
     /// Whether the head should wait for the first byte of its body, so that the stale response can
@@ -258,9 +267,19 @@ impl FillSink {
         self.body.as_mut().map_or(Poll::Ready(false), |body| body.poll_demand(cx, &self.request))
     }
 
+    /// Whether a body is arriving that is still going to be stored.
+    pub(super) fn is_storing(&self) -> bool {
+        self.body.as_ref().is_some_and(|body| body.stored_status().is_some())
+    }
+
     /// Whether as many bytes have arrived as the head declared.
     pub(super) fn is_body_complete(&self) -> bool {
         self.body.as_ref().is_some_and(|body| body.stream().has_all_data())
+    }
+
+    /// The fraction of the declared length that has arrived.
+    pub(super) fn progress(&self) -> Option<f64> {
+        self.body.as_ref()?.progress()
     }
 
     /// The most that should be read for one call of [`FillSink::append`].
@@ -289,7 +308,7 @@ impl FillSink {
         }
     }
 
-    /// Ends a published response whose owner has gone. Its clients get the rest from a backend.
+    /// Ends an incomplete body from another node. Its clients, if any, get the rest from a backend.
     pub(super) fn interrupt(&mut self) {
         self.body.take().into_iter().for_each(IncomingBody::interrupt);
     }

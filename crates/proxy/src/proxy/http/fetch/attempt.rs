@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::ResponseHead;
@@ -43,6 +44,7 @@ struct HeadWait {
     /// See [`BackendConnection::must_close`].
     must_close: bool,
     watches_client: bool,
+    is_client_gone: bool,
 }
 
 impl<C: Caller> Fetch<'_, C> {
@@ -105,16 +107,15 @@ impl<C: Caller> Fetch<'_, C> {
         let mut completed = CompletedAttempt { reuse: Some(reuse), completed_at: received_at };
         let mut result = Ok(BodyEnd::Complete);
         if let Some(body) = body {
-            // Boxed, because it is larger than everything before it, and most bodies arrive with
-            // their head.
-            result = Box::pin(self.caller.receive_body(body, &mut attempt)).await;
+            // Most bodies arrive with their head.
+            result = out_of_line(|| self.caller.receive_body(body, &mut attempt)).await;
             completed.completed_at = time::now();
         }
         self.report_body(&attempt, &timing, report, result.err());
         if result.map_err(AttemptError::Body)? == BodyEnd::Abandoned {
             completed.reuse = None;
         } else if finishes_upload {
-            Box::pin(self.finish_upload(&mut attempt)).await;
+            out_of_line(|| self.finish_upload(&mut attempt)).await;
             completed.completed_at = time::now();
         }
         attempt.upload.state.is_complete &= !is_body_incomplete;
@@ -124,6 +125,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// Sets up the request body writer and the response timeout for an attempt on `connection`.
     /// `per_try_timeout` applies only if another attempt could follow. Returns the initial state of
     /// the wait for the response head.
+    #[inline(always)]
     fn prepare_attempt(&mut self, connection: &mut BackendConnection) -> HeadWait {
         let request = self.caller.request();
         let (framing, timeouts) = (request.framing, request.timeouts);
@@ -157,11 +159,13 @@ impl<C: Caller> Fetch<'_, C> {
             has_interim: false,
             must_close: false,
             watches_client: true,
+            is_client_gone: false,
         }
     }
 
     /// Sends the request head and the buffered part of the body to the backend. A resumed attempt has
     /// already sent its head.
+    #[inline(always)]
     fn send_request(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt<'_>) {
         let head = (!attempt.upload.state.has_sent_head).then(|| {
             if let Some(stream) = attempt.backend.outbound() {
@@ -176,6 +180,7 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Forwards the request body. Returns whether any bytes were transferred.
+    #[inline(always)]
     fn poll_upload(
         &mut self,
         cx: &mut Context<'_>,
@@ -249,15 +254,34 @@ impl<C: Caller> Fetch<'_, C> {
             && (attempt.upload.is_complete() || client.is_multiplexed())
             && let Poll::Ready(is_disconnected) = client.poll_disconnected(cx, wait.last_activity)
         {
-            if is_disconnected {
-                return Poll::Ready(Err(AttemptError::ClientGone));
-            }
-            wait.watches_client = false;
+            (wait.watches_client, wait.is_client_gone) = (false, is_disconnected);
         }
+        if wait.is_client_gone {
+            return self.poll_abandoned(cx, attempt, wait).map(|()| Err(AttemptError::ClientGone));
+        }
+        ready!(self.caller.io().timer.poll(cx));
         self.poll_timeout(cx, attempt, wait).map(Err)
     }
 
+    /// Ready when an attempt that its client has given up is to be cancelled. That is immediately,
+    /// unless the backend has the complete request and its response is metered.
+    #[cold]
+    fn poll_abandoned(
+        &mut self,
+        cx: &mut Context<'_>,
+        attempt: &Attempt<'_>,
+        wait: &mut HeadWait,
+    ) -> Poll<()> {
+        let deadline = self.caller.start_draining().filter(|_| attempt.upload.is_complete());
+        let Some(deadline) = deadline else { return Poll::Ready(()) };
+        (wait.may_retry, self.is_exhausted) = (false, true);
+        let timer = self.caller.io().timer;
+        timer.set(deadline);
+        timer.poll(cx)
+    }
+
     /// Restarts the per-try or first-byte timeout after upload progress or an interim response.
+    #[inline(never)]
     fn restart_response_timer(&mut self, wait: &mut HeadWait) {
         wait.last_activity = time::now();
         let timeout = match self.retry_plan() {
@@ -273,16 +297,19 @@ impl<C: Caller> Fetch<'_, C> {
         self.caller.io().timer.set(deadline);
     }
 
-    /// Resolves to the attempt's error when the wait for the response head times out. This is a
+    /// Resolves to the attempt's error once the timer for the response head has fired. This is a
     /// per-try timeout if the request can be retried, 408 if the client is late with its body, and
     /// 504 otherwise.
+    #[cold]
     fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
         attempt: &Attempt<'_>,
         wait: &mut HeadWait,
     ) -> Poll<AttemptError> {
-        ready!(self.caller.io().timer.poll(cx));
+        if self.caller.request().timeouts.expired_reason(time::now()) == Some(Reason::GrpcTimeout) {
+            ready!(self.poll_abandoned(cx, attempt, wait));
+        }
         let request = self.caller.request();
         let (timeouts, awaits_client) = (request.timeouts, attempt.upload.awaits_client());
         // A client that is waiting for a 100 response is waiting for the backend.
@@ -417,6 +444,7 @@ struct AttemptProgress {
 /// The error for a backend that ended the connection or the stream without sending anything, in an
 /// orderly way if `is_clean`. If the request provably went unprocessed and can be replayed, this is
 /// `StaleConnection`, `RefusedStream` or `Http1Required`, which are safe to resend.
+#[cold]
 fn classify_close(attempt: &mut Attempt<'_>, is_clean: bool) -> AttemptError {
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);

@@ -79,6 +79,12 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
         None
     }
 
+    /// Called after the client has disconnected. Returns the deadline for a response that is still
+    /// needed for its cost.
+    fn start_draining(&self) -> Option<Instant> {
+        None
+    }
+
     /// The account for the buffered part of the response.
     fn memory(&self) -> Option<&MemoryAccount> {
         None

@@ -35,6 +35,7 @@ pub(super) enum HeadReport {
 impl<C: Caller> Fetch<'_, C> {
     /// Counts the request toward the pool's retry budget. Without retries, only refused HTTP/2
     /// streams use the budget.
+    #[inline]
     pub(super) fn count_request(&self) {
         let uses_budget = match self.policy {
             RetryPolicy::Never => self.pool.plan().protocol != BackendProtocol::Http1,
@@ -52,6 +53,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// Reports the status and latency of an accepted response to its backend's statistics. A gRPC
     /// result is deferred until the trailers. `was_parked` means that the response was set aside
     /// during a retry, and its latency was reported then.
+    #[inline]
     pub(super) fn report_head(
         &mut self,
         attempt: &Attempt<'_>,
@@ -85,6 +87,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// Reports the end of an accepted response to its backend's statistics: a deferred gRPC result,
     /// or a truncation that the backend caused. `report` is the result of `report_head`, and `error`
     /// is set if the body failed.
+    #[inline]
     pub(super) fn report_body(
         &mut self,
         attempt: &Attempt<'_>,

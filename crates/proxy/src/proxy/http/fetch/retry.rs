@@ -1,5 +1,8 @@
 //! Decides what follows a failed attempt.
 
+use std::hint::cold_path;
+use std::time::Duration;
+
 use crate::base::time;
 use crate::http::retry::{Failure, RetryPlan};
 use crate::proxy::http::error::ProxyError;
@@ -19,10 +22,12 @@ const UNSERVED_RESEND_COST: u8 = 8;
 impl<C: Caller> Fetch<'_, C> {
     /// Wraps the `acquired` connection in the state of a new attempt. An earlier attempt that is
     /// still waiting after `per_try_timeout` is dropped and reported as timed out.
+    #[inline(always)]
     pub(super) fn start_connection(&mut self, acquired: AcquiredConnection) -> BackendConnection {
         if self.awaits_slow_backend()
             && let Some(slow_attempt) = self.parked.pop()
         {
+            cold_path();
             slow_attempt.lease.report_request(
                 self.request_stamp(slow_attempt.started_at),
                 Err(&"response timed out"),
@@ -44,7 +49,10 @@ impl<C: Caller> Fetch<'_, C> {
             has_response: false,
             must_close: false,
             measures_latency: false,
-            started_at: connected_at.checked_sub(connect).unwrap_or(connected_at),
+            started_at: match connect {
+                Duration::ZERO => connected_at,
+                _ => connected_at.checked_sub(connect).unwrap_or(connected_at),
+            },
             connected_at,
             upload: UploadState::default(),
         }
@@ -52,6 +60,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Takes back the latest connection that was set aside during a retry, so that its response is
     /// used after all.
+    #[cold]
     pub(super) fn resume_parked(&mut self) -> Result<BackendConnection, ProxyError> {
         let connection = self.parked.pop().ok_or(AttemptError::Closed)?;
         self.caller.observe(FetchEvent::Resumed { pool: self.pool, lease: &connection.lease });
@@ -60,6 +69,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Returns the next step after no connection could be established. `has_backed_off` is set if the
     /// selection already included the backends that failed before.
+    #[cold]
     pub(super) fn after_select_error(&mut self, error: AttemptError, has_backed_off: bool) -> Step {
         let previous_error = self.last_error;
         let Some(plan) = self.retry_plan() else {
@@ -98,6 +108,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// Reports a failed attempt, and decides whether to resend, retry or give up. After a retryable
     /// status or a per-try timeout, the connection is kept in `parked`, in case no other backend
     /// responds. Any other connection is closed.
+    #[cold]
     pub(super) fn after_attempt_error(
         &mut self,
         error: AttemptError,

@@ -40,6 +40,7 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Ends a successful fetch, and keeps the backend connection for reuse if the response allows it.
+    #[inline(always)]
     pub(super) fn complete(
         &mut self,
         connection: BackendConnection,
@@ -53,14 +54,17 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Discards the responses of earlier attempts, which were kept in case the retries failed.
+    #[inline(always)]
     pub(super) fn release_parked(&mut self) {
-        for connection in std::mem::take(&mut self.parked) {
+        while !self.parked.is_empty() {
+            let connection = self.parked.remove(0);
             self.discard_response(connection);
         }
     }
 
     /// Reports and discards an unread response. If all of it has arrived, the connection is reused:
     /// an overloaded backend must not also get a new connection for each retry.
+    #[cold]
     fn discard_response(&self, mut connection: BackendConnection) {
         let cx = &mut Context::from_waker(Waker::noop());
         let (request, backend) = (self.caller.request(), &mut connection.backend);
@@ -86,6 +90,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Keeps a connection whose response was read completely for reuse, or else closes it. It goes to
     /// the worker's idle pool, unless an NTLM or Negotiate login reserves it for this client.
+    #[inline(always)]
     fn release_connection(&self, connection: BackendConnection, reuse: ReuseInfo, now: Instant) {
         let request = self.caller.request();
         let BackendConnection { mut backend, lease, upload, must_close, .. } = connection;
@@ -100,7 +105,15 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(scope) = connections.private_scope {
             scope.put(lease, stream, idle, reuse.is_challenge);
         } else if !reuse.has_connection_auth {
-            request.worker.http.lock().connections.idle.put(lease, stream, now, reuse.idle_seconds);
+            // A PROXY header names one client, and other rules share the upstream's idle connections.
+            if self.pool.plan().send_proxy.is_none() {
+                request.worker.http.lock().connections.idle.put(
+                    lease,
+                    stream,
+                    now,
+                    reuse.idle_seconds,
+                );
+            }
         } else if connections.keeps_alive {
             let scope = connections.private_connections.scope(connections.owner);
             scope.put(lease, stream, idle, reuse.is_challenge);

@@ -6,6 +6,7 @@ use std::time::Instant;
 use tokio::time::{sleep, timeout_at};
 
 use crate::balance::PickSeed;
+use crate::base::out_of_line::out_of_line;
 use crate::base::{BackendSocket, Endpoint, time};
 use crate::http::retry::backoff_delay;
 use crate::net::MessageStream;
@@ -26,15 +27,14 @@ impl<C: Caller> Fetch<'_, C> {
         &mut self,
         with_backoff: bool,
     ) -> Result<AcquiredConnection, AttemptError> {
-        // Both waits are boxed, because they are rare and larger than the rest of a request.
         if with_backoff {
-            Box::pin(self.back_off()).await?;
+            out_of_line(|| self.back_off()).await?;
         }
         let seed = match self.select_idle() {
             Ok(acquired) => return self.check_connection(self.pool, acquired),
             Err(seed) => seed,
         };
-        Box::pin(self.connect_to_any_pool(seed)).await
+        out_of_line(|| self.connect_to_any_pool(seed)).await
     }
 
     /// Sleeps for a jittered exponential backoff, at most until the request's deadline. Fails if the
@@ -62,6 +62,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Selects a backend and takes an idle connection to it without waiting. On failure, `Err` has
     /// the random seed, if any, that lets `connect` continue the same selection.
+    #[inline(always)]
     fn select_idle(&self) -> Result<AcquiredConnection, Option<PickSeed>> {
         let policy = self.caller.backend_policy();
         let is_allowed = |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
@@ -163,6 +164,7 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Reports the new connection, and rejects it if it cannot carry a requested WebSocket.
+    #[inline(always)]
     fn check_connection(
         &mut self,
         pool: &Pool,
@@ -181,6 +183,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// The parameters for selecting a backend of `pool`: the caller's preferences, restricted to the
     /// backends that the client may use and that have not failed this request.
+    #[inline(always)]
     fn build_selection_params<'c>(
         &'c self,
         pool: &Pool,
@@ -202,6 +205,7 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Returns a function that looks for an existing connection to a selected backend of `pool`.
+    #[inline(always)]
     fn connection_finder(&self, pool: &Arc<Pool>) -> impl Fn(&Lease, Instant) -> ConnectionLookup {
         let request = self.caller.request();
         let (worker, scope, is_grpc) =

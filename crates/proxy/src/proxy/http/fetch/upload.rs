@@ -82,6 +82,7 @@ pub(in crate::proxy::http) struct Upload<'a> {
 impl<'a> Upload<'a> {
     /// Starts or resumes an upload. `body` is `None` if nothing is left to send. `pacers` are
     /// those of the rule, the route and the backend.
+    #[inline]
     pub(super) fn new(
         state: &'a mut UploadState,
         body: Option<&RequestBody>,

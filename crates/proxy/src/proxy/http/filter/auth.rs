@@ -1,5 +1,8 @@
-//! Authenticates requests with a password file or an auth service. Any failure rejects the request.
+//! Authenticates requests with a password file, an auth service or a JWT. Any failure rejects the
+//! request.
 
+mod bearer;
+mod principal;
 mod user_limits;
 
 use std::sync::Arc;
@@ -54,12 +57,30 @@ impl AuthFilter {
         })
     }
 
-    /// Stores the request's Basic credentials, and whether it is a CORS preflight that needs none.
+    /// Stores the request's Basic credentials or cached JWT, and whether it is a CORS preflight that
+    /// needs neither.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
-        let is_exempt = self.plan.allow_preflight && may_skip_auth(cx.head);
+        let jwt = self.authenticator.as_ref().and_then(|authenticator| authenticator.jwt());
+        let is_exempt = self.plan.allow_preflight
+            && may_skip_auth(cx.head)
+            && !jwt.is_some_and(|jwt| jwt.has_token(cx.head.fields));
+        let token = jwt.and_then(|jwt| jwt.accept_cached(cx.head.fields, time::unix_ms()));
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
         let credentials = is_basic.then(|| parse_credentials(cx.head.fields)).flatten();
-        request.auth = Some(Box::new(AuthState { is_exempt, credentials, ..Default::default() }));
+        request.auth =
+            Some(Box::new(AuthState { is_exempt, credentials, token, ..Default::default() }));
+    }
+
+    /// Whether the request's JWT was accepted from the cache, and no rate limit is keyed by user.
+    pub(super) fn needs_only_authorization(&self, request: &Request) -> bool {
+        self.user_limits.is_none() && request.token().is_some()
+    }
+
+    /// Replaces [`Self::on_request`] and its large future if [`Self::needs_only_authorization`].
+    #[inline(never)]
+    pub(super) fn authorize(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        let jwt = self.authenticator.as_ref().and_then(|authenticator| authenticator.jwt());
+        bearer::authorize(jwt.ok_or_else(unavailable_reply)?, cx)
     }
 
     /// Authenticates the request. If a rate limit is keyed by user, it also applies the route's limits.
@@ -71,11 +92,13 @@ impl AuthFilter {
         }
     }
 
-    /// Adds the Basic realm and the auth service's headers for the client. A relayed denial is marked
+    /// Adds the challenge and the auth service's headers for the client. A relayed denial is marked
     /// `no-store`, and its content and login headers are exempt from the route's edits.
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
-        if let AuthMethod::Basic { realm, .. } = &self.plan.by {
-            response.realm = Some(realm);
+        match &self.plan.by {
+            AuthMethod::Basic { realm, .. } => response.realm = Some(realm),
+            AuthMethod::Jwt(plan) => bearer::add_challenge(&plan.realm, response),
+            AuthMethod::Forward(_) => {}
         }
         // A session cookie that was just rotated must reach the client, however the request ended.
         if let Some(auth) = request.auth.as_ref().filter(|auth| !auth.client_headers.is_empty()) {
@@ -93,7 +116,7 @@ impl AuthFilter {
         }
     }
 
-    /// Authenticates the request with the password file or the auth service. Returns the user name
+    /// Authenticates the request with the route's authentication method. Returns the user name
     /// that the auth service reported, if any. `Err` is the response that rejects the request.
     async fn authenticate(&self, cx: &mut RequestContext<'_>) -> Result<Option<String>, Reply> {
         let (Some(authenticator), Some(state)) = (&self.authenticator, &cx.request.auth) else {
@@ -105,7 +128,8 @@ impl AuthFilter {
             (Method::Forward(pool), AuthMethod::Forward(plan)) => {
                 query_auth_service(plan, pool, self.sign_in.as_deref(), cx).await
             }
-            (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable_reply()),
+            (Method::Jwt(jwt), _) => bearer::authenticate(jwt, cx).await.map(|()| None),
+            (Method::Forward(_), _) => Err(unavailable_reply()),
         }
     }
 }
@@ -149,9 +173,10 @@ async fn query_auth_service(
     let decision = subrequest.send(pool, cx.timer, deadline);
     let decision = cx.client.watch().run_until_disconnect(decision).await;
     match decision.unwrap_or(Err(ProxyError::CLIENT_GONE))? {
-        Decision::Allow { backend_headers, client_headers, user } => {
+        Decision::Allow { backend_headers, client_headers, user, plan_headers } => {
             cx.request.edits.added_headers.add_all(backend_headers.iter());
-            cx.request.auth.get_or_insert_default().client_headers = client_headers;
+            let state = cx.request.auth.get_or_insert_default();
+            (state.client_headers, state.plan_headers) = (client_headers, plan_headers);
             if let Some(user) = &user {
                 cx.record.set_user(user);
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, sleep_until};
 
+use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::proxy::admission::{self, CLIENT_DISCONNECTED};
 use crate::proxy::http::error::ProxyError;
@@ -34,19 +35,22 @@ impl ConcurrencyFilter {
             Some(Err(denial)) => Some(denial),
             None => None,
         };
-        let acquired = Box::pin(wait_for_permit(cx, caps, denial)).await;
+        let acquired = out_of_line(|| wait_for_permit(cx, caps, denial)).await;
         cx.permit = acquired.map_err(|outcome| self.reject(cx, outcome))?.map(Arc::new);
         Ok(())
     }
 
     /// The error for a request that got no permit: 504 after its deadline, 429 at the per-client
     /// limit, and otherwise 503 with `Retry-After`. The last two are recorded as rejections.
-    fn reject(&self, cx: &RequestContext<'_>, outcome: Outcome) -> ProxyError {
+    fn reject(&self, cx: &mut RequestContext<'_>, outcome: Outcome) -> ProxyError {
         if outcome.reason == Reason::ClientGone {
             return ProxyError::CLIENT_GONE;
         }
         if let Some(expiry) = cx.timeouts().expired_reason(time::now()) {
             return ProxyError::proxy(504, expiry);
+        }
+        if let Some(route) = &cx.request.route {
+            cx.record.set_rejected_by(&format!("{}/{}", cx.rule.plan.name, route.name));
         }
         admission::record_cap_rejection(&self.0, cx.request.client.ip(), outcome.reason);
         match outcome.reason {

@@ -8,6 +8,7 @@ use crate::proxy::outcome::Reason;
 use super::response::Response;
 
 /// If the proxy itself fails a gRPC call, replaces the HTTP error with the matching gRPC status.
+#[inline]
 pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
     let (Some(call), Some(error)) = (request.grpc_post(), response.error()) else { return };
     let status = match error.status {

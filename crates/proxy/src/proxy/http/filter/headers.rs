@@ -41,6 +41,7 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Resu
 }
 
 /// Keeps shared caches from storing a response with headers that are meant for one client.
+#[inline]
 pub(super) fn on_response(response: &mut Response<'_>) {
     let needs_directive = response.is_private
         && match response.source {

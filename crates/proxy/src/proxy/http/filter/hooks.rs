@@ -1,5 +1,6 @@
 //! Dispatches each hook to the filters that implement it.
 
+use crate::base::out_of_line::out_of_line;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
@@ -28,6 +29,7 @@ impl Filter {
     ///
     /// # Errors
     /// The request is rejected. It does not count against rate limits.
+    #[inline(always)]
     pub(in crate::proxy::http) fn on_headers(
         &self,
         cx: &HeadersContext<'_>,
@@ -45,7 +47,12 @@ impl Filter {
         Ok(())
     }
 
-    /// Admits the request. A filter must box any large future that it rarely awaits.
+    /// Whether [`Filter::on_request`] can be skipped. This covers the filters that every route has.
+    pub(in crate::proxy::http) fn skips_on_request(&self) -> bool {
+        matches!(self, Filter::Access(_) | Filter::Headers | Filter::Grpc)
+    }
+
+    /// Admits the request. A filter awaits its rare or large futures through `out_of_line`.
     ///
     /// # Errors
     /// The request ends with this reply.
@@ -55,7 +62,10 @@ impl Filter {
     ) -> Result<(), Reply> {
         match self {
             Filter::RateLimit(filter) => filter.on_request(cx).await,
-            Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
+            Filter::Auth(filter) if filter.needs_only_authorization(cx.request) => {
+                filter.authorize(cx)
+            }
+            Filter::Auth(filter) => out_of_line(|| filter.on_request(cx)).await,
             Filter::Concurrency(filter) => filter.on_request(cx).await,
             Filter::ClientCert => client_cert::on_request(cx),
             _ => Ok(()),
@@ -63,6 +73,7 @@ impl Filter {
     }
 
     /// Edits a final response before its head is encoded.
+    #[inline(always)]
     pub(in crate::proxy::http) fn on_response<'r>(
         &'r self,
         request: &Request,
@@ -79,6 +90,7 @@ impl Filter {
             Filter::Compression(filter) => filter.on_response(request, response),
             Filter::Cors(filter) => filter.on_response(request, response),
             Filter::AutoBan(filter) => filter.on_response(request, response),
+            Filter::AltSvc(filter) => filter.on_response(request, response),
             Filter::Grpc => grpc::on_response(request, response),
             _ => {}
         }

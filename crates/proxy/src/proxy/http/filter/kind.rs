@@ -16,12 +16,13 @@ pub(in crate::proxy::http) enum FilterKind {
     Compression,
     Cors,
     AutoBan,
+    AltSvc,
     Grpc,
 }
 
 impl FilterKind {
     /// All kinds, in the documented order of checks and of the headers that they add.
-    pub(in crate::proxy::http) const ALL: [Self; 13] = [
+    pub(in crate::proxy::http) const ALL: [Self; 14] = [
         Self::Access,
         Self::RateLimit,
         Self::Auth,
@@ -34,6 +35,7 @@ impl FilterKind {
         Self::Compression,
         Self::Cors,
         Self::AutoBan,
+        Self::AltSvc,
         Self::Grpc,
     ];
 }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::http::client::Origin;
 use crate::http::key_values::{KeyValues, cookie_values, header_values, query_values};
@@ -9,6 +10,7 @@ use crate::http::local::{RateLimit, write_rate_limit_headers};
 use crate::http::message::RequestHead;
 use crate::proxy::admission;
 use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::record::RequestRecord;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::RouteParts;
@@ -80,9 +82,9 @@ impl RateLimitFilter {
 
     /// Admits or rejects the request. Redirects and fixed responses count toward the limits too.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-        match self.second_keys(cx) {
+        match cx.request.has_second_limit_keys.then(|| self.second_keys(cx)).flatten() {
             None => self.admit(cx).await,
-            Some(second) => Box::pin(self.admit_both(cx, second)).await,
+            Some(second) => out_of_line(|| self.admit_both(cx, second)).await,
         }
     }
 
@@ -91,7 +93,11 @@ impl RateLimitFilter {
         else {
             return Ok(());
         };
-        match admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await {
+        let admitted = admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await;
+        if self.limits.is_metered() && admitted.is_ok() {
+            self.start_metering(&mut cx.record, keys);
+        }
+        match admitted {
             Ok(shadow_rejections) if shadow_rejections.is_empty() => Ok(()),
             Ok(shadow_rejections) => {
                 shadow_rejections.limits().for_each(|limit| self.record_rejection(cx, limit));
@@ -101,8 +107,16 @@ impl RateLimitFilter {
             Err(None) => Err(ProxyError::CLIENT_GONE.into()),
             Err(Some(exceeded)) => {
                 self.record_rejection(cx, exceeded.limit);
-                Err(self.reject(exceeded))
+                Err(self.reject(cx, exceeded))
             }
+        }
+    }
+
+    /// Passes any reservations to the request's meter. Call this once after each admission of `keys`.
+    #[inline(never)]
+    pub(super) fn start_metering(&self, record: &mut RequestRecord<'_>, keys: &RequestKeys) {
+        for reservation in self.limits.take_reservations(keys) {
+            record.meter.get_or_insert_default().add(reservation);
         }
     }
 
@@ -124,7 +138,7 @@ impl RateLimitFilter {
 
     fn is_exhausted(&self, keys: &RequestKeys) -> bool {
         self.limits.quotas(keys, time::now()).any(|quota| {
-            quota.remaining < u64::from(self.limits.cost())
+            quota.remaining < u64::from(self.limits.cost_of(quota.limit))
                 && !self.limits.get(quota.limit).plan().limit.shadow
         })
     }
@@ -135,20 +149,21 @@ impl RateLimitFilter {
         keys: RequestKeys,
     ) -> Result<(), Reply> {
         match admission::admit_request(&self.limits, &keys, Some(cx.client.watch())).await {
-            Ok(_) => Ok(()),
+            Ok(_) => {
+                self.start_metering(&mut cx.record, &keys);
+                Ok(())
+            }
             Err(None) => Err(ProxyError::CLIENT_GONE.into()),
             Err(Some(exceeded)) => {
                 cx.request.limit_keys = Some(keys);
                 self.record_rejection(cx, exceeded.limit);
-                Err(self.reject(exceeded))
+                Err(self.reject(cx, exceeded))
             }
         }
     }
 
+    #[cold]
     fn second_keys(&self, cx: &RequestContext<'_>) -> Option<RequestKeys> {
-        if !cx.request.has_second_limit_keys {
-            return None;
-        }
         let origin = cx.request.origin();
         let client = LimitSubject { address: origin.client, identity: cx.info.identity() };
         let keys = cx.request.head.with_head(|head| {
@@ -160,6 +175,7 @@ impl RateLimitFilter {
     /// Reports the remaining quotas in `RateLimit` headers: all limits if the request was rate
     /// limited, and otherwise only those with `advertise_quota`. Redirects and denials by the auth
     /// service get none.
+    #[inline]
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
         let rejection = response.error().filter(|error| error.has_reason(Reason::RateLimited));
         let keys = request.limit_keys.as_ref();
@@ -167,12 +183,21 @@ impl RateLimitFilter {
         else {
             return;
         };
+        self.report_quotas(keys, rejection, response);
+    }
+
+    #[inline(never)]
+    fn report_quotas<'r>(
+        &'r self,
+        keys: &RequestKeys,
+        rejection: Option<ProxyError>,
+        response: &mut Response<'r>,
+    ) {
         let quotas = self.limits.quotas(keys, time::now()).filter_map(|quota| {
-            let RemainingQuota { limit, quota, window, remaining, mut reset } = quota;
-            // A bucket has its next token long before it is full, and that is when to retry.
-            if let (0, Some(seconds)) = (remaining, rejection.and_then(|error| error.retry_after)) {
-                reset = reset.min(seconds.max(1).into());
-            }
+            let quota = rejection.map_or(quota, |error| {
+                quota_in_rejection(quota, self.limits.cost_of(quota.limit), error)
+            });
+            let RemainingQuota { limit, quota, window, remaining, reset } = quota;
             let limit = self.limits.get(limit);
             let reported = RateLimit { name: limit.name(), quota, window, remaining, reset };
             (rejection.is_some() || limit.plan().advertise_quota).then_some(reported)
@@ -188,8 +213,10 @@ impl RateLimitFilter {
         }
     }
 
-    /// The reply to a request that exceeded a limit.
-    pub(super) fn reject(&self, exceeded: LimitExceeded) -> Reply {
+    /// The reply to a request that exceeded a limit. The access log names that limit.
+    #[cold]
+    pub(super) fn reject(&self, cx: &mut RequestContext<'_>, exceeded: LimitExceeded) -> Reply {
+        cx.record.set_rejected_by(self.limits.get(exceeded.limit).name());
         let plan = self.limits.get(exceeded.limit).plan();
         if plan.limit.action == Action::Drop {
             return ProxyError::DROPPED.into();
@@ -197,10 +224,12 @@ impl RateLimitFilter {
         let seconds = u32::try_from(exceeded.retry_after_seconds()).unwrap_or(u32::MAX);
         let error = ProxyError::client(plan.status, Reason::RateLimited).with_retry_after(seconds);
         let is_rule_wide = plan.limit.key == LimitKey::Rule && plan.value_name().is_none();
-        ProxyError { is_rule_wide, ..error }.into()
+        let metered_limit = plan.charge.is_some().then_some(exceeded.limit as u8);
+        ProxyError { is_rule_wide, metered_limit, ..error }.into()
     }
 
     /// Names the shadow limits that would have rejected the request in its access log entry.
+    #[cold]
     pub(super) fn log_shadow_rejections(
         &self,
         cx: &mut RequestContext<'_>,
@@ -210,6 +239,7 @@ impl RateLimitFilter {
     }
 
     /// Records that the limit at `index` rejected the request, or would have in shadow mode.
+    #[cold]
     pub(super) fn record_rejection(&self, cx: &RequestContext<'_>, index: usize) {
         let request = &*cx.request;
         let Some(keys) = &request.limit_keys else { return };
@@ -226,6 +256,20 @@ impl RateLimitFilter {
             self.limits.record_rejection(index, keys, client, header, time::now());
         });
     }
+}
+
+/// Makes `quota` consistent with the rejection of a request that needs `cost` tokens.
+fn quota_in_rejection(mut quota: RemainingQuota, cost: u32, error: ProxyError) -> RemainingQuota {
+    let lacks_reservation = error.metered_limit.map(usize::from) == Some(quota.limit);
+    if lacks_reservation && quota.remaining >= u64::from(cost) {
+        // Requests on other nodes hold the tokens that the local table shows as free.
+        quota.remaining = 0;
+    }
+    // A bucket has its next token long before it is full, and that is when to retry.
+    if let Some(seconds) = error.retry_after.filter(|_| lacks_reservation || quota.remaining == 0) {
+        quota.reset = quota.reset.min(seconds.max(1).into());
+    }
+    quota
 }
 
 /// The values for `name`, which is `cookie:NAME`, `query:NAME` or the name of a header. A header
@@ -253,5 +297,22 @@ fn select(values: KeyValues<'_>, index: usize) -> Option<&[u8]> {
         KeyValues::One(value) => Some(value),
         KeyValues::Two(values) => Some(values[index]),
         KeyValues::Absent | KeyValues::Ambiguous => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejection_by_reservations_reports_no_usable_budget() {
+        let error = ProxyError::client(429, Reason::RateLimited).with_retry_after(1);
+        let error = ProxyError { metered_limit: Some(1), ..error };
+        for (limit, remaining, expected) in [(1, 500, (0, 1)), (1, 7, (7, 1)), (0, 500, (500, 60))]
+        {
+            let quota = RemainingQuota { limit, quota: 500, window: 90, remaining, reset: 60 };
+            let reported = quota_in_rejection(quota, 20, error);
+            assert_eq!((reported.remaining, reported.reset), expected);
+        }
     }
 }

@@ -1,9 +1,11 @@
 //! Sticky sessions: binds a request to its client's backend, and sets the cookie that records it.
+//! The filter also evaluates `hash_by`, which selects the backend of a request without a session.
 
 use std::sync::Arc;
 
 use crate::base::time;
 use crate::http::client::Scheme;
+use crate::http::hash_by::HashInput;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Action, Groups, Route};
 use crate::proxy::http::sticky::{Binding, RequestUrl};
@@ -14,6 +16,14 @@ use super::response::Response;
 
 /// Reads the request's sticky cookie or hash key, which backend selection uses later.
 pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
+    if let Some(hash_by) = &cx.route.options.hash_by {
+        request.hash_key = hash_by.key(HashInput {
+            head: cx.routed_head,
+            path: cx.normal_path,
+            captures: request.captures.as_deref(),
+            client: request.client.ip(),
+        });
+    }
     let (Some(sticky), Action::Forward(groups)) = (&cx.route.sticky, &cx.route.action) else {
         return;
     };
@@ -34,9 +44,16 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
     {
         let (is_secure, worker) = (request.origin().scheme == Scheme::Https, response.worker);
         let url = RequestUrl { host: request.head.host(), path: request.head.path() };
+        let values = request.template_values(response.session.identity());
         let nonce = || worker.http.lock().new_cookie_nonce();
-        response.is_private |=
-            sticky.set_cookie(&mut response.added_headers, binding, head, url, is_secure, nonce);
+        response.is_private |= sticky.set_cookie(
+            &mut response.added_headers,
+            binding,
+            head,
+            (url, &values),
+            is_secure,
+            nonce,
+        );
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn stream_bodies(
     download: &mut Download,
 ) -> Result<(), ProxyError> {
     let (mut watch, mut pump) = (BodyWatch::new(cx.timeouts()), Pump::new(attempt.pacers()));
-    poll_fn(|task| {
+    let result = poll_fn(|task| {
         if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
             return Poll::Ready(Err(reason.into()));
         }
@@ -71,7 +71,20 @@ pub(super) async fn stream_bodies(
         let is_active = pump.take_active() || has_uploaded;
         watch.poll(task, cx, is_active, attempt.upload.is_complete()).map(Err)
     })
-    .await
+    .await;
+    // A client can also end its response with an invalid request body, or by not reading it.
+    if let Err(error) = result
+        && download.reader.meter().is_some()
+        && (error.is_cancellation() || error.status < 500 || pump.is_blocked())
+        && !error.is_cut()
+    {
+        // Without a response message, the call may be an upload, which must not appear complete.
+        if cx.request.grpc.is_some() && download.reader.length() > 0 {
+            attempt.half_close().await;
+        }
+        Box::pin(attempt.drain(&mut download.reader, cx.timer)).await;
+    }
+    result
 }
 
 /// Relays bytes in both directions after a protocol switch, and records how that ended.

@@ -15,11 +15,10 @@ use crate::http::h2::frame::ErrorCode;
 use crate::net::h2::ServerConnection;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::graceful_close::delivery_timeout;
+use crate::proxy::http::multiplexed::MultiplexedClient;
 use crate::proxy::http::reload::LAST_REQUEST_TIMEOUT;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-
-use super::Http2Client;
 
 /// The results of one turn of the connection's task.
 pub(super) struct Turn {
@@ -79,7 +78,7 @@ impl Lifecycle {
         cx: &mut Context<'_>,
         turn: Turn,
         connection: &mut ServerConnection,
-        client: &Http2Client<'_>,
+        client: &MultiplexedClient<'_>,
     ) -> Poll<Outcome> {
         let now = turn.now;
         let has_write_progress = connection.take_write_progress();
@@ -122,7 +121,7 @@ impl Lifecycle {
         &mut self,
         turn: &Turn,
         connection: &ServerConnection,
-        client: &Http2Client<'_>,
+        client: &MultiplexedClient<'_>,
     ) -> Option<Outcome> {
         let (now, options, mut state) = (turn.now, &client.http.options, connection.state());
         if state.incomplete_head_since().is_some_and(|since| since + options.header_timeout <= now)
@@ -191,7 +190,7 @@ impl Lifecycle {
 
     /// The deadline of a connection without requests. Responses that the client has not read yet are
     /// subject to `idle_timeout` instead of the phase's deadline, as they are over HTTP/1.1.
-    fn idle_deadline(&self, client: &Http2Client<'_>) -> Instant {
+    fn idle_deadline(&self, client: &MultiplexedClient<'_>) -> Instant {
         let (Phase::Serving | Phase::Draining { .. }, Some(since)) =
             (self.phase, self.blocked_since)
         else {

@@ -1,5 +1,6 @@
 //! Encodes a request for its backend or its auth service, from the client's head and the edits.
 
+use crate::http::cache::ignored::IgnoredNames;
 use crate::http::connection_auth::is_login;
 use crate::http::cookie::CookieFilter;
 use crate::http::forward::{RequestHop, Subrequest, write_request, write_subrequest};
@@ -14,6 +15,15 @@ use crate::proxy::http::route::Route;
 
 use super::Request;
 
+/// The parts of a backend's request that differ if the request fills the cache.
+struct BackendTarget<'a> {
+    path: &'a str,
+    query: Option<&'a str>,
+    /// The query before any rewrite, for templates.
+    client_query: Option<&'a str>,
+    ignored_cookies: Option<&'a IgnoredNames>,
+}
+
 impl Request {
     /// Writes the head for a backend of `route`. `cert_identity` comes from the client's certificate,
     /// and `keep_alive` is whether the backend should keep its connection open.
@@ -24,12 +34,71 @@ impl Request {
         cert_identity: Option<&str>,
         keep_alive: bool,
     ) {
-        let is_hidden_cookie = |name: &[u8]| self.hides_cookie(route, name);
+        let target = self.edited_target(self.head.query());
+        self.write_head(out, route, cert_identity, keep_alive, &target);
+    }
+
+    /// Writes the head for a request that fills the cache. It lacks the parameters and cookies that
+    /// the cache ignores, even in templates, because other clients receive the response.
+    pub(in crate::proxy::http) fn write_fill_head(
+        &self,
+        out: &mut impl HeadSink,
+        route: &Route,
+        cert_identity: Option<&str>,
+    ) {
+        let cache = route.cache().map(|cache| &cache.settings);
+        let keyed_query = cache
+            .filter(|cache| cache.ignored_query.is_some())
+            .map(|cache| cache.keyed_query(self.head.query()));
+        let query = keyed_query.as_ref().map_or(self.head.query(), Option::as_deref);
+        // The rewrite is repeated instead of filtered, so that it keeps the parameters that it adds.
+        let rewritten = route.rewrite.as_ref().filter(|_| keyed_query.is_some()).map(|rewrite| {
+            let path = path::normalize(self.head.path()).ok()?;
+            rewrite.apply(&path, query, self.captures.as_deref())
+        });
+        let mut target = self.edited_target(query);
+        target.ignored_cookies = cache.and_then(|cache| cache.ignored_cookies.as_deref());
+        match &rewritten {
+            None => {}
+            Some(Some(rewritten)) => {
+                (target.path, target.query) = (rewritten.path.as_str(), rewritten.query.as_deref())
+            }
+            // The earlier result may contain ignored parameters.
+            Some(None) => target.query = None,
+        }
+        self.write_head(out, route, cert_identity, route.keeps_connections, &target);
+    }
+
+    /// Applies the filters' edits to the client's path and to `client_query`.
+    #[inline]
+    fn edited_target<'a>(&'a self, client_query: Option<&'a str>) -> BackendTarget<'a> {
+        BackendTarget {
+            path: self.edits.path.as_deref().unwrap_or(self.head.path()),
+            query: self.edits.query.as_ref().map_or(client_query, Option::as_deref),
+            client_query,
+            ignored_cookies: None,
+        }
+    }
+
+    fn write_head(
+        &self,
+        out: &mut impl HeadSink,
+        route: &Route,
+        cert_identity: Option<&str>,
+        keep_alive: bool,
+        target: &BackendTarget<'_>,
+    ) {
+        let BackendTarget { client_query: query, ignored_cookies, .. } = *target;
+        let is_hidden_cookie = |name: &[u8]| {
+            self.hides_cookie(route, name)
+                || ignored_cookies.is_some_and(|names| names.contains(name))
+        };
         self.head.with_head(|head| {
             let (origin, disclosure) = (self.origin(), route.options.disclosure);
-            let routed_host =
-                route.has_forward_auth().then(|| RoutedHost::new(head, &origin, disclosure));
-            let routed_host = routed_host.flatten();
+            let routed_host = match route.has_forward_auth() {
+                true => RoutedHost::new(head, &origin, disclosure),
+                false => None,
+            };
             let (fields, origin, disclosure) = match &routed_host {
                 Some(routed_host) => {
                     (&routed_host.fields[..], &routed_host.origin, routed_host.forwarded_headers)
@@ -38,15 +107,15 @@ impl Request {
             };
             let hop = RequestHop {
                 origin,
-                path: self.edits.path.as_deref().unwrap_or(head.path),
-                query: self.edits.query.as_ref().map_or(head.query, Option::as_deref),
+                path: target.path,
+                query: target.query,
                 default_host: self.default_host.as_deref().unwrap_or_default(),
                 request_id: self.head.request_id(),
                 keep_alive,
                 forwarded_headers: disclosure,
-                hidden_cookies: self
-                    .binding
-                    .is_some()
+                hidden_cookies: (self.binding.is_some()
+                    || ignored_cookies.is_some()
+                    || route.hides_token_cookie)
                     .then_some(&is_hidden_cookie as CookieFilter<'_>),
                 edits: if origin.trusted {
                     &route.trusted_edits
@@ -54,12 +123,13 @@ impl Request {
                     &route.request_edits.edits
                 },
                 values: &|out, index| {
-                    let values = Values { host: head.host, ..self.template_values(cert_identity) };
-                    route.request_edits.write(out, index, &values);
+                    let values =
+                        || Values { host: head.host, query, ..self.template_values(cert_identity) };
+                    route.request_edits.write(out, index, values);
                 },
                 added_fields: &self.edits.added_headers,
             };
-            write_request(out, &RequestHead { fields, ..*head }, &hop);
+            write_request(out, &RequestHead { fields, query, ..*head }, &hop);
         });
     }
 
@@ -100,8 +170,9 @@ impl Request {
         route: &Route,
         write: impl FnOnce(&mut HeadBuilder),
     ) -> bool {
-        let mut fields = self.head.fields().chain(self.edits.added_headers.iter());
-        if !fields.any(|field| is_login(&field)) && !route.sets_authorization {
+        let has_login = self.head.fields().any(|field| is_login(&field))
+            || self.edits.added_headers.iter().any(|field| is_login(&field));
+        if !has_login && !route.sets_authorization {
             return false;
         }
         let mut head = HeadBuilder::default();
@@ -109,9 +180,14 @@ impl Request {
         head.fields().any(|field| is_login(&field))
     }
 
-    /// Whether the cookie `name` is the route's sticky cookie, which is not forwarded.
+    /// Whether the cookie `name` is the route's sticky cookie or a hidden JWT, which are not forwarded.
     fn hides_cookie(&self, route: &Route, name: &[u8]) -> bool {
         let bound = route.sticky.as_ref().zip(self.binding.as_ref());
         bound.is_some_and(|(sticky, binding)| sticky.hides_cookie(name, binding))
+            || route.hides_token_cookie
+                && route
+                    .options
+                    .jwt()
+                    .is_some_and(|jwt| jwt.token_cookies().any(|cookie| cookie.as_bytes() == name))
     }
 }

@@ -67,17 +67,29 @@ impl RequestReader<'_> {
             return (0, ReadOutcome::Partial);
         }
         let mut space = FieldStorage::new();
-        let error = match parse_request(bytes, &mut space, &limits) {
+        let error = match &parse_request(bytes, &mut space, &limits) {
             Ok(None) => return (0, ReadOutcome::Partial),
             Ok(Some(head)) => {
                 let mut body_bytes_used = 0;
                 let start =
                     BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut body_bytes_used };
-                let request = self.read(cx, &head, start);
+                let request = self.read(cx, head, start);
                 return (head.length + body_bytes_used, ReadOutcome::Request(request));
             }
-            Err(error) => error,
+            Err(error) => *error,
         };
+        self.read_unparsable(cx, bytes, error)
+    }
+
+    /// Handles input that the parser rejected: the HTTP/2 preface, a later HTTP/1.x version, or a
+    /// malformed request.
+    #[cold]
+    fn read_unparsable(
+        &self,
+        cx: &mut Context<'_>,
+        bytes: &mut [u8],
+        error: HeadError,
+    ) -> (usize, ReadOutcome) {
         if self.accepts_http2 && bytes.starts_with(&PREFACE[..bytes.len().min(PREFACE.len())]) {
             return (
                 0,
@@ -97,7 +109,16 @@ impl RequestReader<'_> {
         head: &RequestHead<'_>,
         body: BodyStart<'_>,
     ) -> Box<Request> {
-        let origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
+        let mut origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
+        let (verified_fields, verified_head);
+        let head = match &self.http.options.client_ip_header {
+            None => head,
+            Some(header) => {
+                verified_fields = header.apply(&mut origin, head.fields);
+                verified_head = RequestHead { fields: &verified_fields, ..*head };
+                &verified_head
+            }
+        };
         let generated_id;
         let id =
             match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::from_header) {
@@ -111,10 +132,13 @@ impl RequestReader<'_> {
             true => self.client,
             false => ClientAddr((origin.client, 0).into()),
         };
-        let is_logged = self.snapshot.access_log.is_some();
+        let is_logged =
+            self.snapshot.access_log.as_ref().is_some_and(|log| !log.options().skips(head));
         let mut request = Request::new(head, &origin, id, client, is_logged);
         request.rejection = self.route(head, &origin, &mut request).err();
-        self.start_body(cx, &mut request, body);
+        if matches!(body, BodyStart::Http2(_)) || request.head.body != Framing::None {
+            self.start_body(cx, &mut request, body);
+        }
         request
     }
 
@@ -151,20 +175,25 @@ impl RequestReader<'_> {
             request.acme_response = Some(response);
             return Ok(());
         }
+        // A CA cannot send these headers, so its challenges are served first. CORS preflights are
+        // not exempt, because a CDN adds its header to them too.
+        let required = self.http.options.required_headers.iter();
+        if !required.fold(true, |is_valid, header| is_valid & header.is_satisfied_by(head.fields)) {
+            return Err(ProxyError::client(403, Reason::AccessDenied));
+        }
         let normal_path = path::normalize(head.path)
             .map_err(|_| ProxyError::client(400, RequestReason::BadPath))?;
-        let (trusted_fields, mut routed_head);
-        routed_head = *head;
-        if !origin.trusted && self.http.matches_trusted_header {
-            let requires_trusted_proxy =
-                |field: &&Field<'_>| self.http.identity_headers.requires_trusted_proxy(field.name);
-            trusted_fields =
-                Vec::from_iter(head.fields.iter().filter(|f| !requires_trusted_proxy(f)).copied());
-            routed_head.fields = &trusted_fields;
-        }
-        let index = self.http.router.find(&routed_head, &normal_path);
+        let (trusted_fields, filtered_head);
+        let routed_head = if !origin.trusted && self.http.matches_trusted_header {
+            trusted_fields = self.fields_from_untrusted_peer(head.fields);
+            filtered_head = RequestHead { fields: &trusted_fields, ..*head };
+            &filtered_head
+        } else {
+            head
+        };
+        let index = self.http.router.find(routed_head, &normal_path);
         let routing = RoutingContext {
-            head: &routed_head,
+            head: routed_head,
             origin,
             normal_path: &normal_path,
             matched: index,
@@ -187,7 +216,7 @@ impl RequestReader<'_> {
             || route.has_forward_auth() && path::has_dot_segments(head.path);
         let cx = HeadersContext {
             head,
-            routed_head: &routed_head,
+            routed_head,
             origin,
             normal_path: &normal_path,
             forwarded_path: if is_normalized { &normal_path } else { head.path },
@@ -199,16 +228,27 @@ impl RequestReader<'_> {
         route.filters.iter().try_for_each(|filter| filter.on_headers(&cx, request))
     }
 
+    /// The `fields` that routes may match on if the peer is not a trusted proxy.
+    #[inline(never)]
+    fn fields_from_untrusted_peer<'b>(&self, fields: &[Field<'b>]) -> Vec<Field<'b>> {
+        // Unverified copies of this header have been removed already.
+        let verified = self.http.options.client_ip_header.as_ref();
+        let requires_trusted_proxy = |field: &Field<'_>| {
+            self.http.identity_headers.requires_trusted_proxy(field.name)
+                && verified.is_none_or(|header| !header.name.eq_ignore_ascii_case(field.name))
+        };
+        fields.iter().filter(|field| !requires_trusted_proxy(field)).copied().collect()
+    }
+
     /// Sets up the request's body reader, and buffers the bytes that arrived with the head.
+    #[inline(never)]
     fn start_body(&self, cx: &mut Context<'_>, request: &mut Request, start: BodyStart<'_>) {
-        if !matches!(start, BodyStart::Http2(_)) && request.head.body == Framing::None {
-            return;
-        }
         let route = request.route.as_deref();
         let rules = BodyRules {
             max_length: route.map_or(&self.http.options, |route| &route.options).max_body,
             max_header: self.http.options.max_header,
             has_metadata: false,
+            meter: None,
             edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
             // Most backends use HTTP/1, and which one gets the request is not known yet. A
             // buffered body is sent without its chunk framing.

@@ -41,7 +41,7 @@ pub struct RouteCache {
 }
 
 impl RouteCache {
-    pub(super) fn new(plan: &RoutePlan, settings: CacheSettings, rule: &RuleCache) -> Self {
+    pub(super) fn new(plan: &RoutePlan, mut settings: CacheSettings, rule: &RuleCache) -> Self {
         let (options, edits) = (&plan.options, &plan.request_headers);
         let names_client = |(_, value): &(String, String)| {
             has_placeholder(value, "{client}") || has_placeholder(value, "{identity}")
@@ -60,6 +60,16 @@ impl RouteCache {
             relevant += &format!("{:?}", (&plan.conditions, &plan.rewrite));
         }
         relevant += settings.key_headers.as_deref().unwrap_or_default();
+        if let Some(ttls) = &settings.status_ttls {
+            relevant += &format!(" ttl {ttls:?}");
+        }
+        if let Some(names) = &settings.ignored_cookies {
+            relevant.extend([" cookies ", names.id()]);
+        }
+        if let Some(names) = &mut settings.ignored_query {
+            relevant.extend([" query ", names.id()]);
+            *names = rule.store.register_ignored_query(names);
+        }
         RouteCache {
             settings,
             store: Arc::clone(&rule.store),

@@ -13,6 +13,8 @@ use crate::http::template::{Template, TemplateError, Values};
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http::plan_error::HttpPlanError;
 use crate::proxy::http_plan::{HeaderEdits, HttpOptions};
+use crate::traffic::request_limits::RequestLimit;
+use crate::traffic::request_limits::charge::CostSource;
 
 /// Header edits with the templates for their values.
 #[derive(Default)]
@@ -56,12 +58,26 @@ impl RouteEdits {
         edits.also_remove(options.reserved_headers.iter().map(String::as_str));
         if let Some(auth) = &options.auth {
             edits.also_remove(auth.backend_headers().iter().map(String::as_str));
-            edits.also_remove(auth.hide_credentials.then_some("Authorization"));
+            match auth.jwt() {
+                _ if !auth.hide_credentials => {}
+                Some(jwt) => edits.also_remove(jwt.token_headers()),
+                None => edits.also_remove(["Authorization"]),
+            }
             if matches!(auth.by, AuthMethod::Forward(_)) {
                 // The backend must serve the path that the auth service evaluated.
                 edits.also_remove(PATH_HEADERS);
             }
         }
+        Ok(compiled)
+    }
+
+    /// Like [`RouteEdits::new`], and also removes a backend's `Alt-Svc` if the rule serves HTTP/3.
+    pub(in crate::proxy::http) fn for_responses(
+        plan: &HeaderEdits,
+        options: &HttpOptions,
+    ) -> Result<Self, HttpPlanError> {
+        let mut compiled = RouteEdits::new(plan)?;
+        Arc::make_mut(&mut compiled.edits).also_remove(options.http3.map(|_| "Alt-Svc"));
         Ok(compiled)
     }
 
@@ -71,14 +87,16 @@ impl RouteEdits {
     }
 
     /// Writes the value of the edit at `index`.
-    pub(in crate::proxy::http) fn write(
+    pub(in crate::proxy::http) fn write<'v>(
         &self,
         out: &mut Vec<u8>,
         index: usize,
-        values: &Values<'_>,
+        values: impl FnOnce() -> Values<'v>,
     ) {
-        if let Some(value) = self.values.get(index) {
-            value.write(out, values);
+        let Some(template) = self.values.get(index) else { return };
+        match template.as_constant() {
+            Some(text) => out.extend_from_slice(text.as_bytes()),
+            None => template.write(out, &values()),
         }
     }
 }
@@ -94,13 +112,47 @@ impl PrefixRewrite {
     }
 }
 
+/// Extends `edits` so that a client cannot hide the cost that one of `limits` reads from the response.
+pub(super) fn for_metering<'e>(
+    edits: &'e HeaderEdits,
+    limits: &[Arc<RequestLimit>],
+) -> Cow<'e, HeaderEdits> {
+    let mut edits = Cow::Borrowed(edits);
+    for charge in limits.iter().filter_map(|limit| limit.plan().charge.as_ref()) {
+        match charge.source {
+            CostSource::Json(_) => request_plain_body(edits.to_mut()),
+            CostSource::Header(_) => withhold_grpc_timeout(edits.to_mut()),
+        }
+    }
+    edits
+}
+
+/// Requests a complete, uncompressed body, which can be scanned.
+fn request_plain_body(edits: &mut HeaderEdits) {
+    let is_kept = |name: &str| !names_equal(name, "accept-encoding") && !names_equal(name, "range");
+    edits.set.retain(|(name, _)| is_kept(name));
+    edits.add.retain(|(name, _)| is_kept(name));
+    edits.remove.retain(|name| is_kept(name));
+    edits.set.push(("Accept-Encoding".to_owned(), "identity".to_owned()));
+    edits.remove.push("Range".to_owned());
+}
+
+/// A gRPC server cancels an expired call without trailers, so only the proxy enforces the deadline.
+fn withhold_grpc_timeout(edits: &mut HeaderEdits) {
+    const NAME: &str = "grpc-timeout";
+    let mut replaced = edits.set.iter().map(|(name, _)| name).chain(&edits.remove);
+    if !replaced.any(|name| names_equal(name, NAME)) {
+        edits.remove.push(NAME.to_owned());
+    }
+}
+
 /// Parses the value for the header `name`. Captures get the encoding that this header needs.
 fn parse_value(name: &str, value: &str) -> Result<Template, TemplateError> {
     let template = Template::parse(value)?;
     match template.max_group() {
         1.. if names_equal(name, "host") => Ok(template.for_host()),
         1.. if names_equal(name, "location") => Template::parse_redirect(value),
-        _ => Ok(template),
+        _ => Ok(template.for_header(name)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::base::RuleName;
 use crate::http::RequestStats;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::proxy::http::auth::Authenticator;
@@ -14,6 +15,9 @@ use crate::upstream::Pool;
 pub struct RouteParts {
     /// The pool of each group, in the order of the plan. Empty if the route does not forward.
     pub pools: Vec<Arc<Pool>>,
+    /// `rule/route`, or `rule` for the default backends. Sticky cookies are bound to it, so they stay
+    /// valid when the backends move into an upstream. Defaults to the key of the first pool.
+    pub full_name: Option<RuleName>,
     /// The rate limits of the route and of its rule.
     pub limits: Vec<Arc<RequestLimit>>,
     /// The limits on concurrent requests.

@@ -96,6 +96,7 @@ impl Protections {
                 | FilterKind::Cache
                 | FilterKind::Compression
                 | FilterKind::Cors
+                | FilterKind::AltSvc
                 | FilterKind::Grpc => {}
             }
         }
@@ -155,6 +156,9 @@ impl Protection {
         match self {
             Self::Blocked => "`respond`",
             Self::Access(..) => "`access`",
+            Self::Auth(auth) if auth.jwt().is_some_and(|jwt| !jwt.required_claims.is_empty()) => {
+                "`require_claims`"
+            }
             Self::Auth(_) => "`auth`",
             Self::Authorization(_) => "`authorization`",
             Self::RateLimits(_) => "`rate_limit`",
@@ -182,6 +186,7 @@ fn implies(auth: &AuthPlan, required: &AuthPlan) -> bool {
         (AuthMethod::Basic { file, .. }, AuthMethod::Basic { file: required, .. }) => {
             file.path == required.path
         }
+        (AuthMethod::Jwt(plan), AuthMethod::Jwt(required)) => plan.implies(required),
         (method, required) => method == required,
     };
     has_same_users && (required.allow_preflight || !auth.allow_preflight)

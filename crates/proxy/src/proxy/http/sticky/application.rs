@@ -11,10 +11,12 @@ use std::sync::Arc;
 use super::expiry::is_expired;
 use crate::base::id::stable_hash;
 use crate::http::cookie::{attribute, cookies, set_cookies};
+use crate::http::header_rewrites::HeaderRewrites;
 use crate::http::message::Field;
 use crate::http::path::replace_prefix;
 use crate::http::reverse_prefix::ReversePrefix;
 use crate::http::sticky_cookie::CookieKeys;
+use crate::http::template::Values;
 use crate::proxy::http_plan::{RoutePlan, StickyPlan};
 
 /// Maximum number of leading path segments that distinguish applications.
@@ -47,13 +49,15 @@ pub(super) struct SessionCookie {
     spans_hosts: bool,
     /// The stripped prefix, and the mapping that `rewrite_responses` applies to cookie paths.
     rewrite: Option<(String, ReversePrefix)>,
+    /// `response_headers.replace` may also change the path or domain, after `rewrite`.
+    header_rewrites: Option<Arc<HeaderRewrites>>,
 }
 
 /// The effect of one response on the applications' session cookies.
 #[derive(Default)]
 pub(super) struct SessionChanges {
-    /// The applications whose cookies are set.
-    pub(super) started: Vec<Application>,
+    /// The applications whose cookies are set, with the hashes of their session IDs.
+    pub(super) started: Vec<(Application, u64)>,
     /// The applications whose cookies are deleted and not replaced.
     pub(super) ended: Vec<Application>,
 }
@@ -67,6 +71,11 @@ impl Application {
     /// The number of the cookie that a route sets for this application.
     pub(super) fn scope(self, route_scope: u32) -> u32 {
         self.0 | (route_scope & ROUTE_MASK)
+    }
+
+    /// The hash of the session cookie's path.
+    pub(super) fn path_hash(self) -> u16 {
+        (self.0 >> 16) as u16
     }
 
     /// Whether the sticky cookie with the number `scope` is for this application's path.
@@ -87,14 +96,16 @@ impl SessionCookie {
             name,
             spans_hosts: cookie.domain.is_some(),
             rewrite: public.map(|public| (public.clone(), ReversePrefix::new(public, backend))),
+            header_rewrites: plan.options.header_rewrites.clone(),
         })
     }
 
-    /// The hash of the session ID in a request with these `fields`.
-    pub(super) fn session_hash(&self, fields: &[Field<'_>]) -> Option<u64> {
-        let (_, value) = cookies(fields)
-            .find(|(name, value)| *name == self.name.as_bytes() && !value.is_empty())?;
-        Some(stable_hash(0, value))
+    /// The hashes of the session IDs in a request with these `fields`. Browsers send the cookie with the
+    /// longest path first (RFC 6265, section 5.4).
+    pub(super) fn session_hashes<'a>(&self, fields: &'a [Field<'a>]) -> impl Iterator<Item = u64> {
+        cookies(fields)
+            .filter(|(name, value)| *name == self.name.as_bytes() && !value.is_empty())
+            .map(|(_, value)| stable_hash(0, value))
     }
 
     /// The applications that a request for `url` may belong to, with the most specific one last.
@@ -108,37 +119,47 @@ impl SessionCookie {
         &self,
         fields: &[Field<'_>],
         url: RequestUrl<'_>,
+        values: &Values<'_>,
         now: u32,
     ) -> SessionChanges {
         let (mut live, mut ended) = (Vec::new(), Vec::new());
         for (value, header) in set_cookies(fields, &self.name) {
-            let Some(application) = self.set_by(header, url) else { continue };
+            let Some(sent) = self.as_sent(header, url, values) else { continue };
+            let Some(application) = self.set_by(&sent, url) else { continue };
             // A header replaces only the cookie with the same domain and path.
             let cookie = (application, attribute(header, "domain"), attribute(header, "path"));
             if value.is_empty() || is_expired(header, now) {
-                live.retain(|other| *other != cookie);
+                live.retain(|(other, _)| *other != cookie);
                 if !ended.contains(&application) {
                     ended.push(application);
                 }
             } else {
-                live.push(cookie);
+                live.push((cookie, stable_hash(0, value)));
             }
         }
-        ended.retain(|application| live.iter().all(|(other, ..)| other != application));
+        ended.retain(|application| live.iter().all(|((other, ..), _)| other != application));
         SessionChanges {
-            started: live.iter().map(|(application, ..)| *application).collect(),
+            started: live.iter().map(|((application, ..), hash)| (*application, *hash)).collect(),
             ended,
         }
     }
 
-    /// The application that sent the `Set-Cookie` value `cookie` in its response to `url`.
-    fn set_by(&self, cookie: &[u8], url: RequestUrl<'_>) -> Option<Application> {
+    /// The `Set-Cookie` value `cookie` as the client receives it, or `None` if `replace` removes it.
+    fn as_sent(&self, cookie: &[u8], url: RequestUrl<'_>, values: &Values<'_>) -> Option<Vec<u8>> {
         let rewrite = self
             .rewrite
             .as_ref()
             .filter(|(public, _)| replace_prefix(url.path, public, "").is_some());
         let mapped = rewrite.and_then(|(_, reverse)| reverse.map_cookie(cookie));
-        let cookie = mapped.as_deref().unwrap_or(cookie);
+        let mut sent = mapped.unwrap_or_else(|| cookie.to_vec());
+        let rewrites = self.header_rewrites.as_ref();
+        rewrites
+            .is_none_or(|rewrites| rewrites.apply("set-cookie", &mut sent, 0, values))
+            .then_some(sent)
+    }
+
+    /// The application that sent the `Set-Cookie` value `cookie` in its response to `url`.
+    fn set_by(&self, cookie: &[u8], url: RequestUrl<'_>) -> Option<Application> {
         // The default is the directory of the request (RFC 6265, section 5.1.4).
         let directory = url.path.rsplit_once('/').map_or("", |(directory, _)| directory);
         let path = attribute(cookie, "path").filter(|path| path.starts_with(b"/"));

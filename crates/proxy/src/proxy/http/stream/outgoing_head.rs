@@ -14,6 +14,7 @@ pub(in crate::proxy::http) enum OutgoingHead {
 
 impl OutgoingHead {
     /// An empty head in the HTTP version of `stream`.
+    #[inline]
     pub(in crate::proxy::http) fn for_stream(stream: &MessageStream) -> Self {
         match stream.is_multiplexed() {
             true => OutgoingHead::Http2(HeadBuilder::default()),

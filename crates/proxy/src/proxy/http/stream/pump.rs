@@ -55,10 +55,11 @@ impl<'a> Pump<'a> {
         (source, reader): (&mut MessageStream, &mut BodyReader),
         (destination, writer): (&mut MessageStream, &mut BodyWriter),
     ) -> Poll<Result<(), BodyError>> {
-        if reader.is_plain() && writer.is_plain() {
+        let is_metered = reader.meter().is_some();
+        if reader.is_plain() && writer.is_plain() && !is_metered {
             return self.poll_copy(cx, source, reader, destination);
         }
-        let cost = if writer.filtered_length().is_some() { FILTER_COST } else { 1 };
+        let cost = if writer.filtered_length().is_some() || is_metered { FILTER_COST } else { 1 };
         let mut budget = YIELD_BUDGET_BYTES;
         loop {
             ready!(self.poll_flush(cx, destination))?;

@@ -10,6 +10,7 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
 use crate::net::MessageStream;
 use crate::net::body::BodyTransfer;
+use crate::proxy::http::meter::{BodyKind, Meter};
 
 use super::scratch::ScratchBuffer;
 
@@ -26,6 +27,18 @@ pub(in crate::proxy::http) enum BodyStart<'a> {
         used: &'a mut usize,
     },
     Http2(&'a mut MessageStream),
+}
+
+impl BodyStart<'_> {
+    /// The frames that can follow a head with this `framing`.
+    pub(in crate::proxy::http) fn kind(&self, framing: Framing) -> BodyKind {
+        match (self, framing) {
+            (BodyStart::Http2(_), _) => BodyKind::DataAndTrailers,
+            (BodyStart::None, _) | (_, Framing::None | Framing::Length(0)) => BodyKind::Empty,
+            (_, Framing::Chunked) => BodyKind::DataAndTrailers,
+            (_, Framing::Length(_) | Framing::UntilClose) => BodyKind::Data,
+        }
+    }
 }
 
 /// Why a body could not be transferred.
@@ -56,6 +69,8 @@ pub(in crate::proxy::http) struct BodyRules {
     pub(in crate::proxy::http) edits: Option<Arc<Edits>>,
     /// Leaves the validated framing of HTTP/1 chunks in the data, so that it need not be rebuilt.
     pub(in crate::proxy::http) keeps_chunks: bool,
+    /// Receives every frame. It cannot be combined with `keeps_chunks`.
+    pub(in crate::proxy::http) meter: Option<Meter>,
 }
 
 /// The decoding state of one body.
@@ -123,6 +138,11 @@ impl BodyReader {
         self.length
     }
 
+    /// The meter that searches this body for its cost.
+    pub(in crate::proxy::http) fn meter(&self) -> Option<&Meter> {
+        self.rules.meter.as_ref()
+    }
+
     /// The trailers, once the body has ended.
     pub(in crate::proxy::http) fn trailers(&self) -> Option<&HeaderList> {
         self.trailers.as_deref()
@@ -140,10 +160,10 @@ impl BodyReader {
         consume: impl FnOnce(&mut Context<'_>, Frame<'_>) -> T,
     ) -> Result<T, BodyError> {
         match start {
-            BodyStart::None => Ok(consume(cx, self.frame(&[]))),
+            BodyStart::None => Ok(consume(cx, self.emit(&[]))),
             BodyStart::Http1 { bytes, used } if self.is_plain() => {
                 *used = self.consume_unframed(bytes.len())?;
-                Ok(consume(cx, self.frame(&bytes[..*used])))
+                Ok(consume(cx, self.emit(&bytes[..*used])))
             }
             BodyStart::Http1 { bytes, used } => {
                 // Chunks are decoded in place, and the head still borrows the read buffer.
@@ -151,7 +171,7 @@ impl BodyReader {
                 copy.extend_from_slice(bytes);
                 let length;
                 (length, *used) = self.decode(&mut copy)?;
-                Ok(consume(cx, self.frame(&copy[..length])))
+                Ok(consume(cx, self.emit(&copy[..length])))
             }
             BodyStart::Http2(stream) => {
                 let mut consume = Some(consume);
@@ -166,7 +186,7 @@ impl BodyReader {
                     Poll::Ready(Ok(result)) => result,
                     // The next read reports a failed stream again.
                     Poll::Pending | Poll::Ready(Err(BodyError::Read)) => {
-                        consume.map(|consume| consume(cx, self.frame(&[])))
+                        consume.map(|consume| consume(cx, self.emit(&[])))
                     }
                     Poll::Ready(Err(error)) => return Err(error),
                 };
@@ -195,7 +215,7 @@ impl BodyReader {
         };
         let polled = transfer.poll_read(cx, stream, max, |cx, stream, bytes| {
             match self.decode_read(stream, bytes) {
-                Ok((length, used)) => (used, Ok(consume(cx, self.frame(&bytes[..length])))),
+                Ok((length, used)) => (used, Ok(consume(cx, self.emit(&bytes[..length])))),
                 Err(error) => (bytes.len(), Err(error)),
             }
         });
@@ -219,8 +239,11 @@ impl BodyReader {
     }
 
     /// Ends the body after its declared length, because the destination cannot carry trailers.
+    /// A metered body still waits for them, because they may report its cost.
     pub(super) fn ignore_trailers(&mut self) {
-        if let Source::Http2 { awaits_trailers } = &mut self.source {
+        if let Source::Http2 { awaits_trailers } = &mut self.source
+            && self.rules.meter.is_none()
+        {
             *awaits_trailers = false;
             self.has_ended |= self.remaining == Some(0);
         }
@@ -246,6 +269,15 @@ impl BodyReader {
     /// A frame with `data`, which is the last one if the body has ended.
     pub(super) fn frame<'a>(&'a self, data: &'a [u8]) -> Frame<'a> {
         Frame { data, trailers: self.trailers(), end: self.has_ended }
+    }
+
+    /// Like [`BodyReader::frame`] for data that was just read, which is also passed to the meter.
+    #[inline]
+    fn emit<'a>(&'a self, data: &'a [u8]) -> Frame<'a> {
+        if let Some(meter) = self.meter() {
+            meter.on_frame(self.frame(data));
+        }
+        self.frame(data)
     }
 
     /// Decodes one read from `stream` in place. If the stream has ended, it also checks that the body

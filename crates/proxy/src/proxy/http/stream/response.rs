@@ -50,15 +50,15 @@ pub(in crate::proxy::http) fn poll_response<T>(
     // No other method affects the framing of a response.
     let method = if is_head { "HEAD" } else { "GET" };
     let mut is_unread = false;
-    let polled = backend.poll_head(cx, |cx, bytes, _| {
+    let polled = backend.poll_head(cx, |cx, bytes| {
         loop {
             let mut space = FieldStorage::new();
-            let error = match parse_response(bytes, &mut space, limits, method) {
+            let error = match &parse_response(bytes, &mut space, limits, method) {
                 Ok(None) => return (0, PolledHead::Partial),
                 Ok(Some(head)) => {
                     let mut used = 0;
                     let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
-                    return match handle(cx, &head, start) {
+                    return match handle(cx, head, start) {
                         HandledHead::Consumed(result) => {
                             (head.length + used, PolledHead::Head(result))
                         }
@@ -68,7 +68,7 @@ pub(in crate::proxy::http) fn poll_response<T>(
                         }
                     };
                 }
-                Err(error) => error,
+                Err(error) => *error,
             };
             if !repair_head(bytes, error) {
                 return (bytes.len(), PolledHead::Invalid(error));
@@ -83,6 +83,7 @@ pub(in crate::proxy::http) fn poll_response<T>(
 
 /// Reads the next response head from an HTTP/2 backend stream and passes it to `handle`. If `handle`
 /// leaves the head unread, it is put back for the next poll.
+#[inline(never)]
 fn poll_http2<T>(
     cx: &mut Context<'_>,
     backend: &mut MessageStream,

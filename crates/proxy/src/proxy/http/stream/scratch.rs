@@ -16,8 +16,11 @@ pub(in crate::proxy::http) struct ScratchBuffer(Vec<u8>);
 
 impl ScratchBuffer {
     /// Takes an empty buffer from the thread's free list, or creates one.
+    #[inline]
     pub(super) fn take() -> Self {
-        ScratchBuffer(FREE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default())
+        // Unlike `with_borrow_mut`, `try_with` is inlined. It fails only while the thread exits.
+        let buffer = FREE_BUFFERS.try_with(|free| free.borrow_mut().pop());
+        ScratchBuffer(buffer.ok().flatten().unwrap_or_default())
     }
 }
 
@@ -26,7 +29,7 @@ impl Drop for ScratchBuffer {
         let mut buffer = std::mem::take(&mut self.0);
         buffer.clear();
         buffer.shrink_to(MAX_CAPACITY);
-        FREE_BUFFERS.with_borrow_mut(|free| free.push(buffer));
+        let _ = FREE_BUFFERS.try_with(|free| free.borrow_mut().push(buffer));
     }
 }
 

@@ -148,7 +148,7 @@ async fn discarding_body_keeps_next_message() {
         let start = BodyStart::Http1 { bytes: &[], used: &mut 0 };
         let mut reader = BodyReader::new(framing, &start, BodyRules::default()).unwrap();
         assert_eq!(poll_fn(|cx| reader.poll_discard(cx, &mut source)).await, expected);
-        let next = poll_fn(|cx| source.poll_head(cx, |_, bytes, _| (bytes.len(), bytes.to_vec())));
+        let next = poll_fn(|cx| source.poll_head(cx, |_, bytes| (bytes.len(), bytes.to_vec())));
         assert_eq!(next.await.unwrap(), expected.ok().map(|()| b"next".to_vec()));
     }
 }

@@ -1,6 +1,8 @@
 //! Determines which backends a client may use, from its TLS route and identity, and builds the
 //! PROXY header that describes the client to them.
 
+use std::sync::Arc;
+
 use crate::base::{BackendSocket, Endpoint, Identity, time};
 use crate::net::tls::{TlsRoute, route};
 use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
@@ -10,6 +12,7 @@ use crate::proxy::pending_close::PendingClose;
 use crate::proxy::plan::RuleSpec;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::{Destination, Permission};
+use crate::upstream::Pool;
 
 use super::Authenticated;
 
@@ -30,6 +33,15 @@ impl Authenticated {
     pub(in crate::proxy) fn route<'a>(&self, record: &'a SessionRecord) -> Option<&'a TlsRoute> {
         let offered_alpn = self.client_tls.as_ref().map_or(&[][..], |client_tls| &client_tls.alpn);
         route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered_alpn)
+    }
+
+    /// The pool that serves the client's TLS route.
+    pub(in crate::proxy) fn pool<'a>(&self, record: &'a SessionRecord) -> &'a Arc<Pool> {
+        let rule = &record.rule;
+        if rule.tls_pools.is_empty() {
+            return &rule.pool;
+        }
+        self.route(record).and_then(|route| rule.tls_pool(route)).unwrap_or(&rule.pool)
     }
 
     /// Whether `route` leads to the backend configured as `name`, and the client's identity is
@@ -87,8 +99,9 @@ impl Authenticated {
     ) -> PendingClose {
         let route = self.route(record);
         let is_routed = |name: &Endpoint| routes_to_backend(route, &record.rule.plan, name);
-        let members = record.rule.pool.members();
-        let configured = record.rule.pool.plan().backends.iter().map(|backend| &backend.address);
+        let pool = self.pool(record);
+        let members = pool.members();
+        let configured = pool.plan().backends.iter().map(|backend| &backend.address);
         if !configured.chain(members.iter().map(|(name, _)| name)).any(is_routed) {
             let passthrough =
                 self.client_tls.as_ref().is_some_and(|client_tls| client_tls.session.is_none());
@@ -137,6 +150,8 @@ fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
 /// qualifies except those that are reserved for routes.
 fn routes_to_backend(route: Option<&TlsRoute>, plan: &RuleSpec, name: &Endpoint) -> bool {
     match route {
+        // A route to an upstream lists no backends, and uses its whole pool.
+        Some(route) if route.backends.is_empty() => !plan.tls_pools.is_empty(),
         Some(route) => route.backends.contains(name),
         None => {
             let mut routed_backends = plan.pool.backends.iter().filter(|backend| backend.routed);

@@ -94,9 +94,10 @@ fn ended_uploads_return_their_reservations() {
 #[test]
 fn downloads_of_one_client_share_a_budget() {
     let mut harness = backend_at(DISTANT);
-    let windows = [(); 12].map(|()| Sender::download(&mut harness).burst(&mut harness));
+    let windows = [(); 24].map(|()| Sender::download(&mut harness).burst(&mut harness));
     let growth: usize = windows.iter().map(|window| (window - 64) * KIB).sum();
-    assert!(growth <= MAX_MEMORY_FOR_GROWTH && windows[3] > 256, "{windows:?}");
+    assert!(growth <= MAX_MEMORY_FOR_GROWTH && windows[1] > 1024, "{windows:?}");
+    assert_eq!(windows[14], 256, "idle streams leave room for later ones: {windows:?}");
 }
 
 #[test]

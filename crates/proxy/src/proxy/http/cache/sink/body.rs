@@ -89,6 +89,11 @@ impl IncomingBody {
         self.writer.enable_checkpoints();
     }
 
+    pub(super) fn progress(&self) -> Option<f64> {
+        let length = self.stream().length().filter(|length| *length > 0)?;
+        Some(self.writer.written().min(length) as f64 / length as f64)
+    }
+
     pub(super) fn max_read(&self) -> usize {
         if self.entry.is_some() { usize::MAX } else { RELAY_READ_SIZE }
     }

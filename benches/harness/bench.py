@@ -1,0 +1,134 @@
+"""Runs the selected cases of a script, and compares proxies side by side."""
+
+import argparse
+import contextlib
+import os
+import re
+import resource
+import signal
+import statistics
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from .node import TIMEOUT_SECONDS, Node, Server, free_port, run_node, run_server, write_config
+
+CPUS = sorted(os.sched_getaffinity(0))
+PROXY_CPUS, LOAD_CPUS = CPUS[-1:], CPUS[:-1] or CPUS
+
+
+@dataclass(frozen=True)
+class Row:
+    name: str
+    result: str
+    target: str = ""
+
+
+@dataclass(frozen=True)
+class Bench:
+    """The settings and resources of one case. Its servers stop when the case ends."""
+
+    binary: Path
+    rounds: int
+    seconds: int
+    directory: Path
+    stack: contextlib.ExitStack
+
+    def write(self, name: str, text: str) -> Path:
+        file = self.directory / name
+        file.write_text(text)
+        return file
+
+    def start_node(self, name: str, sections: str, workers: int = 1) -> Node:
+        file, admin_port = self.directory / f"{name}.yaml", free_port()
+        write_config(file, admin_port, sections, workers)
+        return self.stack.enter_context(run_node(self.binary, file, admin_port))
+
+    def start_server(self, port: int, *command: str | Path) -> Server:
+        """Starts a server, and waits until it has bound a TCP or UDP port."""
+        log_file = self.directory / f"{command[0]}-{port}.log"
+        server = self.stack.enter_context(run_server(log_file, *command))
+        server.wait_until(lambda: bool(output("ss", "-Hlntu", f"sport = :{port}")))
+        return server
+
+    def start_nginx(self, port: int, sections: str) -> Server:
+        file = self.write(
+            f"nginx-{port}.conf",
+            f"{sections}\ndaemon off; master_process off; error_log stderr; pid nginx-{port}.pid;\n"
+            "events { worker_connections 4096; multi_accept on; }\n",
+        )
+        return self.start_server(port, "nginx", "-p", self.directory, "-c", file)
+
+    def compare(
+        self, proxies: Mapping[int, Server], load: Callable[[int], int]
+    ) -> list[list[float]]:
+        """Returns each proxy's CPU time per operation in each round, in microseconds.
+
+        `proxies` is keyed by port. `load` sends traffic to a port, and returns its operation count.
+        """
+        for port, proxy in proxies.items():
+            output("taskset", "-apc", str(PROXY_CPUS[0]), str(proxy.process.pid))
+            load(port)  # Warm-up
+        costs: dict[int, list[float]] = {port: [] for port in proxies}
+        for index in range(self.rounds):
+            for port in sorted(proxies, reverse=index % 2 == 1):
+                before, count = proxies[port].cpu_seconds(), load(port)
+                require(count > 0, f"no operation succeeded on port {port}")
+                costs[port].append((proxies[port].cpu_seconds() - before) * 1e6 / count)
+        return list(costs.values())
+
+    def reserve_proxy_cpu(self) -> None:
+        """Keeps the clients and backends that start from now on off the proxies' CPU."""
+        os.sched_setaffinity(0, LOAD_CPUS)
+        self.stack.callback(os.sched_setaffinity, 0, CPUS)
+
+
+def ratio(costs: list[float], baseline: list[float]) -> str:
+    """Formats the median and the range of the per-round ratios, and both median costs."""
+    ratios = [cost / base for cost, base in zip(costs, baseline, strict=True)]
+    return (
+        f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f}; "
+        f"{statistics.median(costs):.1f} µs / {statistics.median(baseline):.1f} µs)"
+    )
+
+
+def require(condition: bool, failure: str) -> None:
+    if not condition:
+        raise RuntimeError(failure)
+
+
+def output(*command: str | Path) -> str:
+    result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    require(result.returncode == 0, f"{command[0]} failed: {result.stdout}{result.stderr}")
+    return result.stdout
+
+
+def find_number(pattern: str, report: str) -> int:
+    match = re.search(pattern, report)
+    if match is None:
+        raise RuntimeError(f"no match for {pattern} in:\n{report}")
+    return int(match[1])
+
+
+def main(description: str | None, cases: Mapping[str, Callable[[Bench], Iterator[Row]]]) -> None:
+    parser = argparse.ArgumentParser(
+        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("binary", type=Path, help="the tidegate binary to measure")
+    parser.add_argument("--cases", nargs="+", choices=list(cases), default=list(cases))
+    parser.add_argument("--rounds", type=int, default=7, help="the rounds of a CPU comparison")
+    parser.add_argument("--seconds", type=int, default=1, help="the load per proxy and round")
+    arguments = parser.parse_args()
+    _, max_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_descriptors, max_descriptors))
+    # An exception stops the servers, which the default action would leave running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    binary = arguments.binary.resolve()
+    print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)
+    for name in arguments.cases:
+        with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+            bench = Bench(binary, arguments.rounds, arguments.seconds, Path(directory), stack)
+            for row in cases[name](bench):
+                print(f"| {row.name} | {row.result} | {row.target} |", flush=True)

@@ -1,0 +1,75 @@
+//! Passes the data of each server-sent event to a JSON scanner (HTML Standard, section 9.2.6).
+
+use std::sync::Arc;
+
+use super::{Cost, JsonScanner};
+
+const DATA_PREFIX: &[u8] = b"data:";
+
+/// The scanning state of an event stream. It buffers neither events nor lines.
+#[derive(Debug)]
+pub struct EventScanner {
+    json: JsonScanner,
+    line: Line,
+    /// The last byte was a CR, so an LF belongs to the same line ending.
+    follows_cr: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Line {
+    /// The start of the stream, which may have a byte order mark.
+    First,
+    /// The line so far equals this many bytes of [`DATA_PREFIX`].
+    Prefix(usize),
+    Data,
+    /// A comment or another field.
+    Ignored,
+}
+
+impl EventScanner {
+    /// Creates a scanner for the value at `path` in the data of each event.
+    pub fn new(path: Arc<[String]>) -> Self {
+        EventScanner { json: JsonScanner::new(path), line: Line::First, follows_cr: false }
+    }
+
+    /// Scans the next bytes, and returns the last cost so far.
+    pub fn scan(&mut self, mut data: &[u8]) -> Cost {
+        while let Some(&byte) = data.first() {
+            let follows_cr = std::mem::replace(&mut self.follows_cr, byte == b'\r');
+            let mut consumed = 1;
+            match (byte, self.line) {
+                (b'\n', _) if follows_cr => {}
+                (b'\r' | b'\n', _) => self.end_line(),
+                (0xef | 0xbb | 0xbf, Line::First) => {}
+                (_, Line::First) => self.line = match_prefix(0, byte),
+                (_, Line::Prefix(length)) => self.line = match_prefix(length, byte),
+                (_, Line::Data | Line::Ignored) => {
+                    let end = data.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
+                    consumed = end.unwrap_or(data.len());
+                    if self.line == Line::Data {
+                        self.json.scan(&data[..consumed]);
+                    }
+                }
+            }
+            data = &data[consumed..];
+        }
+        self.json.cost()
+    }
+
+    fn end_line(&mut self) {
+        match std::mem::replace(&mut self.line, Line::Prefix(0)) {
+            Line::Prefix(0) => self.json.end_document(),
+            Line::Data => _ = self.json.scan(b"\n"),
+            _ => {}
+        }
+    }
+}
+
+/// The state of a line in which `byte` follows `length` bytes of [`DATA_PREFIX`].
+fn match_prefix(length: usize, byte: u8) -> Line {
+    match DATA_PREFIX[length..] {
+        [last] if last == byte => Line::Data,
+        [next, ..] if next == byte => Line::Prefix(length + 1),
+        _ => Line::Ignored,
+    }
+}

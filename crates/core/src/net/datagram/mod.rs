@@ -1,0 +1,44 @@
+//! Batched I/O on UDP sockets. Nothing here blocks or queues: the caller decides what to do with a
+//! datagram that the kernel does not accept.
+
+use std::io;
+use std::net::SocketAddr;
+
+mod address;
+mod error_queue;
+mod listener;
+mod poller;
+mod quic;
+mod receive;
+mod send;
+mod send_guard;
+mod socket;
+
+pub use error_queue::{QueuedErrors, clear_errors};
+pub use listener::Listener;
+pub use poller::Poller;
+pub use quic::{clear_quic_options, forbid_fragmentation, steer_by_connection_id};
+pub use receive::ReceiveBatch;
+pub use send::{Transmit, send};
+pub use send_guard::SendGuard;
+pub use socket::{disconnect, enable_errors, has_unsent, open, socket_limit, source_for};
+
+/// Maximum number of datagrams per system call.
+pub const BATCH_SIZE: usize = 32;
+
+/// The two ends of a datagram on a listening socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct AddressPair {
+    /// The remote address. On a dual-stack socket, an IPv4 peer has an IPv4-mapped address.
+    pub peer: SocketAddr,
+    /// The address that the peer sent to, and from which it expects replies. It is never IPv4-mapped.
+    pub local: SocketAddr,
+}
+
+/// Converts the return value of a system call.
+fn check(result: libc::c_int) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::last_os_error())
+}
+
+#[cfg(test)]
+mod tests;

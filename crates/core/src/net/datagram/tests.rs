@@ -1,0 +1,131 @@
+use std::net::{IpAddr, UdpSocket};
+
+use tidegate_test_support::wait::{TEST_TIMEOUT, wait_until};
+
+use super::*;
+
+fn connect(peer: SocketAddr) -> UdpSocket {
+    let socket = open(peer).unwrap();
+    socket.connect(peer).unwrap();
+    socket.set_nonblocking(false).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    socket
+}
+
+/// The client is connected, so it receives only replies from the address that it sent to.
+#[tokio::test]
+async fn batches_keep_boundaries_order_and_addresses() {
+    let sizes = [0, 0, 7, 7, 7, 3, 1472, 1472, 4000, 65_507];
+    let payloads: Vec<_> = (0_u8..).zip(sizes).map(|(byte, size)| vec![byte; size]).collect();
+    let has_ipv6 = UdpSocket::bind("[::1]:0").is_ok();
+    for (bound, target) in [
+        ("127.0.0.1:0", "127.0.0.1"),
+        ("0.0.0.0:0", "127.0.0.9"),
+        ("[::]:0", "127.0.0.9"),
+        ("[::]:0", "::1"),
+    ] {
+        if bound.starts_with('[') && !has_ipv6 {
+            continue;
+        }
+        let listener = Listener::new(UdpSocket::bind(bound).unwrap()).unwrap();
+        let port = listener.socket().local_addr().unwrap().port();
+        let target = SocketAddr::new(target.parse::<IpAddr>().unwrap(), port);
+        let client = connect(target);
+        let requests = Vec::from_iter(
+            payloads.iter().map(|payload| Transmit { payload, ..Transmit::default() }),
+        );
+        assert_eq!(send(&client, &requests).unwrap(), sizes.len());
+
+        let (mut batch, mut echoed) = (ReceiveBatch::default(), 0);
+        wait_until("all datagrams are echoed", || {
+            listener.receive(&mut batch);
+            let replies = Vec::from_iter(batch.addressed().map(|(addresses, content)| {
+                assert_eq!(addresses.local, target);
+                let (prefix, payload) = content.split_at(content.len() / 2);
+                Transmit { prefix, payload, addresses: Some(addresses) }
+            }));
+            echoed += send(listener.socket(), &replies).unwrap();
+            echoed == sizes.len()
+        })
+        .await;
+        let mut buffer = vec![0; 65_536];
+        for payload in &payloads {
+            let len = client.recv(&mut buffer).unwrap();
+            assert!(buffer[..len] == **payload, "{bound} {target}: {len} bytes");
+        }
+    }
+}
+
+#[tokio::test]
+async fn one_batch_serves_different_kinds_of_sockets() {
+    let mut batch = Box::<ReceiveBatch>::default();
+    // Only the second listener receives control messages.
+    for bound in ["127.0.0.1:0", "0.0.0.0:0"] {
+        let listener = Listener::new(UdpSocket::bind(bound).unwrap()).unwrap();
+        let port = listener.socket().local_addr().unwrap().port();
+        let local = SocketAddr::from(([127, 0, 0, 1], port));
+        let client = connect(local);
+        let peer = client.local_addr().unwrap();
+        client.send(b"query").unwrap();
+        wait_until("the query arrives", || !listener.receive(&mut batch) && batch.count() == 1)
+            .await;
+        assert_eq!(*batch.addressed().next().unwrap().0, AddressPair { peer, local });
+
+        batch.clear();
+        for _ in 0..2 {
+            listener.socket().send_to(b"response", peer).unwrap();
+        }
+        wait_until("the first response arrives", || batch.receive_one(&client).is_ok()).await;
+        wait_until("the second response arrives", || batch.receive(&client).is_ok()).await;
+        assert_eq!(batch.payload(0), b"response");
+        assert_eq!(batch.payload(1), b"response");
+        assert_eq!(batch.addressed().count(), 0);
+    }
+}
+
+#[test]
+fn datagrams_are_sent_separately_if_segmentation_fails() {
+    let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let client = connect(server.local_addr().unwrap());
+    // The kernel rejects segmentation on a socket without checksums.
+    socket::set_option(&client, (libc::SOL_SOCKET, libc::SO_NO_CHECK), 1).unwrap();
+    let datagram = Transmit { payload: b"abc", ..Transmit::default() };
+    assert_eq!(send(&client, &[datagram; 3]).unwrap(), 3);
+    assert_eq!(server.recv(&mut [0; 16]).unwrap(), 3);
+}
+
+#[test]
+fn disconnect_releases_the_port() {
+    let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let client = connect(server.local_addr().unwrap());
+    disconnect(&client).unwrap();
+    assert_eq!(client.local_addr().unwrap().port(), 0);
+}
+
+#[tokio::test]
+async fn broadcasts_are_skipped() {
+    let listener = Listener::new(UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+    let port = listener.socket().local_addr().unwrap().port();
+    let (client, mut batch) = (UdpSocket::bind("127.0.0.1:0").unwrap(), ReceiveBatch::default());
+    client.set_broadcast(true).unwrap();
+    client.send_to(b"all", ("127.255.255.255", port)).unwrap();
+    wait_until("the broadcast arrives", || {
+        listener.receive(&mut batch);
+        batch.count() == 1
+    })
+    .await;
+    assert_eq!(batch.addressed().count(), 0);
+}
+
+#[tokio::test]
+async fn icmp_errors_are_queued_until_cleared() {
+    // A socket that is connected to itself refuses other senders.
+    let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+    server.connect(server.local_addr().unwrap()).unwrap();
+    let client = connect(server.local_addr().unwrap());
+    client.send(b"refused").unwrap();
+    wait_until("the error is queued", || clear_errors(&client).unreachable == 1).await;
+    assert_eq!(clear_errors(&client).total, 0);
+    client.send(&vec![0; 65_530]).unwrap_err();
+    assert_eq!(clear_errors(&client).too_large, 0, "the send has reported this error");
+}

@@ -1,0 +1,224 @@
+//! JWT auth: finds the issuer that accepts a request's token, and verifies the signature.
+
+mod counters;
+mod location;
+mod throttle;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::auth::jwt::{Claims, TokenCache, TokenError, UnverifiedToken, VerifiedToken};
+use crate::base::time;
+use crate::http::header_list::HeaderList;
+use crate::http::message::Field;
+use crate::http::sink::FieldSink as _;
+use crate::proxy::jwt_keys::{KeyRegistry, KeySource};
+use crate::proxy::jwt_plan::{JwtPlan, TokenLocation};
+
+pub(super) use counters::JwtCounters;
+use location::find_token;
+use throttle::SignatureThrottle;
+
+/// The running state of a route's `auth.jwt`.
+pub(in crate::proxy::http) struct JwtAuth {
+    plan: JwtPlan,
+    /// The keys of each issuer of `plan`.
+    keys: Vec<KeySource>,
+    /// The distinct token locations of all issuers.
+    locations: Vec<TokenLocation>,
+    cache: Arc<TokenCache>,
+    /// Shared by all verifiers of the rule.
+    throttle: Arc<Mutex<SignatureThrottle>>,
+    pub(in crate::proxy::http) counters: Arc<JwtCounters>,
+}
+
+/// A token that is valid if its signature is.
+pub(in crate::proxy::http) struct PendingToken {
+    token: UnverifiedToken,
+    /// The indexes of the issuers that accept its claims. There are several while a secret is rotated.
+    issuers: Vec<usize>,
+}
+
+/// A token that authenticates a request.
+pub(in crate::proxy::http) struct AcceptedToken {
+    token: Arc<VerifiedToken>,
+    /// The index of the issuer in the route's plan.
+    issuer: usize,
+    user_prefix: Option<Arc<str>>,
+    prefixed_user: Option<String>,
+}
+
+impl JwtAuth {
+    /// Creates the verifier for `plan`. It shares the counters of `sibling`, which is another or an
+    /// earlier verifier of the same rule.
+    pub(super) fn new(
+        plan: &JwtPlan,
+        registry: &Arc<KeyRegistry>,
+        cache: &Arc<TokenCache>,
+        sibling: Option<&JwtAuth>,
+    ) -> Self {
+        let mut locations = Vec::new();
+        for location in plan.locations() {
+            if !locations.contains(location) {
+                locations.push(location.clone());
+            }
+        }
+        JwtAuth {
+            plan: plan.clone(),
+            keys: plan.issuers.iter().map(|issuer| registry.source(&issuer.keys)).collect(),
+            locations,
+            cache: Arc::clone(cache),
+            throttle: sibling.map(|sibling| Arc::clone(&sibling.throttle)).unwrap_or_default(),
+            counters: sibling.map(|sibling| Arc::clone(&sibling.counters)).unwrap_or_default(),
+        }
+    }
+
+    /// Whether the request presents a token, valid or not.
+    pub(in crate::proxy::http) fn has_token(&self, fields: &[Field<'_>]) -> bool {
+        find_token(&self.locations, fields) != Err(TokenError::Missing)
+    }
+
+    /// Accepts the request's token if it is valid and its signature was verified earlier.
+    pub(in crate::proxy::http) fn accept_cached(
+        &self,
+        fields: &[Field<'_>],
+        now_ms: u64,
+    ) -> Option<Arc<AcceptedToken>> {
+        let token = self.cache.get(find_token(&self.locations, fields).ok()?)?;
+        let issuer = (0..self.keys.len()).find(|&issuer| {
+            self.check(issuer, token.claims(), fields, now_ms).is_ok()
+                && self.keys[issuer].with_keys(|keys| token.is_signed_by(keys)) == Some(true)
+        })?;
+        Some(self.accept(token, issuer))
+    }
+
+    /// Parses the request's token, and runs every check that needs no key.
+    pub(in crate::proxy::http) fn parse(
+        &self,
+        fields: &[Field<'_>],
+        now_ms: u64,
+    ) -> Result<PendingToken, TokenError> {
+        let token = UnverifiedToken::parse(find_token(&self.locations, fields)?)?;
+        let (mut issuers, mut error) = (Vec::new(), TokenError::WrongIssuer);
+        for issuer in 0..self.keys.len() {
+            // The client gets the error of the issuer that came closest to accepting the token.
+            match (self.check(issuer, token.untrusted_claims(), fields, now_ms), error) {
+                (Ok(()), _) => issuers.push(issuer),
+                (Err(TokenError::WrongIssuer), _) => {}
+                (Err(closer), TokenError::WrongIssuer | TokenError::WrongAudience) => {
+                    error = closer
+                }
+                (Err(_), _) => {}
+            }
+        }
+        if issuers.is_empty() { Err(error) } else { Ok(PendingToken { token, issuers }) }
+    }
+
+    /// Whether `client` has just sent too many invalid signatures to have another verified.
+    pub(in crate::proxy::http) fn is_throttled(&self, client: IpAddr) -> bool {
+        self.throttle.lock().is_throttled(client, time::now())
+    }
+
+    /// Verifies the signature. Any failure may mean that the issuer has rotated its keys, so it
+    /// triggers a rate-limited fetch.
+    pub(in crate::proxy::http) async fn verify(
+        &self,
+        pending: &PendingToken,
+        client: IpAddr,
+    ) -> Result<Arc<AcceptedToken>, TokenError> {
+        self.counters.count_verification();
+        let mut result = self.verify_with_current_keys(pending, client);
+        for &issuer in &pending.issuers {
+            let Some(&error) = result.as_ref().err() else { break };
+            // Another request's fetch may just have ended, and repeating a key lookup is cheap.
+            if self.keys[issuer].refetch().await || error != TokenError::BadSignature {
+                result = self.verify_with_current_keys(pending, client);
+            }
+        }
+        result
+    }
+
+    /// Checks `require_claims`, and adds the issuer's `claim_headers` to `backend_headers`.
+    pub(in crate::proxy::http) fn authorize(
+        &self,
+        token: &AcceptedToken,
+        backend_headers: &mut HeaderList,
+    ) -> Result<(), TokenError> {
+        if !self.plan.required_claims.iter().all(|required| required.is_met(token.claims())) {
+            return Err(TokenError::InsufficientClaims);
+        }
+        for (name, path) in &self.plan.issuers[token.issuer].claim_headers {
+            if let Some(value) = token.claims().header_value(path.as_str()) {
+                backend_headers.add(name, value.as_bytes());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks `claims` against the policy of `issuer`, and that the token is in one of its locations.
+    fn check(
+        &self,
+        issuer: usize,
+        claims: &Claims,
+        fields: &[Field<'_>],
+        now_ms: u64,
+    ) -> Result<(), TokenError> {
+        let issuer = &self.plan.issuers[issuer];
+        issuer.policy.check(claims, now_ms)?;
+        if issuer.locations.len() < self.locations.len() {
+            find_token(&issuer.locations, fields).map_err(|_| TokenError::WrongIssuer)?;
+        }
+        Ok(())
+    }
+
+    fn verify_with_current_keys(
+        &self,
+        pending: &PendingToken,
+        client: IpAddr,
+    ) -> Result<Arc<AcceptedToken>, TokenError> {
+        let mut error = TokenError::UnknownKey;
+        for &issuer in &pending.issuers {
+            let result = self.keys[issuer].with_keys(|keys| pending.token.verify(keys));
+            match result.unwrap_or(Err(TokenError::KeysUnavailable)) {
+                Ok(token) => {
+                    let token = Arc::new(token);
+                    self.cache.insert(Arc::clone(&token));
+                    return Ok(self.accept(token, issuer));
+                }
+                Err(TokenError::UnknownKey) => {}
+                // A failed signature check must count against the client, which a 503 would not.
+                Err(_) if error == TokenError::BadSignature => {}
+                Err(other) => error = other,
+            }
+        }
+        if error == TokenError::BadSignature {
+            self.throttle.lock().record_failure(client, time::now());
+        }
+        Err(error)
+    }
+
+    fn accept(&self, token: Arc<VerifiedToken>, issuer: usize) -> Arc<AcceptedToken> {
+        let user_prefix = self.plan.issuers[issuer].user_prefix.clone();
+        let parts = user_prefix.as_deref().zip(token.subject());
+        let prefixed_user = parts.map(|(prefix, subject)| [prefix, subject].concat());
+        Arc::new(AcceptedToken { token, issuer, user_prefix, prefixed_user })
+    }
+}
+
+impl AcceptedToken {
+    pub(in crate::proxy::http) fn claims(&self) -> &Claims {
+        self.token.claims()
+    }
+
+    /// The `sub` claim, after the issuer's prefix.
+    pub(in crate::proxy::http) fn user(&self) -> Option<&str> {
+        self.prefixed_user.as_deref().or(self.token.subject())
+    }
+
+    /// The text that separates this issuer's rate limit keys from other issuers' keys.
+    pub(in crate::proxy::http) fn user_prefix(&self) -> &str {
+        self.user_prefix.as_deref().unwrap_or_default()
+    }
+}

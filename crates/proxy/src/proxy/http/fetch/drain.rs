@@ -1,0 +1,69 @@
+//! Reads a metered response that no client receives, so that disconnecting does not avoid its cost.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use crate::base::timer::Timer;
+use crate::http::body::Frame;
+use crate::net::body::{BodyTransfer, yield_to_reactor};
+use crate::proxy::http::stream::{BodyReader, FILTER_COST, YIELD_BUDGET_BYTES};
+
+use super::caller::Attempt;
+
+impl Attempt<'_> {
+    /// Ends the request on behalf of a client that has given up. The backend of a bidirectional
+    /// stream sends its trailers only after that. It has no effect if the request has ended.
+    pub(in crate::proxy::http) async fn half_close(&mut self) {
+        poll_fn(|task| {
+            let end = Frame { end: true, ..Frame::default() };
+            // Reading the response reports a failed stream.
+            let _ = self.upload.state.writer.send(task, self.backend, end);
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    /// Discards the rest of a metered body, until it ends or fails or `drain_timeout` has passed.
+    /// Returns immediately if no cost is pending.
+    pub(in crate::proxy::http) async fn drain(
+        &mut self,
+        reader: &mut BodyReader,
+        timer: &mut Timer,
+    ) {
+        let Some(deadline) = reader.meter().and_then(|meter| meter.start_draining()) else {
+            return;
+        };
+        timer.set(deadline);
+        // The client's bandwidth limits must not delay the cost beyond the deadline.
+        let pacers = [None, None, self.lease.download()];
+        let mut transfer = BodyTransfer::until_close().with_pacers(pacers);
+        poll_fn(|task| {
+            if timer.poll(task).is_ready() || self.lease.cut_reason(|| self.started_at).is_some() {
+                return Poll::Ready(());
+            }
+            // The end of the request may still wait for the backend's flow control window.
+            let _ = self.backend.poll_flush(task);
+            self.poll_discard(task, reader, &mut transfer)
+        })
+        .await;
+    }
+
+    fn poll_discard(
+        &mut self,
+        task: &mut Context<'_>,
+        reader: &mut BodyReader,
+        transfer: &mut BodyTransfer<'_>,
+    ) -> Poll<()> {
+        let yield_at = reader.length() + (YIELD_BUDGET_BYTES / FILTER_COST) as u64;
+        while !reader.has_ended() {
+            if reader.length() >= yield_at {
+                return yield_to_reactor(task);
+            }
+            let polled = reader.poll_frame(task, transfer, self.backend, usize::MAX, |_, _| ());
+            if ready!(polled).is_err() {
+                break;
+            }
+        }
+        Poll::Ready(())
+    }
+}

@@ -1,0 +1,111 @@
+//! The transport parameters of a connection, and the limits that grow with its use.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn_proto::coding::Codec as _;
+use quinn_proto::crypto::rustls::QuicServerConfig;
+use quinn_proto::{Connection, Dir, ServerConfig, TransportConfig, VarInt};
+use rustls::server::ResolvesServerCertUsingSni;
+
+use super::congestion::CongestionControl;
+use crate::net::tls::provider;
+use crate::proxy::http_plan::HttpOptions;
+
+/// The unread request data of one connection. Each possible stream gets an equal share, within bounds.
+const RECEIVE_BUDGET: u32 = 64 << 20;
+const MIN_STREAM_WINDOW: u32 = 64 << 10;
+const MAX_STREAM_WINDOW: u32 = 1 << 20;
+/// The bounds on unacknowledged response data.
+const MIN_SEND_WINDOW: u64 = 256 << 10;
+const MAX_SEND_WINDOW: u64 = 4 << 20;
+/// HTTP/3 needs three. The rest is for extensions.
+const MAX_UNIDIRECTIONAL_STREAMS: u32 = 8;
+/// The minimum that RFC 9114 recommends. quinn allocates memory for every stream that a client may
+/// open, so a higher limit is granted only on demand.
+const INITIAL_STREAMS: u32 = 100;
+/// The idle timeout exceeds `keep_alive` by this much, so that HTTP/3 can close gracefully first.
+const IDLE_MARGIN: Duration = Duration::from_secs(30);
+/// Short enough to keep NAT bindings alive.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(15);
+const MIN_PING_INTERVAL: Duration = Duration::from_millis(250);
+/// The ID of the `max_idle_timeout` transport parameter.
+const MAX_IDLE_TIMEOUT: u64 = 1;
+
+/// The settings with which an endpoint decrypts first packets and issues Retry tokens.
+pub(super) fn for_endpoint() -> io::Result<ServerConfig> {
+    let tls = rustls::ServerConfig::builder_with_provider(Arc::clone(provider()))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(io::Error::other)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+    let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
+    Ok(ServerConfig::with_crypto(Arc::new(crypto)))
+}
+
+pub(super) fn transport(
+    options: &HttpOptions,
+    congestion: Arc<CongestionControl>,
+) -> TransportConfig {
+    // quinn would not announce a small increase.
+    let grows = options.max_streams > INITIAL_STREAMS * 5 / 4;
+    let streams = if grows { INITIAL_STREAMS } else { options.max_streams };
+    let mut config = TransportConfig::default();
+    config
+        .max_concurrent_bidi_streams(streams.into())
+        .max_concurrent_uni_streams(MAX_UNIDIRECTIONAL_STREAMS.into())
+        .max_idle_timeout(options.keep_alive.saturating_add(IDLE_MARGIN).try_into().ok())
+        // Only the stream windows bound the buffers. Otherwise, queued uploads could exhaust the
+        // connection's window, and the upload that they wait for would never finish.
+        .receive_window(VarInt::MAX)
+        .stream_receive_window(stream_window(options.max_streams).into())
+        .send_window(MIN_SEND_WINDOW)
+        .datagram_receive_buffer_size(None)
+        .congestion_controller_factory(congestion);
+    config
+}
+
+/// Raises the stream limit of a busy connection toward `max_streams`, and sizes its send buffer by the
+/// congestion window, so that idle and slow clients hold little memory.
+pub(super) fn adapt_limits(connection: &mut Connection, max_streams: u32) {
+    if connection.max_concurrent_streams(Dir::Bi) < u64::from(max_streams)
+        && connection.streams().remote_open_streams(Dir::Bi) > u64::from(INITIAL_STREAMS / 2)
+    {
+        connection.set_max_concurrent_streams(Dir::Bi, max_streams.into());
+    }
+    let window = connection.congestion_state().window().saturating_mul(2);
+    connection.set_send_window(window.clamp(MIN_SEND_WINDOW, MAX_SEND_WINDOW));
+}
+
+/// The number of bytes that the open streams can buffer.
+pub(super) fn max_unread(connection: &mut Connection, max_streams: u32) -> usize {
+    let streams = connection.streams();
+    let count = streams.remote_open_streams(Dir::Bi) + streams.remote_open_streams(Dir::Uni);
+    count as usize * stream_window(max_streams) as usize
+}
+
+/// The interval between PINGs that keeps the client's idle timeout from expiring.
+pub(super) fn ping_interval(connection: &Connection) -> Duration {
+    let interval = peer_idle_timeout(connection).map_or(MAX_PING_INTERVAL, |timeout| timeout / 3);
+    interval.clamp(MIN_PING_INTERVAL, MAX_PING_INTERVAL)
+}
+
+fn stream_window(max_streams: u32) -> u32 {
+    (RECEIVE_BUDGET / max_streams.max(1)).clamp(MIN_STREAM_WINDOW, MAX_STREAM_WINDOW)
+}
+
+fn peer_idle_timeout(connection: &Connection) -> Option<Duration> {
+    // quinn exposes the validated parameters only through their encoding, which omits a zero timeout.
+    let mut encoded: Vec<u8> = Vec::new();
+    connection.crypto_session().transport_parameters().ok()??.write(&mut encoded);
+    let mut rest = &encoded[..];
+    let number = |rest: &mut &[u8]| VarInt::decode(rest).ok().map(VarInt::into_inner);
+    loop {
+        let (id, length) = (number(&mut rest)?, number(&mut rest)?);
+        if id == MAX_IDLE_TIMEOUT {
+            return number(&mut rest).map(Duration::from_millis);
+        }
+        rest = rest.get(length as usize..)?;
+    }
+}

@@ -1,0 +1,51 @@
+//! Infers that a UDP backend which never responds has recovered: a datagram caused no ICMP error.
+
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+/// Hosts commonly limit "port unreachable" errors to one per second.
+const REFUSED_DELAY: Duration = Duration::from_millis(1500);
+/// "Host unreachable" follows neighbor discovery, which takes three seconds to fail.
+const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct DeliveryWatch {
+    /// How long the last error may take to recur. `None` if no error is outstanding.
+    delay: Option<Duration>,
+    first_sent_at: Option<Instant>,
+}
+
+impl DeliveryWatch {
+    pub(super) fn record_error(&mut self, kind: ErrorKind) {
+        let delay = match kind {
+            ErrorKind::TimedOut => None,
+            ErrorKind::ConnectionRefused => Some(REFUSED_DELAY),
+            _ => Some(UNREACHABLE_DELAY),
+        };
+        *self = DeliveryWatch { delay, first_sent_at: None };
+    }
+
+    /// Returns whether an earlier datagram since the last error now counts as delivered.
+    pub(super) fn record_send(&mut self, now: Instant) -> bool {
+        let first_sent_at = *self.first_sent_at.get_or_insert(now);
+        self.delay.take_if(|delay| now >= first_sent_at + *delay).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn datagram_counts_as_delivered_once_its_error_is_overdue() {
+        let (mut watch, start) = (DeliveryWatch::default(), crate::base::time::now());
+        for (kind, expected) in
+            [(ErrorKind::ConnectionRefused, 62), (ErrorKind::HostUnreachable, 65)]
+        {
+            watch.record_error(kind);
+            let delivered =
+                (60..70).filter(|second| watch.record_send(start + Duration::from_secs(*second)));
+            assert_eq!(Vec::from_iter(delivered), [expected]);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Applies health check results to a pool.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::PoolInner;
+use super::backends::new_originator;
+use crate::base::BackendSocket;
+use crate::net::tls::Originator;
+use crate::upstream::backend::PoolBackend;
+use crate::upstream::check::CheckOutcome;
+use crate::upstream::checker::CheckedPool;
+use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan};
+
+impl CheckedPool for PoolInner {
+    fn plan(&self) -> &PoolPlan {
+        &self.plan
+    }
+
+    fn check_originator(
+        &self,
+        backend: &PoolBackend,
+        protocol: BackendProtocol,
+    ) -> Option<Arc<Originator>> {
+        match &self.plan.check_tls {
+            CheckTls::Inherited => backend.tls.clone(),
+            CheckTls::Disabled => None,
+            CheckTls::Enabled(plan) => Some(new_originator(plan, &backend.name, protocol)),
+        }
+    }
+
+    fn is_delegated(&self, address: &BackendSocket) -> bool {
+        let mut state = self.state.lock();
+        state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
+    }
+
+    fn poll_votes(&self, now: Instant) {
+        if self.apply_votes(now) {
+            self.maintenance.wake();
+        }
+    }
+
+    fn apply_check(
+        &self,
+        address: &BackendSocket,
+        outcome: CheckOutcome,
+        elapsed: Duration,
+        now: Instant,
+    ) {
+        let mut state = self.state.lock();
+        let Some(entry) = state.find(address) else { return };
+        let (healthy, message) = match outcome {
+            CheckOutcome::Healthy(message) => (true, message),
+            CheckOutcome::Unhealthy(message) => (false, message),
+            // Neither a success nor a failure: a node that runs out of file descriptors must not
+            // mark its backends down or report them as down to its peers.
+            CheckOutcome::Inconclusive(message) => return entry.health.last_check = message,
+        };
+        let is_first =
+            std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
+        let previous = entry.health.tracker.combined();
+        // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
+        if entry.health.was_healthy.take() == Some(!healthy) {
+            let restored =
+                entry.health.tracker.record_check(!healthy, elapsed, &self.plan.check, now);
+            if let Some(transition) = restored.transition {
+                self.apply_transition(entry, transition, "result of earlier checks", now);
+            }
+            self.maintenance.wake();
+        }
+        let effect = entry.health.tracker.record_check(healthy, elapsed, &self.plan.check, now);
+        if let Some(result) = effect.result {
+            entry.verdict.record(now, result);
+        }
+        if let Some(transition) = effect.transition {
+            self.apply_transition(entry, transition, &message, now);
+        }
+        entry.health.last_check = message;
+        if is_first || effect.transition.is_some() || entry.health.tracker.combined() != previous {
+            self.backend_changed(&mut state, now);
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The service source: a task on the control runtime that follows the instances of one service.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::PoolInner;
+use crate::base::{Endpoint, Service, spawn_supervised};
+use crate::upstream::discovery::ServiceState;
+use crate::upstream::source::Sources;
+
+/// Subscribes to `service`, and stores its current state in `sources`.
+pub(super) fn start(
+    pool: Arc<PoolInner>,
+    service: &Service,
+    sources: &mut Sources,
+) -> JoinHandle<()> {
+    let mut updates = match &pool.deps.discovery {
+        Some(discovery) => discovery.subscribe(service),
+        None => {
+            let error = Some("service discovery is not configured".to_owned());
+            watch::channel(ServiceState { instances: None, error }).1
+        }
+    };
+    let name = service.endpoint();
+    sources.set_service(&name, updates.borrow_and_update().clone());
+    spawn_supervised("service updates", run(pool, name, updates))
+}
+
+/// Applies an isolated change immediately. In a large pool, the changes that follow it closely are
+/// applied together.
+async fn run(pool: Arc<PoolInner>, name: Endpoint, mut updates: watch::Receiver<ServiceState>) {
+    while updates.changed().await.is_ok() {
+        let latest = updates.borrow_and_update().clone();
+        pool.update_service(&name, latest);
+        let batch_interval = pool.state.lock().batch_interval();
+        if let Some(interval) = batch_interval {
+            // With 5,000 instances, this leaves time to apply every change within 100 ms.
+            sleep(interval * 3 / 4).await;
+        }
+    }
+}

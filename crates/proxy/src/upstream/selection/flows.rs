@@ -1,0 +1,175 @@
+//! Backend selection and passive health checks for UDP flows. Nothing here waits, queues or
+//! queries another node.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use super::{SelectionParams, WaitContext};
+use crate::base::{BackendSocket, ClientAddr};
+use crate::health::Condition;
+use crate::traffic::Pacer;
+use crate::upstream::backend::{Lease, PoolBackend};
+use crate::upstream::backend_set::BackendSet;
+use crate::upstream::error::DialError;
+use crate::upstream::pool::Pool;
+use crate::upstream::session_health::CutReason;
+
+/// A backend of a flow. Unlike a [`Lease`], it holds no connection slot.
+#[derive(Clone, Debug)]
+pub(crate) struct FlowBackend(Arc<PoolBackend>);
+
+/// The backends of a pool at one point in time, by address.
+pub(crate) struct FlowBackends {
+    set: Arc<BackendSet>,
+    /// The index of each backend, and whether flows may stay on it. Built on first use.
+    by_address: OnceLock<HashMap<SocketAddr, (usize, bool)>>,
+}
+
+impl Pool {
+    /// Selects a backend that is not in `tried`. With `needs_slot`, it also takes a connection slot,
+    /// and skips the backends that are full.
+    pub(crate) fn select_for_flow(
+        &self,
+        client: ClientAddr,
+        tried: &[BackendSocket],
+        needs_slot: bool,
+    ) -> Result<(FlowBackend, Option<Lease>), DialError> {
+        let params = SelectionParams { retryable: false, ..self.selection_params(client) };
+        let mut selection =
+            self.select(params, WaitContext::default()).map_err(|_| DialError::NoBackend)?;
+        let accept = |backend: &Arc<PoolBackend>| {
+            let lease = if needs_slot { Some(backend.try_acquire_share()?) } else { None };
+            Some((FlowBackend(Arc::clone(backend)), lease))
+        };
+        selection.with_order(|order, seed, _| {
+            order.first_accepted(self.plan().policy, seed, tried, accept).ok_or_else(|| {
+                if order.is_exhausted(tried) { DialError::NoBackend } else { DialError::Full }
+            })
+        })
+    }
+
+    /// Counts a refused or undeliverable datagram as a failed connect, and returns that error.
+    pub(crate) fn report_unreachable(&self, backend: &FlowBackend, error: io::Error) -> DialError {
+        backend.0.counters.delivery.lock().record_error(error.kind());
+        let error = backend.connect_error(error);
+        self.record_connect_failure(&backend.0.counters, &error);
+        error
+    }
+
+    /// Reports that a datagram from `sent_at` got no response. A backend that has responded to any
+    /// flow since then has not failed, and each client address counts once, so that invalid queries
+    /// cannot eject a working backend. Returns whether it counts as a failed connect.
+    pub(crate) fn report_silence(
+        &self,
+        backend: &FlowBackend,
+        client: ClientAddr,
+        sent_at: Instant,
+    ) -> bool {
+        let counters = &backend.0.counters;
+        if counters.last_datagram_ms.load(Relaxed) > counters.age(sent_at).as_millis() as u64 {
+            return false;
+        }
+        if counters.silent_closes.add(client.ip()).is_none() {
+            counters.record_balancer_failure();
+            return false;
+        }
+        self.report_unreachable(backend, io::ErrorKind::TimedOut.into());
+        true
+    }
+}
+
+impl FlowBackends {
+    pub(crate) fn new(pool: &Pool) -> Self {
+        FlowBackends { set: pool.view().load_full(), by_address: OnceLock::new() }
+    }
+
+    pub(crate) fn is_current(&self, pool: &Pool) -> bool {
+        Arc::ptr_eq(&self.set, &pool.view().load())
+    }
+
+    /// The backend at `address`, and whether flows may stay on it. They stay on a drained backend,
+    /// and leave a backend that is down or ejected unless the pool still selects it.
+    pub(crate) fn find(&self, address: SocketAddr) -> Option<(FlowBackend, bool)> {
+        let inputs = self.set.inputs();
+        let by_address = self.by_address.get_or_init(|| {
+            let key = |backend: &PoolBackend| backend.counters.address.tcp_or_unspecified();
+            let mut by_address = HashMap::new();
+            for (index, backend) in inputs.backends.iter().enumerate() {
+                let is_usable = inputs.eligibility[index].condition != Condition::Out;
+                by_address.insert(key(backend), (index, is_usable));
+            }
+            for backend in self.set.order().backends() {
+                by_address.entry(key(backend)).and_modify(|(_, is_usable)| *is_usable = true);
+            }
+            by_address
+        });
+        let (index, is_usable) = *by_address.get(&address)?;
+        Some((FlowBackend(Arc::clone(&inputs.backends[index])), is_usable))
+    }
+}
+
+impl FlowBackend {
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.0.counters.address.tcp_or_unspecified()
+    }
+
+    /// The backend's `name` in the configuration.
+    pub(crate) fn name(&self) -> Option<Arc<str>> {
+        self.0.label.clone()
+    }
+
+    /// Takes a connection slot for a flow that already uses the backend, even beyond its limit.
+    pub(crate) fn force_lease(&self) -> Lease {
+        self.0.force_slot()
+    }
+
+    pub(crate) fn upload(&self) -> Option<&Pacer> {
+        self.0.upload.as_deref()
+    }
+
+    pub(crate) fn download(&self) -> Option<&Pacer> {
+        self.0.download.as_deref()
+    }
+
+    /// Whether the backend was drained with `--cut` after `since`.
+    pub(crate) fn is_cut(&self, since: Instant) -> bool {
+        self.0.counters.last_cut.reason_since(|| since) == Some(CutReason::Drained)
+    }
+
+    pub(crate) fn connect_error(&self, error: io::Error) -> DialError {
+        let address = self.0.counters.address.clone();
+        DialError::Connect { address, error, attempts: 1, took_us: 0 }
+    }
+
+    pub(crate) fn record_connect(&self) {
+        self.0.counters.record_connect();
+    }
+
+    /// Reports a datagram that needs no response. Costs one read unless the backend has failed.
+    pub(crate) fn report_one_way_send(&self, now: Instant) {
+        let counters = &self.0.counters;
+        if counters.consecutive_failures.load(Relaxed) > 0
+            && counters.delivery.lock().record_send(now)
+        {
+            counters.record_success();
+            counters.load.failures.succeeded(|| counters.age(now));
+        }
+    }
+
+    /// Reports a datagram from the backend, which ends its failure streak.
+    pub(crate) fn report_response(&self, now: Instant) {
+        let counters = &self.0.counters;
+        let age = counters.age(now);
+        // Reading first lets the workers share the cache line for the rest of the millisecond.
+        if counters.last_datagram_ms.load(Relaxed) < age.as_millis() as u64 {
+            counters.last_datagram_ms.store(age.as_millis() as u64, Relaxed);
+        }
+        counters.silent_closes.clear();
+        counters.record_success();
+        counters.load.failures.succeeded(|| age);
+    }
+}

@@ -1,0 +1,17 @@
+# Adds a floating IP to the Compose cluster. The nodes then run as root, because Docker grants capabilities only to root.
+#
+#   docker-compose -f docker-compose.cluster.yml -f deploy/docker-compose.floating-ip.yml up -d
+#   curl http://172.30.77.100:8080/                              reachable from a Linux host
+
+version: "3.8"
+
+x-floating-ip: &floating-ip
+  user: "0:0"
+  # DAC_OVERRIDE lets root read a key file that is private to another user.
+  cap_add: [NET_ADMIN, NET_RAW, DAC_OVERRIDE]
+  environment: { FLOATING_IP: 172.30.77.100 }
+
+services:
+  node1: *floating-ip
+  node2: *floating-ip
+  node3: *floating-ip

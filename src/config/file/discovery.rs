@@ -1,0 +1,28 @@
+//! The `discovery:` section.
+
+use super::*;
+use crate::config::url::Url;
+
+section! {
+    struct Discovery {
+        kubernetes: Option<KubernetesApi> => optional(Section(KubernetesApi::KEYS));
+        consul: Option<ConsulApi> => optional(Section(ConsulApi::KEYS));
+        empty_grace: Scalar<Duration> = seconds(30) => optional(DURATION);
+    }
+}
+
+section! {
+    struct KubernetesApi {
+        server: Option<Scalar<Url>> => optional(Text(any::<Url>));
+        ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
+        token_file: Option<PathBuf> => optional(PATH);
+    }
+}
+
+section! {
+    struct ConsulApi {
+        address: Option<Scalar<Url>> => optional(Text(any::<Url>));
+        ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
+        token_file: Option<PathBuf> => optional(PATH);
+    }
+}

@@ -1,0 +1,89 @@
+//! The `udp:` section, and the defaults that differ for UDP rules.
+
+use std::collections::HashMap;
+
+use super::*;
+use crate::internal::proxy::plan::UdpPlan;
+
+section! {
+    struct Udp {
+        balance_each: BalanceEach = BalanceEach::Flow => optional(BalanceEach::KIND);
+        responses: Option<u32> => optional(Int(0, 65_535));
+        max_flows: u32 = UdpPlan::default().max_flows => optional(Int(1, 1 << 24));
+    }
+}
+
+keywords! {
+    enum BalanceEach { Flow = "flow", Datagram = "datagram" }
+    aliases { "session" => "flow", "packet" => "datagram" }
+}
+
+/// UDP has no close, so most flows keep their socket until this timeout.
+pub(in crate::config) const UDP_IDLE_TIMEOUT: Scalar<Duration> = seconds(60);
+
+/// The kinds of rules that use the backends of a UDP rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::config) enum PoolUsers {
+    UdpOnly,
+    UdpAndTcp,
+}
+
+impl File {
+    /// The index and the users of each upstream that a UDP rule uses.
+    pub(in crate::config) fn udp_upstreams(&self) -> Vec<(usize, PoolUsers)> {
+        let (udp, tcp): (Vec<&Rule>, Vec<&Rule>) =
+            self.rules.iter().flatten().partition(|rule| rule.protocol == Protocol::Udp);
+        let names = udp.into_iter().flat_map(upstream_names);
+        let mut users: HashMap<_, _> = names.map(|name| (name, PoolUsers::UdpOnly)).collect();
+        for name in tcp.into_iter().flat_map(upstream_names) {
+            users.entry(name).and_modify(|users| *users = PoolUsers::UdpAndTcp);
+        }
+        let upstreams = self.upstreams.iter().enumerate();
+        upstreams
+            .filter_map(|(i, upstream)| Some((i, *users.get(upstream.as_ref()?.name.as_ref()?)?)))
+            .collect()
+    }
+
+    /// The defaults for a UDP rule without `udp:`.
+    pub(in crate::config) fn udp_defaults() -> Option<Yaml> {
+        serde_yaml::to_value(Udp::default()).ok()
+    }
+
+    /// Replaces the TCP defaults of the keys that are missing from `written`. The default TCP
+    /// health check would mark backends down that serve only UDP.
+    pub(super) fn with_udp_defaults(mut self, written: &Yaml) -> File {
+        let default_to_passive = |check: &mut HealthCheck, written: &Yaml| {
+            if written["health_check"]["type"].is_null() {
+                check.kind = CheckType::None;
+            }
+        };
+        for (i, users) in self.udp_upstreams() {
+            if let (Some(upstream), PoolUsers::UdpOnly) = (&mut self.upstreams[i], users) {
+                default_to_passive(&mut upstream.health_check, &written["upstreams"][i]);
+            }
+        }
+        for (i, rule) in self.rules.iter_mut().enumerate() {
+            let Some(rule) = rule.as_mut().filter(|rule| rule.protocol == Protocol::Udp) else {
+                continue;
+            };
+            rule.udp.get_or_insert_default();
+            default_to_passive(&mut rule.health_check, &written["rules"][i]);
+            if written["rules"][i]["idle_timeout"].is_null() {
+                rule.idle_timeout = UDP_IDLE_TIMEOUT;
+            }
+        }
+        self
+    }
+}
+
+/// The upstreams that a rule, its routes and their groups refer to.
+fn upstream_names(rule: &Rule) -> impl Iterator<Item = &String> {
+    let tls_routes = rule.tls.iter().flat_map(|tls| &tls.routes).flatten();
+    let routes = rule.routes.iter().flatten();
+    let groups = routes.clone().flat_map(|route| route.groups.iter().flatten().flatten());
+    rule.upstream
+        .iter()
+        .chain(tls_routes.flat_map(|route| &route.upstream))
+        .chain(routes.flat_map(|route| &route.upstream))
+        .chain(groups.flat_map(|group| &group.upstream))
+}

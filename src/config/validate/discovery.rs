@@ -1,0 +1,85 @@
+//! Validation of `discovery:`, and of the backends that depend on it.
+
+use std::path::{Path, PathBuf};
+
+use super::{Diagnostics, resolve};
+use crate::base::Service;
+use crate::config::discovery_token::read_token;
+use crate::config::file::File;
+use crate::config::plan::{DiscoveryApi, DiscoveryPlan};
+use crate::internal::proxy::RuleSpec;
+use crate::net::tls::Roots;
+
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const LOCAL_CONSUL_AGENT: &str = "http://127.0.0.1:8500";
+
+pub(super) fn plan(
+    file: &File,
+    rules: &[(usize, RuleSpec)],
+    diagnostics: &mut Diagnostics<'_>,
+) -> DiscoveryPlan {
+    let (section, dir) = (file.discovery.clone().unwrap_or_default(), diagnostics.dir);
+    // The files rotate, so even the last good configuration reads the originals.
+    let path = |path: Option<PathBuf>| path.map(|path| resolve(dir, &path));
+    let kubernetes = section.kubernetes.map(|keys| {
+        let server = keys.server.map(|url| url.0);
+        let mut api = DiscoveryApi { server, ca: path(keys.ca), token_file: path(keys.token_file) };
+        check_api(&api, "discovery.kubernetes", "server", diagnostics);
+        // By default, the pod's token goes only to the pod's API server.
+        if api.server.is_none() {
+            api.ca.get_or_insert_with(|| Path::new(SERVICE_ACCOUNT_DIR).join("ca.crt"));
+            api.token_file.get_or_insert_with(|| Path::new(SERVICE_ACCOUNT_DIR).join("token"));
+        }
+        api
+    });
+    let consul = section.consul.map(|keys| {
+        let server = keys.address.map(|url| url.0).or_else(|| LOCAL_CONSUL_AGENT.parse().ok());
+        let api = DiscoveryApi { server, ca: path(keys.ca), token_file: path(keys.token_file) };
+        check_api(&api, "discovery.consul", "address", diagnostics);
+        api
+    });
+    let plan = DiscoveryPlan { kubernetes, consul, empty_grace: section.empty_grace.0 };
+    check_backends(&plan, rules, diagnostics);
+    plan
+}
+
+fn check_api(api: &DiscoveryApi, section: &str, url_key: &str, diagnostics: &mut Diagnostics<'_>) {
+    // Another program may create the files later, which must not block startup.
+    let ca_error = api.ca.clone().and_then(|path| Roots::read(path).err()).map(|error| error.what);
+    let token_error = api.token_file.as_deref().and_then(|path| read_token(path).err());
+    for (key, error) in [("ca", ca_error), ("token_file", token_error)] {
+        if let Some(message) = error {
+            let hint = "discovery fails until this file is readable and valid";
+            diagnostics.warn(&format!("{section}.{key}"), message, hint);
+        }
+    }
+    let Some(server) = &api.server else { return };
+    let field = format!("{section}.{url_key}");
+    if server.target.contains('?') {
+        diagnostics.error(&field, "has a query", "remove it; a token belongs in `token_file`");
+    } else if !server.tls && api.ca.is_some() {
+        diagnostics.error(&field, "must be an HTTPS URL if `ca` is set", "write `https://`");
+    } else if !server.tls && !server.is_loopback() && api.token_file.is_some() {
+        diagnostics.warn(&field, "the token is sent in plaintext", "write `https://`");
+    }
+}
+
+/// Reports the first backend of each rule whose provider is not configured.
+fn check_backends(
+    plan: &DiscoveryPlan,
+    rules: &[(usize, RuleSpec)],
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    for (index, rule) in rules {
+        let backends = rule.pools().flat_map(|pool| &pool.backends);
+        let mut services = backends.filter_map(|backend| backend.address.service());
+        let Some(service) = services.find(|service| plan.api(service).is_none()) else { continue };
+        let provider = match service {
+            Service::Kubernetes { .. } => "kubernetes",
+            Service::Consul { .. } => "consul",
+        };
+        let message = format!("the backend `{service}` requires `discovery.{provider}`");
+        let hint = format!("add `discovery: {{ {provider}: {{}} }}` to each node's own file");
+        diagnostics.error(&format!("rules[{index}]"), message, hint);
+    }
+}

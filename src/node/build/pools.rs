@@ -1,0 +1,101 @@
+//! Starts or reuses the pools of a snapshot. Each key has one pool, whichever rules use it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use super::{RuleDeps, rules_by_name, start_pool};
+use crate::balance::Policy;
+use crate::base::RuleName;
+use crate::config::Plan;
+use crate::internal::proxy::{Rule, RuleSpec, Snapshot};
+use crate::internal::upstream::{Pool, PoolPlan, Predecessor};
+use crate::node::moved_pools::find_moves;
+
+/// The pools of the next snapshot by key. Each list has the base pool, followed by its variants.
+pub(super) struct Pools<'a>(HashMap<&'a RuleName, Vec<Arc<Pool>>>);
+
+impl<'a> Pools<'a> {
+    /// Starts the pools of `plan` that `previous` does not have with the same settings.
+    pub(super) fn build(plan: &'a Plan, previous: &Snapshot, deps: &RuleDeps) -> Self {
+        let running: HashMap<_, _> =
+            previous.pools().map(|pool| (&pool.plan().rule, pool)).collect();
+        let mut moved_from: HashMap<_, Vec<&Pool>> = HashMap::new();
+        let old_rules = previous.rules.iter().map(|rule| &*rule.plan);
+        for (from, to) in find_moves(old_rules, plan.rules.iter()) {
+            moved_from.entry(to).or_default().extend(running.get(&from).map(|pool| &***pool));
+        }
+        let outdated = outdated_queues(plan, previous);
+        let pools = distinct_uses(plan).into_iter().map(|(key, uses)| {
+            let plan = base_plan(&uses);
+            let base = match running.get(key) {
+                Some(old) if *old.plan() == plan && !outdated.contains(key) => Arc::clone(old),
+                Some(old) => start_pool(&plan, Predecessor::Replaced(old), deps),
+                None => {
+                    let sources = moved_from.get(key).map_or(&[][..], Vec::as_slice);
+                    start_pool(&plan, Predecessor::Moved(sources), deps)
+                }
+            };
+            let mut pools = vec![Arc::clone(&base)];
+            let others = uses.into_iter().filter(|other| other.variant_key() != plan.variant_key());
+            pools.extend(others.map(|other| base.variant(other.clone())));
+            (key, pools)
+        });
+        Pools(pools.collect())
+    }
+
+    /// The pool for `plan`, which must come from the configuration that these pools were built for.
+    pub(super) fn get(&self, plan: &PoolPlan) -> Arc<Pool> {
+        let pools = &self.0[&plan.rule];
+        let variant = pools.iter().find(|pool| pool.plan().variant_key() == plan.variant_key());
+        Arc::clone(variant.unwrap_or(&pools[0]))
+    }
+
+    /// Whether all pools of `rule` stay. A change to another rule can replace an upstream's pool.
+    pub(super) fn keeps_pools_of(&self, rule: &Rule) -> bool {
+        rule.pools().all(|old| {
+            self.0.get(&old.plan().rule).is_some_and(|pools| Arc::ptr_eq(&pools[0], old))
+        })
+    }
+}
+
+/// The distinct plans of each pool. HTTP rules come first, because only they set an HTTP version.
+fn distinct_uses(plan: &Plan) -> HashMap<&RuleName, Vec<&PoolPlan>> {
+    let (http, tcp): (Vec<_>, Vec<_>) = plan.rules.iter().partition(|rule| rule.http.is_some());
+    let mut by_key: HashMap<_, Vec<&PoolPlan>> = HashMap::new();
+    for pool in http.into_iter().chain(tcp).flat_map(RuleSpec::pool_uses) {
+        let uses = by_key.entry(&pool.rule).or_default();
+        if uses.iter().all(|other| other.variant_key() != pool.variant_key()) {
+            uses.push(pool);
+        }
+    }
+    by_key
+}
+
+/// The plan of the pool behind all `uses`, which also determines how health checks connect.
+fn base_plan(uses: &[&PoolPlan]) -> PoolPlan {
+    let mut plan = uses[0].clone();
+    for other in uses {
+        if other.policy != Policy::ConsistentHash {
+            plan.policy = other.policy;
+        }
+        // A pool that sends PROXY headers keeps no idle connections for any of its variants.
+        if other.send_proxy.is_none() {
+            plan.send_proxy = None;
+        }
+    }
+    plan
+}
+
+/// The pools that must be replaced because of their queued connections. The backends that such a
+/// connection may use are recomputed only then, and depend on authorization and TLS routes.
+fn outdated_queues<'a>(plan: &Plan, previous: &'a Snapshot) -> HashSet<&'a RuleName> {
+    let old_rules = rules_by_name(previous);
+    let routes = |rule: &RuleSpec| rule.tls.as_ref().map(|tls| tls.routes.clone());
+    let changed = plan.rules.iter().filter_map(|new| {
+        let old = &*old_rules.get(&new.name).copied()?.plan;
+        (old.authorization != new.authorization || routes(old) != routes(new)).then_some(old)
+    });
+    let pools = changed
+        .flat_map(|rule| rule.tls_pools.iter().filter_map(Option::as_deref).chain([&rule.pool]));
+    pools.filter(|pool| pool.queue.size > 0).map(|pool| &pool.rule).collect()
+}

@@ -1,0 +1,109 @@
+//! Publishes the state of one service to its pools, and logs its problems.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout_at;
+
+use super::filter::AddressFilter;
+use super::hosts::Hosts;
+use super::listing::Listing;
+use super::tracker::Tracker;
+use crate::base::{Service, time};
+use crate::config::plan::DiscoveryApi;
+use crate::internal::upstream::ServiceState;
+use crate::net::Resolver;
+
+/// The resources that all feeds of a node share.
+pub(super) struct FeedDeps {
+    pub(super) resolver: Resolver,
+    pub(super) filter: AddressFilter,
+    pub(super) list_changed: Notify,
+    /// This is the new process of an upgrade, and it has not imported the lists yet.
+    pub(super) awaits_handover: AtomicBool,
+}
+
+pub(super) struct Feed {
+    pub(super) service: Service,
+    pub(super) deps: Arc<FeedDeps>,
+    /// `None` if the provider is not configured. A change restarts the watch.
+    pub(super) api: watch::Sender<Option<DiscoveryApi>>,
+    pub(super) state: watch::Sender<ServiceState>,
+    pub(super) hosts: Hosts,
+    tracker: Mutex<Tracker>,
+    deadline_changed: Notify,
+}
+
+impl Feed {
+    pub(super) fn new(
+        service: Service,
+        api: Option<DiscoveryApi>,
+        tracker: Tracker,
+        deps: Arc<FeedDeps>,
+    ) -> Feed {
+        let (api, state) = (watch::Sender::new(api), watch::Sender::new(tracker.state()));
+        let hosts = Hosts::default();
+        if let Some(saved) = tracker.list_to_save() {
+            hosts.inherit(saved.hosts.clone());
+        }
+        let (tracker, deadline_changed) = (Mutex::new(tracker), Notify::new());
+        Feed { service, deps, api, state, hosts, tracker, deadline_changed }
+    }
+
+    pub(super) fn update(&self, result: Result<Listing, String>) {
+        let result = result.map(|listing| self.deps.filter.apply(listing));
+        self.modify(|tracker, now| tracker.update(result, now));
+    }
+
+    pub(super) fn confirm(&self) {
+        self.modify(Tracker::confirm);
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Tracker) -> T) -> T {
+        read(&self.tracker.lock())
+    }
+
+    /// Changes the tracker, and publishes the effect.
+    pub(super) fn modify(&self, change: impl FnOnce(&mut Tracker, Instant)) {
+        let (mut tracker, service) = (self.tracker.lock(), &self.service);
+        let (deadline, example) = (tracker.deadline(), tracker.ignored.example.clone());
+        change(&mut tracker, time::now());
+        if tracker.deadline() != deadline {
+            self.deadline_changed.notify_one();
+        }
+        if let Some(first) = &tracker.ignored.example
+            && tracker.ignored.example != example
+        {
+            let count = tracker.ignored.count;
+            tracing::warn!(%service, count, first, "ignoring discovered instances");
+        }
+        let (previous, next) = (self.state.borrow().clone(), tracker.state());
+        let is_new_list = next.instances != previous.instances;
+        if is_new_list {
+            self.deps.list_changed.notify_one();
+        }
+        match &next.error {
+            error if *error == previous.error => {}
+            Some(error) => tracing::warn!(%service, error, "cannot discover backends"),
+            None => tracing::info!(%service, "service discovery recovered"),
+        }
+        if is_new_list || next.error != previous.error {
+            self.state.send_replace(next);
+        }
+    }
+
+    /// Runs the tracker's timers. Never returns.
+    pub(super) async fn run_timers(&self) {
+        loop {
+            let changed = self.deadline_changed.notified();
+            match self.read(Tracker::deadline) {
+                Some(deadline) => _ = timeout_at(deadline.into(), changed).await,
+                None => changed.await,
+            }
+            self.modify(Tracker::tick);
+        }
+    }
+}

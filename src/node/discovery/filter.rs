@@ -1,0 +1,92 @@
+//! Removes the addresses to which a service registration must not direct traffic.
+
+use std::cell::LazyCell;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use super::listing::Listing;
+use crate::config::NodeSettings;
+use crate::net::resolver::interface_addresses;
+
+/// The IPv6 metadata service of AWS, which is not link-local.
+const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+
+#[derive(Default)]
+pub(super) struct AddressFilter {
+    /// The node's admin and cluster listeners.
+    listeners: Vec<SocketAddr>,
+    /// Addresses that can lead to this host without being on an interface now.
+    aliases: Vec<IpAddr>,
+}
+
+impl AddressFilter {
+    pub(super) fn new(node: &NodeSettings) -> AddressFilter {
+        let mut listeners = Vec::from_iter(node.admin.health);
+        listeners.push(node.admin.listen);
+        let mut aliases: Vec<_> = node.floating_ips.iter().map(|ip| ip.address).collect();
+        if let Some(cluster) = &node.cluster {
+            listeners.extend([cluster.bind, cluster.sync_bind]);
+            listeners.extend(cluster.cache_bind.into_iter().chain(cluster.advertise));
+            aliases.extend(cluster.advertise.map(|address| address.ip()));
+        }
+        AddressFilter { listeners, aliases }
+    }
+
+    pub(super) fn apply(&self, mut listing: Listing) -> Listing {
+        let interfaces = LazyCell::new(|| interface_addresses().ok());
+        // If the interfaces cannot be listed, any address may be local.
+        let is_local = |ip: IpAddr| (*interfaces).as_ref().is_none_or(|ips| ips.contains(&ip));
+        listing.instances.retain(|instance| {
+            let reason = self.rejection(instance.address, is_local);
+            reason.inspect(|reason| listing.ignored.add(instance.address, reason)).is_none()
+        });
+        listing
+    }
+
+    fn rejection(
+        &self,
+        address: SocketAddr,
+        is_local: impl Fn(IpAddr) -> bool,
+    ) -> Option<&'static str> {
+        let ip = address.ip().to_canonical();
+        let (is_link_local, is_broadcast) = match ip {
+            IpAddr::V4(ip) => (ip.is_link_local(), ip.is_broadcast()),
+            IpAddr::V6(ip) => (ip.is_unicast_link_local() || ip == AWS_METADATA, false),
+        };
+        let reaches = |listener: &SocketAddr| match listener.ip().to_canonical() {
+            _ if listener.port() != address.port() => false,
+            bound if !bound.is_unspecified() => bound == ip,
+            _ => ip.is_loopback() || self.aliases.contains(&ip) || is_local(ip),
+        };
+        if is_link_local {
+            Some("is a link-local or metadata address")
+        } else if ip.is_unspecified() || ip.is_multicast() || is_broadcast {
+            Some("is not a unicast address")
+        } else if address.port() == 0 {
+            Some("has no valid port")
+        } else {
+            let is_listener = self.listeners.iter().any(reaches);
+            is_listener.then_some("is an admin or cluster listener of this node")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_special_addresses_and_internal_listeners() {
+        let listeners = ["127.0.0.1:9900", "[::]:9090"].map(|text| text.parse().unwrap()).to_vec();
+        let filter = AddressFilter { listeners, aliases: vec![[192, 0, 2, 2].into()] };
+        let is_local = |ip: IpAddr| ip == IpAddr::from([192, 0, 2, 1]);
+        let rejected = "169.254.0.1:80 [::ffff:169.254.0.1]:80 [fe80::1]:80 0.0.0.0:9900 [::]:80 \
+                        224.0.0.1:80 192.0.2.3:0 127.0.0.1:9900 [::ffff:127.0.0.1]:9900 \
+                        127.0.0.9:9090 192.0.2.1:9090 192.0.2.2:9090";
+        for address in rejected.split(' ') {
+            assert!(filter.rejection(address.parse().unwrap(), is_local).is_some(), "{address}");
+        }
+        for address in ["127.0.0.1:80", "192.0.2.1:9900", "192.0.2.3:9090", "[2001:db8::1]:80"] {
+            assert_eq!(filter.rejection(address.parse().unwrap(), is_local), None, "{address}");
+        }
+    }
+}

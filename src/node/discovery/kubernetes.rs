@@ -1,0 +1,102 @@
+//! Lists and watches the EndpointSlices of a Kubernetes Service.
+
+pub(super) mod slices;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+
+use self::slices::Slices;
+use super::client::{Client, run_blocking};
+use super::feed::Feed;
+use crate::base::time;
+use crate::config::plan::DiscoveryApi;
+
+/// The server ends each watch after this time, and the next watch continues from its version.
+const WATCH_DURATION: Duration = Duration::from_secs(30);
+/// The slices are listed again if the version stays the same for this long.
+const MAX_SILENCE: Duration = Duration::from_secs(300);
+
+/// Follows a service until it must be listed again.
+///
+/// Only a watch that ran for its full duration is continued. After etcd is restored from a backup,
+/// the server accepts a version from the future, but sends no events for it.
+pub(super) async fn follow(
+    feed: &Feed,
+    api: &DiscoveryApi,
+    namespace: &str,
+    name: &str,
+    port: Option<Arc<str>>,
+) -> Result<(), String> {
+    let query = format!(
+        "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices\
+         ?labelSelector=kubernetes.io%2Fservice-name%3D{name}"
+    );
+    let client = Client::load(api, &feed.deps.resolver).await?;
+    let response = client.get(&query, Duration::ZERO).await?;
+    check_status(response.status())?;
+    let mut slices = run_blocking(move || Slices::from_list(response.body(), port)).await?;
+    feed.update(slices.listing());
+    let mut last_progress = time::now();
+    loop {
+        let (started, version) = (time::now(), slices.version().to_owned());
+        let target = format!(
+            "{query}&watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
+            WATCH_DURATION.as_secs()
+        );
+        let client = Client::load(api, &feed.deps.resolver).await?;
+        let read = |response| read_events(response, slices, feed);
+        let Some(updated) = client.stream(&target, WATCH_DURATION, read).await? else {
+            tracing::info!(service = %feed.service, "watch expired, listing again");
+            return Ok(());
+        };
+        slices = updated;
+        let now = time::now();
+        if slices.version() != version {
+            last_progress = now;
+        }
+        if now - started < WATCH_DURATION.mul_f64(0.9) || now - last_progress > MAX_SILENCE {
+            return Ok(());
+        }
+    }
+}
+
+/// Applies events until the response ends. Returns `None` if the version has expired.
+async fn read_events(
+    response: Response<Incoming>,
+    mut slices: Slices,
+    feed: &Feed,
+) -> Result<Option<Slices>, String> {
+    if response.status() == StatusCode::GONE {
+        return Ok(None);
+    }
+    check_status(response.status())?;
+    feed.confirm();
+    let mut body = response.into_body();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| format!("the watch was interrupted: {error}"))?;
+        if let Some(bytes) = frame.data_ref()
+            && slices.receive(bytes)?
+        {
+            feed.update(slices.listing());
+        }
+        if slices.is_expired() {
+            return Ok(None);
+        }
+    }
+    slices.discard_partial_event();
+    Ok(Some(slices))
+}
+
+fn check_status(status: StatusCode) -> Result<(), String> {
+    let hint = match status {
+        StatusCode::OK => return Ok(()),
+        StatusCode::UNAUTHORIZED => " (the token is missing, invalid or expired)",
+        StatusCode::FORBIDDEN => " (grant `list` and `watch` on `endpointslices` in the namespace)",
+        _ => "",
+    };
+    Err(format!("the API returned {status}{hint}"))
+}

@@ -1,0 +1,276 @@
+//! Merges the EndpointSlices (`discovery.k8s.io/v1`) of one service.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use crate::internal::upstream::Instance;
+use crate::node::discovery::listing::{
+    Ignored, Listing, MAX_RESPONSE_BYTES, check_count, parse_json, zone_name,
+};
+
+const MAX_NAME_BYTES: usize = 253;
+
+/// The slices of a service at one resource version.
+#[derive(Default)]
+pub struct Slices {
+    /// A port name or number. `None` selects the only port.
+    port: Option<Arc<str>>,
+    version: String,
+    is_expired: bool,
+    slices: BTreeMap<Arc<str>, SliceSummary>,
+    /// The zones of all endpoints by address, readiness and slice. This order makes a listing a
+    /// single pass, in which the best entry of each address comes first.
+    endpoints: BTreeMap<(SocketAddr, Readiness, Arc<str>), Option<Arc<str>>>,
+    partial_event: Vec<u8>,
+}
+
+#[derive(Default)]
+struct SliceSummary {
+    endpoints: Vec<(SocketAddr, Readiness)>,
+    ignored: Ignored,
+    lacks_port: bool,
+    has_unhealthy: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Ready,
+    /// Terminating, but still able to serve.
+    Serving,
+    Terminating,
+}
+
+impl Slices {
+    /// Parses the response to a list request.
+    pub fn from_list(body: &[u8], port: Option<Arc<str>>) -> Result<Slices, String> {
+        let list: SliceList = parse_json(body)?;
+        let mut slices = Slices { port, ..Slices::default() };
+        slices.set_version(&list.metadata)?;
+        list.items.iter().flatten().try_for_each(|slice| slices.insert(slice))?;
+        Ok(slices)
+    }
+
+    /// Consumes a part of a watch response, which has one event per line. Returns whether a slice
+    /// has changed.
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<bool, String> {
+        let mut has_changed = false;
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            if self.partial_event.len() + part.len() > MAX_RESPONSE_BYTES {
+                return Err(format!("an event exceeds {} MiB", MAX_RESPONSE_BYTES >> 20));
+            }
+            self.partial_event.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                let line = std::mem::take(&mut self.partial_event);
+                has_changed |= !line.trim_ascii().is_empty() && self.apply(&parse_json(&line)?)?;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// The current instances. It fails if there are endpoints, but none has the port.
+    pub fn listing(&self) -> Result<Listing, String> {
+        if self.endpoints.is_empty() && self.slices.values().any(|slice| slice.lacks_port) {
+            return Err(match &self.port {
+                Some(port) => format!("the service has no port name or target port `{port}`"),
+                None => "the service does not have exactly one port (set `port`)".to_owned(),
+            });
+        }
+        let has_ready = self.endpoints.keys().any(|key| key.1 == Readiness::Ready);
+        let active = if has_ready { Readiness::Ready } else { Readiness::Serving };
+        let instances = self.endpoints.iter().map(|((address, readiness, _), zone)| Instance {
+            address: *address,
+            weight: 1,
+            zone: zone.clone(),
+            draining: *readiness != active,
+        });
+        let has_unhealthy = self.slices.values().any(|slice| slice.has_unhealthy);
+        let mut listing =
+            Listing { instances: instances.collect(), has_unhealthy, ignored: Ignored::default() };
+        listing.instances.dedup_by_key(|instance| instance.address);
+        self.slices.values().for_each(|slice| listing.ignored.merge(&slice.ignored));
+        Ok(listing)
+    }
+
+    pub(super) fn version(&self) -> &str {
+        &self.version
+    }
+
+    /// Whether the server no longer has the events after [`Slices::version`].
+    pub(super) fn is_expired(&self) -> bool {
+        self.is_expired
+    }
+
+    pub(super) fn discard_partial_event(&mut self) {
+        self.partial_event = Vec::new();
+    }
+
+    fn apply(&mut self, Event { kind, object }: &Event) -> Result<bool, String> {
+        match kind {
+            EventType::Error if object.code == 410 => {
+                self.is_expired = true;
+                return Ok(false);
+            }
+            EventType::Error => {
+                return Err(format!("the watch failed with status {}", object.code));
+            }
+            EventType::Added | EventType::Modified => self.insert(object)?,
+            EventType::Deleted => self.remove(&object.metadata.name),
+            EventType::Bookmark => {}
+        }
+        self.set_version(&object.metadata)?;
+        Ok(!matches!(kind, EventType::Bookmark))
+    }
+
+    fn set_version(&mut self, metadata: &Metadata) -> Result<(), String> {
+        // The version becomes part of a URL.
+        let version = &metadata.resource_version;
+        let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        if !(1..=MAX_NAME_BYTES).contains(&version.len()) || !version.bytes().all(is_unreserved) {
+            return Err("the response has no valid `resourceVersion`".to_owned());
+        }
+        self.version.clone_from(version);
+        Ok(())
+    }
+
+    fn insert(&mut self, slice: &Object) -> Result<(), String> {
+        if slice.metadata.name.len() > MAX_NAME_BYTES {
+            return Err("a slice has an invalid name".to_owned());
+        }
+        let name: Arc<str> = slice.metadata.name.as_str().into();
+        self.remove(&name);
+        let port = select_port(slice.ports.as_deref().unwrap_or_default(), self.port.as_deref());
+        let mut summary = SliceSummary::default();
+        for endpoint in slice.endpoints.iter().flatten() {
+            let readiness = endpoint.conditions.unwrap_or_default().readiness();
+            summary.has_unhealthy |= readiness.is_none();
+            // The API defines no meaning for further addresses.
+            let Some((host, readiness)) = endpoint.addresses.first().zip(readiness) else {
+                continue;
+            };
+            match (host.parse::<IpAddr>(), port) {
+                (Ok(ip), Some(port)) => {
+                    let address = SocketAddr::new(ip.to_canonical(), port);
+                    let zone = endpoint.zone.as_deref().and_then(zone_name);
+                    let key = (address, readiness, Arc::clone(&name));
+                    if self.endpoints.insert(key, zone).is_none() {
+                        summary.endpoints.push((address, readiness));
+                    }
+                }
+                (Ok(_), None) => {
+                    summary.lacks_port = true;
+                    let reason = match self.port {
+                        Some(_) => "does not have the configured port",
+                        None => "does not have exactly one port (set `port`)",
+                    };
+                    summary.ignored.add(host, reason);
+                }
+                (Err(_), _) => summary.ignored.add(host, "is not an IP address"),
+            }
+        }
+        self.slices.insert(name, summary);
+        check_count(self.endpoints.len().max(self.slices.len()))
+    }
+
+    fn remove(&mut self, name: &str) {
+        let Some((name, summary)) = self.slices.remove_entry(name) else { return };
+        for (address, readiness) in summary.endpoints {
+            self.endpoints.remove(&(address, readiness, Arc::clone(&name)));
+        }
+    }
+}
+
+/// A headless service may declare no ports, and then accepts any number.
+fn select_port(ports: &[Port], wanted: Option<&str>) -> Option<u16> {
+    let numbers = || ports.iter().filter_map(|port| port.port);
+    let Some(wanted) = wanted else {
+        // TCP and UDP can share a number.
+        return numbers().next().filter(|first| numbers().all(|number| number == *first));
+    };
+    let is_offered = |wanted: &u16| numbers().next().is_none() || numbers().any(|n| n == *wanted);
+    let named = || ports.iter().find(|port| port.name.as_deref() == Some(wanted))?.port;
+    wanted.parse().ok().filter(is_offered).or_else(named)
+}
+
+#[derive(Deserialize)]
+struct SliceList {
+    metadata: Metadata,
+    items: Option<Vec<Object>>,
+}
+
+#[derive(Deserialize)]
+struct Event {
+    #[serde(rename = "type")]
+    kind: EventType,
+    object: Object,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum EventType {
+    Added,
+    Modified,
+    Deleted,
+    Bookmark,
+    Error,
+}
+
+/// An EndpointSlice, or the Status in an error event. The server writes empty lists as `null`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    metadata: Metadata,
+    endpoints: Option<Vec<SliceEndpoint>>,
+    ports: Option<Vec<Port>>,
+    code: u16,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    resource_version: String,
+}
+
+#[derive(Deserialize)]
+struct Port {
+    name: Option<String>,
+    #[serde(default, deserialize_with = "port_number")]
+    port: Option<u16>,
+}
+
+/// One slice with an invalid port must not invalidate the others. Port 0 is reported as ignored.
+fn port_number<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u16>, D::Error> {
+    Ok(Option::<i64>::deserialize(input)?.map(|number| number.try_into().unwrap_or(0)))
+}
+
+#[derive(Deserialize)]
+struct SliceEndpoint {
+    addresses: Vec<String>,
+    conditions: Option<Conditions>,
+    zone: Option<String>,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+struct Conditions {
+    ready: Option<bool>,
+    serving: Option<bool>,
+    terminating: Option<bool>,
+}
+
+impl Conditions {
+    /// With `publishNotReadyAddresses`, even a terminating endpoint is `ready`.
+    fn readiness(self) -> Option<Readiness> {
+        let is_ready = self.ready.unwrap_or(true);
+        match self.terminating {
+            Some(true) if self.serving.unwrap_or(is_ready) => Some(Readiness::Serving),
+            Some(true) => Some(Readiness::Terminating),
+            _ => is_ready.then_some(Readiness::Ready),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! Conditions, ports and events of EndpointSlices.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Sends an event for a slice whose endpoints are given by last octet and conditions.
+fn send(slices: &mut Slices, kind: &str, name: &str, endpoints: &[(u8, &Value)]) {
+    let endpoints = endpoints.iter().map(|(octet, conditions)| {
+        json!({ "addresses": [format!("192.0.2.{octet}")], "conditions": conditions, "zone": "a" })
+    });
+    let object = json!({
+        "metadata": { "name": name, "resourceVersion": "7" },
+        "ports": [{ "name": "http", "port": 80 }],
+        "endpoints": Vec::from_iter(endpoints),
+    });
+    let line = format!("{}\n", json!({ "type": kind, "object": object }));
+    assert_eq!(slices.receive(line.as_bytes()), Ok(true));
+}
+
+fn draining(slices: &Slices) -> Vec<bool> {
+    slices.listing().unwrap().instances.iter().map(|instance| instance.draining).collect()
+}
+
+#[test]
+fn terminating_endpoints_serve_only_as_a_last_resort() {
+    let mut slices = Slices::default();
+    let serving = json!({ "ready": false, "serving": true, "terminating": true });
+    let stopped = json!({ "ready": true, "serving": false, "terminating": true });
+    send(&mut slices, "ADDED", "a", &[(1, &json!({})), (2, &json!({ "ready": false }))]);
+    send(&mut slices, "ADDED", "b", &[(3, &serving), (4, &stopped)]);
+    assert_eq!(draining(&slices), [false, true, true]);
+    send(&mut slices, "DELETED", "a", &[(1, &json!({}))]);
+    assert_eq!(draining(&slices), [false, true]);
+}
+
+#[test]
+fn endpoint_moves_between_slices_without_a_gap() {
+    let (mut slices, ready) = (Slices::default(), json!({}));
+    send(&mut slices, "ADDED", "a", &[(1, &json!({ "terminating": true }))]);
+    send(&mut slices, "ADDED", "b", &[(1, &ready)]);
+    assert_eq!(draining(&slices), [false]);
+    send(&mut slices, "MODIFIED", "a", &[(1, &ready)]);
+    send(&mut slices, "MODIFIED", "b", &[]);
+    assert_eq!(draining(&slices), [false]);
+    assert_eq!(slices.listing().unwrap().instances[0].zone.as_deref(), Some("a"));
+}
+
+#[test]
+fn selects_a_port_by_name_or_number() {
+    let ports = [("udp", 53), ("tcp", 53), ("http", 80)]
+        .map(|(name, port)| Port { name: Some(name.to_owned()), port: Some(port) });
+    for (count, wanted, expected) in [
+        (3, Some("http"), Some(80)),
+        (3, Some("80"), Some(80)),
+        (3, Some("81"), None),
+        (3, None, None),
+        (2, None, Some(53)),
+        (0, Some("81"), Some(81)),
+    ] {
+        assert_eq!(select_port(&ports[..count], wanted), expected, "{count} {wanted:?}");
+    }
+    let mut slices = Slices { port: Some("grpc".into()), ..Slices::default() };
+    send(&mut slices, "ADDED", "a", &[(1, &json!({}))]);
+    assert!(slices.listing().unwrap_err().contains("`grpc`"));
+}
+
+#[test]
+fn bookmarks_advance_the_version_and_other_documents_are_errors() {
+    let mut slices = Slices::default();
+    let object = json!({ "metadata": { "resourceVersion": "9" }, "endpoints": null });
+    let line = format!("{}\n", json!({ "type": "BOOKMARK", "object": object }));
+    assert_eq!((slices.receive(line.as_bytes()), slices.version()), (Ok(false), "9"));
+    for body in ["", "{}", r#"{"metadata":{}}"#, r#"{"metadata":"secret"}"#] {
+        assert!(!Slices::from_list(body.as_bytes(), None).err().unwrap().contains("secret"));
+    }
+    slices.partial_event = vec![0; MAX_RESPONSE_BYTES];
+    assert!(slices.receive(b" ").unwrap_err().contains("exceeds"));
+}
+
+#[test]
+fn reports_endpoints_that_are_not_ready_or_have_an_ambiguous_port() {
+    let slice = json!({
+        "ports": [{ "port": 80 }, { "port": 81 }],
+        "endpoints": [{ "addresses": ["192.0.2.9"] }],
+    });
+    let list = json!({ "metadata": { "resourceVersion": "1" }, "items": [slice] });
+    let mut slices = Slices::from_list(list.to_string().as_bytes(), None).unwrap();
+    send(&mut slices, "ADDED", "a", &[(1, &json!({})), (2, &json!({ "ready": false }))]);
+    let listing = slices.listing().unwrap();
+    assert!(listing.has_unhealthy);
+    assert!(listing.ignored.example.unwrap().contains("set `port`"));
+}

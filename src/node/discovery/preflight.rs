@@ -1,0 +1,128 @@
+//! Rejects a configuration that replaces backends with a service that has no known instances.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::time::sleep;
+
+use super::feed::Feed;
+use super::replacements::{BackendScopes, EmptyServices};
+use super::tracker::Tracker;
+use super::watcher;
+use super::watches::Watches;
+use crate::base::{Service, time};
+use crate::config::Plan;
+use crate::config::plan::DiscoveryPlan;
+use crate::node::instance::Node;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Fetches the first list of each service that replaces running backends in `next`.
+    pub(in crate::node) async fn check_new_services(&self, next: &Plan) -> Result<(), String> {
+        let mut queries = Vec::new();
+        for service in self.replacement_services(next) {
+            queries.push(Box::pin(prefetch(&self.services.discovery, service, &next.discovery)));
+        }
+        try_join_all(queries).await?;
+        Ok(())
+    }
+
+    /// Runs in the new process of an upgrade. Returns `None` if all services have instances.
+    pub(super) fn empty_services(&self) -> Option<EmptyServices> {
+        let mut by_service = BTreeMap::new();
+        for feed in self.services.discovery.feeds() {
+            if !feed.read(Tracker::has_instances) {
+                by_service.insert(feed.service.clone(), feed.read(cause));
+            }
+        }
+        if by_service.is_empty() {
+            return None;
+        }
+        let file_plan = self.plan();
+        let plan = self.plan_for_build(&file_plan);
+        let causes = services_by_name(&plan)
+            .into_iter()
+            .filter_map(|(name, service)| Some((name, by_service.get(&service)?.clone())))
+            .collect();
+        Some(EmptyServices { causes, scopes: BackendScopes::of(&plan) })
+    }
+
+    /// Rejects an upgrade in which an empty service replaces running backends.
+    pub(super) fn check_empty_services(&self, empty: &EmptyServices) -> Result<(), String> {
+        let names = self.replacement_backends(&empty.scopes);
+        let first = names.iter().find_map(|name| empty.causes.get_key_value(name));
+        first.map_or(Ok(()), |(name, cause)| Err(rejection(name, cause)))
+    }
+
+    fn replacement_services(&self, next: &Plan) -> BTreeSet<Service> {
+        let next = self.plan_for_build(next);
+        let mut services = services_by_name(&next);
+        if services.is_empty() {
+            return BTreeSet::new();
+        }
+        let names = self.replacement_backends(&BackendScopes::of(&next));
+        names.iter().filter_map(|name| services.remove(name)).collect()
+    }
+
+    /// The backends in `next` that replace a backend with a known address.
+    fn replacement_backends(&self, next: &BackendScopes) -> BTreeSet<String> {
+        let (snapshot, plan) = (self.snapshot.current(), self.plan());
+        let resolved: HashSet<_> = snapshot
+            .pools()
+            .flat_map(|pool| pool.members())
+            .filter(|(_, address)| address.tcp().is_none_or(|tcp| !tcp.ip().is_unspecified()))
+            .map(|(name, _)| name.to_string())
+            .collect();
+        BackendScopes::of(&self.plan_for_build(&plan)).replacements(next, &resolved)
+    }
+}
+
+fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
+    let backends = plan.rules.iter().flat_map(|rule| rule.pools()).flat_map(|pool| &pool.backends);
+    let names = backends.map(|backend| &backend.address);
+    names.filter_map(|name| name.service().map(|service| (name.to_string(), service))).collect()
+}
+
+/// Uses a temporary watch, so that `plan` has no effect if it is rejected.
+async fn prefetch(watches: &Watches, service: Service, plan: &DiscoveryPlan) -> Result<(), String> {
+    if watches.has_instances(&service, plan) {
+        return Ok(());
+    }
+    let (api, tracker) =
+        (plan.api(&service).cloned(), Tracker::new(None, plan.empty_grace, time::now()));
+    let feed = Feed::new(service, api, tracker, Arc::clone(&watches.deps));
+    let mut updates = feed.state.subscribe();
+    let response = async { while updates.changed().await.is_ok() && !feed.read(is_conclusive) {} };
+    tokio::select! {
+        biased;
+        () = watcher::run(&feed) => {}
+        () = response => {}
+        () = sleep(TIMEOUT) => {}
+    }
+    if !feed.read(Tracker::has_instances) {
+        return Err(rejection(&feed.service.to_string(), &feed.read(cause)));
+    }
+    watches.retain_list(&feed);
+    Ok(())
+}
+
+/// An error can be temporary, and the hostname of an ignored instance may still resolve.
+fn is_conclusive(tracker: &Tracker) -> bool {
+    tracker.has_instances() || (tracker.error().is_none() && tracker.ignored.count == 0)
+}
+
+/// Why a service has no instances.
+fn cause(tracker: &Tracker) -> String {
+    let cause = tracker.error().or(tracker.ignored.example.as_deref());
+    cause.or_else(|| tracker.problem()).unwrap_or("the API did not respond").to_owned()
+}
+
+fn rejection(service: &str, cause: &str) -> String {
+    format!(
+        "cannot replace running backends with {service}: {cause}; retry when it has instances, or \
+         add it first and remove the old backends in a second change"
+    )
+}

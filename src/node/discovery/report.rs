@@ -1,0 +1,65 @@
+//! The state of the watches in the admin API, the metrics and the node's problems.
+
+use super::feed::Feed;
+use super::watches::Watches;
+use crate::admin::api_types::{DiscoveredService, ProblemKind};
+use crate::admin::humanize;
+use crate::base::metrics::Sink;
+use crate::base::time;
+use crate::node::problems::ProblemCause;
+
+impl Watches {
+    pub(in crate::node) fn view(&self) -> Vec<DiscoveredService> {
+        self.feeds().iter().map(|feed| describe(feed)).collect()
+    }
+
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
+        for service in self.view() {
+            let labels = [("source", service.name.as_str())];
+            let help = "Whether the instances of a service follow its API.";
+            out.gauge("tidegate_discovery_ok", help, &labels, f64::from(u8::from(service.ok)));
+            let help = "Time since the API last confirmed the instances.";
+            let age = service.age_s.unwrap_or_default();
+            out.gauge("tidegate_discovery_age_seconds", help, &labels, age);
+            for (state, count) in [("used", service.instances), ("ignored", service.ignored)] {
+                let (help, labels) = ("Discovered instances.", [labels[0], ("state", state)]);
+                out.gauge("tidegate_discovery_instances", help, &labels, count as f64);
+            }
+        }
+    }
+
+    pub(super) fn problem_causes(&self) -> Vec<ProblemCause> {
+        let mut services = self.view();
+        services.sort_by_key(|service| service.ok);
+        let mut problems = services.iter().filter_map(|service| {
+            let age = service.age_s.filter(|_| !service.ok).map(humanize::seconds);
+            let effect = age.map(|age| format!("; using the list from {age} ago"));
+            let (name, problem) = (&service.name, service.problem.as_ref()?);
+            Some(format!("{name}: {problem}{}", effect.unwrap_or_default()))
+        });
+        let summary = problems.next().map(|first| match problems.count() {
+            0 => first,
+            more => format!("{first} (and {more} more in `tidegate backends`)"),
+        });
+        let unsaved = "cannot save discovered backends in `state_dir`";
+        vec![
+            (ProblemKind::Other, "service discovery", summary, "TidegateDiscoveryFails"),
+            (ProblemKind::Other, unsaved, self.writes.last_error(), "TidegateStateNotWritten"),
+        ]
+    }
+}
+
+fn describe(feed: &Feed) -> DiscoveredService {
+    feed.read(|tracker| {
+        let ignored = tracker.ignored.example.as_ref().map(|first| format!("ignored: {first}"));
+        let problems: Vec<_> = tracker.problem().into_iter().chain(ignored.as_deref()).collect();
+        DiscoveredService {
+            name: feed.service.to_string(),
+            ok: tracker.error().is_none(),
+            instances: tracker.list.as_ref().map_or(0, |list| list.instances.len() as u64),
+            ignored: tracker.ignored.count as u64,
+            age_s: tracker.list.as_ref().map(|list| list.age(time::now()).as_secs_f64()),
+            problem: (!problems.is_empty()).then(|| problems.join("; ")),
+        }
+    })
+}

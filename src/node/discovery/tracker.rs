@@ -1,0 +1,265 @@
+//! Decides which list of instances a service uses.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::hosts::HostAddresses;
+use super::listing::{Ignored, Listing};
+use crate::internal::upstream::{Instance, ServiceState};
+
+/// How long a saved list waits for the first response. Its addresses may have been reassigned, so
+/// it is never used if the API lists instances.
+const FALLBACK_DELAY: Duration = Duration::from_millis(500);
+
+/// A list and the time at which the API last confirmed it.
+#[derive(Clone)]
+pub(super) struct KnownList {
+    pub(super) instances: Arc<[Instance]>,
+    /// Set only in a saved list. A running feed owns the addresses of its hostnames.
+    pub(super) hosts: HostAddresses,
+    pub(super) added: Instant,
+    /// A saved list can be older than the monotonic clock.
+    pub(super) age_when_added: Duration,
+}
+
+impl KnownList {
+    fn new(instances: Arc<[Instance]>, now: Instant) -> KnownList {
+        KnownList {
+            instances,
+            hosts: HostAddresses::new(),
+            added: now,
+            age_when_added: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        self.age_when_added + (now - self.added)
+    }
+}
+
+/// The state of one service.
+pub(super) struct Tracker {
+    pub(super) empty_grace: Duration,
+    pub(super) list: Option<KnownList>,
+    pub(super) ignored: Ignored,
+    /// A saved list that is not in use yet.
+    fallback: Option<KnownList>,
+    started: Instant,
+    latest: Latest,
+    /// Why the watch is not running.
+    failure: Option<String>,
+}
+
+/// The latest result from the API.
+enum Latest {
+    Pending,
+    Accepted,
+    EmptySince(Instant),
+    Unusable(String),
+}
+
+impl Tracker {
+    pub(super) fn new(fallback: Option<KnownList>, empty_grace: Duration, now: Instant) -> Tracker {
+        let (latest, ignored) = (Latest::Pending, Ignored::default());
+        Tracker { empty_grace, list: None, ignored, fallback, started: now, latest, failure: None }
+    }
+
+    pub(super) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
+        let listing = match result {
+            Ok(listing) => listing,
+            Err(error) => {
+                self.latest = Latest::Unusable(error);
+                self.use_fallback();
+                return;
+            }
+        };
+        // The grace period also protects a saved list.
+        self.use_fallback();
+        self.ignored = listing.ignored;
+        let empty_since = match self.latest {
+            // A grace period that ended during a failure starts again, because a restarted server
+            // can be empty at first.
+            Latest::EmptySince(since)
+                if self.failure.is_none() || now - since < self.empty_grace =>
+            {
+                since
+            }
+            _ => now,
+        };
+        // A restarted server reports instances as unhealthy until it has checked them, so only an
+        // uninterrupted watch proves that they have failed.
+        let has_failed = listing.has_unhealthy
+            && self.failure.is_none()
+            && matches!(self.latest, Latest::Accepted);
+        let is_held_back = listing.instances.is_empty() && !has_failed && !self.is_empty();
+        match is_held_back && now - empty_since < self.empty_grace {
+            true => self.latest = Latest::EmptySince(empty_since),
+            false => self.accept(listing.instances.into(), now),
+        }
+    }
+
+    /// The watch is running, so the latest result is current.
+    pub(super) fn confirm(&mut self, now: Instant) {
+        self.failure = None;
+        if let (Latest::Accepted, Some(list)) = (&self.latest, &mut self.list) {
+            (list.added, list.age_when_added) = (now, Duration::ZERO);
+        }
+    }
+
+    pub(super) fn fail(&mut self, error: String) {
+        self.failure = Some(error);
+        self.use_fallback();
+    }
+
+    /// When [`Tracker::tick`] has work to do. A list never becomes empty during a failure.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        match self.latest {
+            Latest::Pending if self.fallback.is_some() => Some(self.started + FALLBACK_DELAY),
+            Latest::EmptySince(since) if self.failure.is_none() => {
+                since.checked_add(self.empty_grace)
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Instant) {
+        match self.latest {
+            _ if self.deadline().is_none_or(|deadline| now < deadline) => {}
+            Latest::Pending => self.use_fallback(),
+            _ => self.accept(Arc::default(), now),
+        }
+    }
+
+    /// Why the list does not follow the API.
+    pub(super) fn error(&self) -> Option<&str> {
+        match (&self.failure, &self.latest) {
+            (Some(error), _) | (None, Latest::Unusable(error)) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// The error, or else a warning about an empty result.
+    pub(super) fn problem(&self) -> Option<&str> {
+        let is_empty = matches!(self.latest, Latest::EmptySince(_)) || self.is_empty();
+        let warning = "the API lists no usable instances (check the name and the service's health)";
+        self.error().or(is_empty.then_some(warning))
+    }
+
+    pub(super) fn state(&self) -> ServiceState {
+        let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
+        ServiceState { instances, error: self.problem().map(str::to_owned) }
+    }
+
+    pub(super) fn list_to_save(&self) -> Option<&KnownList> {
+        self.list.as_ref().or(self.fallback.as_ref())
+    }
+
+    pub(super) fn has_instances(&self) -> bool {
+        self.list_to_save().is_some_and(|list| !list.instances.is_empty())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.list.as_ref().is_some_and(|list| list.instances.is_empty())
+    }
+
+    fn accept(&mut self, instances: Arc<[Instance]>, now: Instant) {
+        (self.list, self.latest) = (Some(KnownList::new(instances, now)), Latest::Accepted);
+    }
+
+    fn use_fallback(&mut self) {
+        self.list = self.list.take().or(self.fallback.take());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time;
+
+    const GRACE: Duration = Duration::from_secs(30);
+
+    fn one() -> Listing {
+        Listing::of(&["192.0.2.1:80"])
+    }
+
+    fn count_at(tracker: &mut Tracker, now: Instant) -> Option<usize> {
+        tracker.tick(now);
+        tracker.state().instances.map(|instances| instances.len())
+    }
+
+    #[test]
+    fn empty_result_applies_after_an_uninterrupted_grace_period() {
+        let start = time::now();
+        let mut tracker = Tracker::new(None, GRACE, start);
+        tracker.update(Ok(Listing::default()), start);
+        assert_eq!(count_at(&mut tracker, start), None);
+        tracker.update(Ok(one()), start);
+        for now in [start + GRACE, start + GRACE * 3 / 2] {
+            tracker.update(Ok(Listing::default()), now);
+            assert_eq!(count_at(&mut tracker, now), Some(1));
+        }
+        assert!(tracker.problem().is_some() && tracker.error().is_none());
+        assert_eq!(count_at(&mut tracker, start + GRACE * 2), Some(0));
+        assert_eq!(tracker.deadline(), None);
+    }
+
+    #[test]
+    fn grace_period_starts_again_only_if_it_ends_during_a_failure() {
+        for (outage, end) in [(GRACE / 2, GRACE), (GRACE * 2, GRACE * 3)] {
+            let start = time::now();
+            let mut tracker = Tracker::new(None, GRACE, start);
+            tracker.update(Ok(one()), start);
+            tracker.update(Ok(Listing::default()), start);
+            tracker.fail("down".to_owned());
+            tracker.update(Ok(Listing::default()), start + outage);
+            tracker.confirm(start + outage);
+            assert_eq!(count_at(&mut tracker, start + outage), Some(1));
+            assert_eq!(count_at(&mut tracker, start + end), Some(0));
+        }
+    }
+
+    #[test]
+    fn errors_keep_the_list_and_let_it_age() {
+        let (start, outage) = (time::now(), GRACE * 100);
+        let mut tracker = Tracker::new(None, GRACE, start);
+        tracker.update(Ok(one()), start);
+        tracker.update(Ok(Listing::default()), start);
+        tracker.fail("down".to_owned());
+        assert_eq!(count_at(&mut tracker, start + outage), Some(1));
+        tracker.update(Err("no port".to_owned()), start + outage);
+        tracker.confirm(start + outage);
+        assert_eq!(tracker.error(), Some("no port"));
+        assert_eq!(tracker.list.unwrap().age(start + outage), outage);
+    }
+
+    #[test]
+    fn saved_list_applies_only_if_the_api_fails_or_is_slow_or_empty() {
+        let start = time::now();
+        let saved = KnownList::new(one().instances.into(), start);
+        let [mut slow, mut failed, mut unusable, mut empty] =
+            [(); 4].map(|()| Tracker::new(Some(saved.clone()), GRACE, start));
+        assert_eq!(count_at(&mut slow, start), None);
+        assert_eq!(count_at(&mut slow, start + FALLBACK_DELAY), Some(1));
+        failed.fail("down".to_owned());
+        assert_eq!(count_at(&mut failed, start), Some(1));
+        unusable.update(Err("a.test cannot be resolved".to_owned()), start);
+        assert_eq!(count_at(&mut unusable, start), Some(1));
+        empty.update(Ok(Listing::default()), start);
+        assert_eq!(count_at(&mut empty, start), Some(1));
+        assert_eq!(count_at(&mut empty, start + GRACE), Some(0));
+    }
+
+    #[test]
+    fn unhealthy_instances_get_a_grace_period_only_after_a_failure() {
+        for (was_down, expected) in [(false, 0), (true, 1)] {
+            let start = time::now();
+            let mut tracker = Tracker::new(None, GRACE, start);
+            tracker.update(Ok(one()), start);
+            if was_down {
+                tracker.fail("down".to_owned());
+            }
+            tracker.update(Ok(Listing { has_unhealthy: true, ..Listing::default() }), start);
+            assert_eq!(count_at(&mut tracker, start), Some(expected));
+        }
+    }
+}

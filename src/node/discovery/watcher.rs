@@ -1,0 +1,53 @@
+//! Keeps the watch of one service running across failures and reloads.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::feed::Feed;
+use super::{consul, kubernetes};
+use crate::base::{Service, time};
+use crate::config::plan::DiscoveryApi;
+
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// A watch that has lasted this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(20);
+
+/// Never returns.
+pub(super) async fn run(feed: &Feed) {
+    let mut apis = feed.api.subscribe();
+    loop {
+        let api = apis.borrow_and_update().clone();
+        tokio::select! {
+            () = reconnect(feed, api.as_ref()) => {}
+            () = feed.hosts.run_lookups(&feed.deps.resolver) => {}
+            () = feed.run_timers() => {}
+            _ = apis.changed() => {}
+        }
+    }
+}
+
+async fn reconnect(feed: &Feed, api: Option<&DiscoveryApi>) {
+    let mut backoff = MIN_BACKOFF;
+    loop {
+        let started = time::now();
+        let result = match (&feed.service, api) {
+            (Service::Kubernetes { namespace, name, port }, Some(api)) => {
+                Box::pin(kubernetes::follow(feed, api, namespace, name, port.clone())).await
+            }
+            (Service::Consul { name, tag }, Some(api)) => {
+                Box::pin(consul::follow(feed, api, name, tag.as_deref())).await
+            }
+            (_, None) => Err("the provider is missing from `discovery`".to_owned()),
+        };
+        if let Err(error) = result {
+            feed.modify(|tracker, _| tracker.fail(error));
+        }
+        if time::now() - started >= STABLE_AFTER {
+            backoff = MIN_BACKOFF;
+        }
+        sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+        backoff = MAX_BACKOFF.min(backoff * 2);
+    }
+}

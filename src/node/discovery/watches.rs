@@ -1,0 +1,177 @@
+//! The watches of a node. A watch runs for as long as a pool subscribes to it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::feed::{Feed, FeedDeps};
+use super::filter::AddressFilter;
+use super::store::{SavedList, list_id};
+use super::tracker::{KnownList, Tracker};
+use super::watcher;
+use crate::base::tasks::spawn_supervised;
+use crate::base::{Service, time};
+use crate::config::NodeSettings;
+use crate::config::plan::DiscoveryPlan;
+use crate::internal::upstream::{Discovery, ServiceState};
+use crate::net::Resolver;
+use crate::node::disk_writes::DiskWriteStats;
+
+/// How long a list without a watch is kept, so that a change can be reverted during an outage.
+const RETENTION: Duration = Duration::from_secs(3600);
+
+pub(in crate::node) struct Watches {
+    pub(super) deps: Arc<FeedDeps>,
+    pub(in crate::node) writes: DiskWriteStats,
+    /// Serializes the writes to `state_dir`.
+    pub(super) write_lock: Mutex<()>,
+    /// Another process owns `state_dir` after an upgrade.
+    pub(super) is_replaced: AtomicBool,
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// The settings for new watches.
+    plan: DiscoveryPlan,
+    feeds: BTreeMap<Service, Arc<Feed>>,
+    /// The lists without a watch by [`list_id`], with the time at which they expire.
+    unused: HashMap<String, (KnownList, Instant)>,
+}
+
+impl Watches {
+    pub(in crate::node) fn new(node: &NodeSettings, resolver: Resolver) -> Arc<Watches> {
+        let filter = AddressFilter::new(node);
+        Arc::new(Watches {
+            deps: Arc::new(FeedDeps {
+                resolver,
+                filter,
+                list_changed: Notify::new(),
+                awaits_handover: AtomicBool::new(false),
+            }),
+            writes: DiskWriteStats::default(),
+            write_lock: Mutex::default(),
+            is_replaced: AtomicBool::new(false),
+            table: Arc::default(),
+        })
+    }
+
+    /// Applies `plan` only to the watches that start from now on.
+    pub(super) fn stage(&self, plan: &DiscoveryPlan) {
+        self.table.lock().plan = plan.clone();
+    }
+
+    /// Applies `plan` to all watches. They keep their lists until the new server responds.
+    pub(in crate::node) fn configure(&self, plan: &DiscoveryPlan) {
+        self.stage(plan);
+        self.table.lock().unused.retain(|_, (_, expiry)| *expiry > time::now());
+        for feed in self.feeds() {
+            feed.modify(|tracker, _| tracker.empty_grace = plan.empty_grace);
+            // A watch whose provider was removed ends with its pools.
+            let Some(api) = plan.api(&feed.service) else { continue };
+            feed.api.send_if_modified(|current| current.replace(api.clone()).as_ref() != Some(api));
+        }
+    }
+
+    pub(super) fn feeds(&self) -> Vec<Arc<Feed>> {
+        self.table.lock().feeds.values().cloned().collect()
+    }
+
+    pub(super) fn saved_lists(&self) -> Vec<SavedList> {
+        let (table, now, unix_ms) = (self.table.lock(), time::now(), time::unix_ms());
+        let unused = table.unused.iter().filter(|(_, (_, expiry))| *expiry > now);
+        let mut lists: BTreeMap<_, _> =
+            unused.map(|(id, (list, _))| (id.clone(), list.clone())).collect();
+        lists.extend(table.feeds.values().filter_map(|feed| list_of(feed)));
+        drop(table);
+        lists.into_iter().map(|(id, list)| SavedList::new(id, &list, now, unix_ms)).collect()
+    }
+
+    /// Gives `lists` to the watches that have none, and keeps the rest for later watches.
+    pub(super) fn import(&self, lists: &[SavedList]) {
+        let (table, now) = (&mut *self.table.lock(), time::now());
+        for saved in lists {
+            let list = saved.restore(&self.deps.filter, now, time::unix_ms());
+            table.unused.insert(saved.id.clone(), (list, now + RETENTION));
+        }
+        for feed in table.feeds.values() {
+            if let Some((list, _)) = table.unused.remove(&id_of(feed)) {
+                feed.hosts.inherit(list.hosts.clone());
+                feed.modify(|tracker, _| _ = tracker.list.get_or_insert(list));
+            }
+        }
+        self.deps.awaits_handover.store(false, Relaxed);
+        table.feeds.values().for_each(|feed| feed.hosts.changed.notify_one());
+    }
+
+    /// Whether a pool that subscribes to `service` gets instances even if the API fails.
+    pub(super) fn has_instances(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
+        let table = self.table.lock();
+        if let Some(feed) = table.feeds.get(service) {
+            return feed.read(Tracker::has_instances);
+        }
+        let saved = table.unused.get(&list_id(service, plan.api(service)));
+        saved.is_some_and(|(list, expiry)| !list.instances.is_empty() && *expiry > time::now())
+    }
+
+    /// Keeps the list of `feed` for a later watch.
+    pub(super) fn retain_list(&self, feed: &Feed) {
+        self.table.lock().retain_list(feed);
+    }
+}
+
+impl Table {
+    fn retain_list(&mut self, feed: &Feed) {
+        let expiry = time::now() + RETENTION;
+        self.unused.extend(list_of(feed).map(|(id, list)| (id, (list, expiry))));
+    }
+}
+
+impl Discovery for Watches {
+    fn subscribe(&self, service: &Service) -> watch::Receiver<ServiceState> {
+        let (mut table, now) = (self.table.lock(), time::now());
+        if let Some(feed) = table.feeds.get(service) {
+            return feed.state.subscribe();
+        }
+        let api = table.plan.api(service).cloned();
+        let saved = table.unused.remove(&list_id(service, api.as_ref()));
+        let saved = saved.filter(|(_, expiry)| *expiry > now).map(|(list, _)| list);
+        let tracker = Tracker::new(saved, table.plan.empty_grace, now);
+        let feed = Arc::new(Feed::new(service.clone(), api, tracker, Arc::clone(&self.deps)));
+        let receiver = feed.state.subscribe();
+        table.feeds.insert(service.clone(), Arc::clone(&feed));
+        spawn_supervised("service watch", run_while_used(feed, Arc::downgrade(&self.table)));
+        receiver
+    }
+}
+
+async fn run_while_used(feed: Arc<Feed>, table: Weak<Mutex<Table>>) {
+    loop {
+        tokio::select! {
+            () = watcher::run(&feed) => {}
+            () = feed.state.closed() => {}
+        }
+        let Some(table) = table.upgrade() else { return };
+        let mut table = table.lock();
+        // A pool may have subscribed in the meantime.
+        if feed.state.is_closed() {
+            table.feeds.remove(&feed.service);
+            table.retain_list(&feed);
+            return;
+        }
+    }
+}
+
+fn id_of(feed: &Feed) -> String {
+    list_id(&feed.service, feed.api.borrow().as_ref())
+}
+
+fn list_of(feed: &Feed) -> Option<(String, KnownList)> {
+    let list = feed.read(|tracker| tracker.list_to_save().cloned())?;
+    Some((id_of(feed), KnownList { hosts: feed.hosts.addresses(), ..list }))
+}

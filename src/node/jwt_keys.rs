@@ -1,0 +1,190 @@
+//! The service that fetches the keys of JWT issuers, and keeps them while an issuer is down.
+
+mod discovery;
+mod download;
+mod fetcher;
+mod history;
+mod lifecycle;
+mod store;
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use self::fetcher::Fetcher;
+pub(super) use self::history::SavedKeySet;
+use super::build::RuleDeps;
+use super::disk_writes::DiskWriteStats;
+use super::problems::ProblemCause;
+use crate::admin::api_types::ProblemKind;
+use crate::auth::jwks::KeySet;
+use crate::base::metrics::Sink;
+use crate::base::time;
+use crate::config::Plan;
+use crate::internal::proxy::auth_plan::AuthMethod;
+use crate::internal::proxy::jwt_keys::{KeyLocation, KeyRegistry, KeySourcePlan, RemoteKeys};
+
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+pub(super) struct JwtKeys {
+    registry: Arc<KeyRegistry>,
+    fetcher: Arc<Fetcher>,
+    /// The sources of the running plan. Open connections can keep earlier sources in the registry.
+    active: Mutex<Vec<Arc<RemoteKeys>>>,
+    state_dir: Option<PathBuf>,
+    pub(super) writes: DiskWriteStats,
+    /// Another process owns `state_dir` after an upgrade.
+    is_replaced: AtomicBool,
+}
+
+/// A remote source without keys.
+pub(super) struct UnusableKeySource {
+    pub(super) location: KeyLocation,
+    /// `None` while the first fetch is in flight.
+    pub(super) failure: Option<String>,
+}
+
+impl JwtKeys {
+    pub(super) fn new(plan: &Plan, deps: &RuleDeps) -> Arc<JwtKeys> {
+        Arc::new(JwtKeys {
+            registry: Arc::clone(&deps.jwt_keys),
+            fetcher: Fetcher::new(deps.resolver.clone()),
+            active: Mutex::default(),
+            state_dir: plan.acme.state_dir.clone(),
+            writes: DiskWriteStats::default(),
+            is_replaced: AtomicBool::new(false),
+        })
+    }
+
+    /// The sources of `plan` that cannot verify any token.
+    pub(super) fn unusable_sources(&self, plan: &Plan) -> Vec<UnusableKeySource> {
+        let sources = self.sources(plan).into_iter();
+        let unusable = sources.filter(|source| source.with_keys(KeySet::count).unwrap_or(0) == 0);
+        unusable
+            .map(|source| UnusableKeySource {
+                location: source.plan().location.clone(),
+                failure: self.describe_failure(&source),
+            })
+            .collect()
+    }
+
+    fn sources(&self, plan: &Plan) -> Vec<Arc<RemoteKeys>> {
+        let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+        let (mut active, mut seen) = (Vec::new(), HashSet::new());
+        for auth in rules.flat_map(|http| http.all_options()).flat_map(|options| &options.auth) {
+            let AuthMethod::Jwt(jwt) = &auth.by else { continue };
+            for issuer in &jwt.issuers {
+                let KeySourcePlan::Remote(remote) = &issuer.keys else { continue };
+                let source = self.registry.remote(remote);
+                active.extend(source.filter(|source| seen.insert(Arc::as_ptr(source))));
+            }
+        }
+        active
+    }
+
+    fn activate(&self, plan: &Plan) {
+        let active = self.sources(plan);
+        self.registry.prune();
+        self.fetcher.prune();
+        self.fetcher.history.lock().prune(active.iter().map(|source| source.plan()), time::now());
+        *self.active.lock() = active;
+    }
+
+    fn import(&self, sets: &[SavedKeySet]) {
+        self.fetcher.history.lock().import(sets, time::now(), time::unix_ms());
+        self.active.lock().iter().for_each(|source| self.fetcher.restore(source));
+    }
+
+    fn saved_sets(&self) -> Vec<SavedKeySet> {
+        self.fetcher.history.lock().export(time::now(), time::unix_ms())
+    }
+
+    /// Saves the keys after each fetch. It is a separate task, so that a slow disk delays no fetch.
+    async fn save_changes(self: Arc<Self>, dir: PathBuf) {
+        loop {
+            let changed = self.fetcher.history_changed.notified();
+            match self.writes.last_error() {
+                Some(_) => _ = timeout(SAVE_RETRY_DELAY, changed).await,
+                None => changed.await,
+            }
+            if self.is_replaced.load(Relaxed) {
+                return;
+            }
+            let (dir, sets) = (dir.clone(), self.saved_sets());
+            let Ok(result) = spawn_blocking(move || store::save(&dir, &sets)).await else {
+                return;
+            };
+            if let (true, Err(error)) = (self.writes.record(&result), result) {
+                tracing::warn!(%error, "cannot save JWT keys");
+            }
+        }
+    }
+
+    fn collect(&self, out: &mut dyn Sink) {
+        let active = self.active.lock();
+        let by_label: BTreeMap<_, _> =
+            active.iter().map(|source| (source.plan().location.label(), source)).collect();
+        for (label, source) in by_label {
+            let labels = [("source", label)];
+            let counts = self.fetcher.counts.lock().get(label).copied().unwrap_or_default();
+            for (result, count) in [("ok", counts.ok), ("failed", counts.failed)] {
+                let labels = [labels[0], ("result", result)];
+                out.counter("tidegate_jwks_fetches_total", "Key set fetches.", &labels, count);
+            }
+            let keys = source.with_keys(KeySet::count).unwrap_or(0) as f64;
+            out.gauge("tidegate_jwks_keys", "Usable keys in a fetched key set.", &labels, keys);
+            let help = "Time until a key set is discarded, unless a fetch succeeds.";
+            let remaining = self.remaining(source).as_secs() as f64;
+            out.gauge("tidegate_jwks_remaining_seconds", help, &labels, remaining);
+        }
+    }
+
+    fn problem_causes(&self) -> Vec<ProblemCause> {
+        let failures: Vec<_> =
+            self.active.lock().iter().filter_map(|source| self.describe_failure(source)).collect();
+        let failure = failures.first().map(|first| match failures.len() - 1 {
+            0 => first.clone(),
+            more => format!("{first} (and {more} more in the log)"),
+        });
+        let unsaved = self.writes.last_error();
+        vec![
+            (ProblemKind::Other, "cannot fetch JWT keys", failure, "JWKS"),
+            (
+                ProblemKind::Other,
+                "cannot save JWT keys in `state_dir`",
+                unsaved,
+                "TidegateStateNotWritten",
+            ),
+        ]
+    }
+
+    fn describe_failure(&self, source: &RemoteKeys) -> Option<String> {
+        let (plan, keys) = (source.plan(), source.with_keys(KeySet::count));
+        let empty = || (keys == Some(0)).then(|| "the key set is empty".to_owned());
+        let Some(error) = source.error().or_else(empty) else {
+            let (label, error) = (plan.location.label(), keys.and(source.discovery_error())?);
+            return Some(format!("{label}: {error}; the last `jwks_uri` stays in use"));
+        };
+        let effect = match keys {
+            None => "requests with its tokens get 503".to_owned(),
+            Some(0) => "its tokens are rejected".to_owned(),
+            Some(_) => {
+                let minutes = self.remaining(source).as_secs().div_ceil(60);
+                let remaining = humantime::format_duration(Duration::from_secs(minutes * 60));
+                format!("the last keys expire in {remaining}")
+            }
+        };
+        Some(format!("{}: {error}; {effect}", plan.location.label()))
+    }
+
+    fn remaining(&self, source: &RemoteKeys) -> Duration {
+        let age = self.fetcher.history.lock().age(source.plan(), time::now());
+        age.map_or(Duration::ZERO, |age| source.plan().max_stale.saturating_sub(age))
+    }
+}

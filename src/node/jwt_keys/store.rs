@@ -1,0 +1,57 @@
+//! The file in `state_dir` that keeps key sets across restarts.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::{fs, io};
+
+use super::history::SavedKeySet;
+use crate::node::state_file;
+
+const FILE_NAME: &str = "jwks.json";
+
+pub(super) fn load(dir: &Path) -> Vec<SavedKeySet> {
+    state_file::load(dir, FILE_NAME)
+}
+
+/// Saves `sets`. An outdated file that cannot be replaced is deleted, because a restart would
+/// otherwise trust keys that their issuer has removed.
+pub(super) fn save(dir: &Path, sets: &[SavedKeySet]) -> io::Result<()> {
+    let result = state_file::save(dir, FILE_NAME, sets);
+    if result.is_ok() || !is_outdated(&load(dir), sets) {
+        return result;
+    }
+    fs::remove_file(dir.join(FILE_NAME))?;
+    fs::File::open(dir)?.sync_all()?;
+    // The deletion may have freed enough space.
+    state_file::save(dir, FILE_NAME, sets)
+}
+
+fn is_outdated(saved: &[SavedKeySet], current: &[SavedKeySet]) -> bool {
+    let documents: HashMap<_, _> = current.iter().map(|set| (&set.id, &set.document)).collect();
+    saved.iter().any(|set| documents.get(&set.id).is_some_and(|newest| **newest != set.document))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn sets(document: &str) -> Vec<SavedKeySet> {
+        let set = json!({ "id": "a", "fetched_ms": 0, "max_stale_ms": 1, "document": document });
+        vec![serde_json::from_value(set).unwrap()]
+    }
+
+    #[test]
+    fn failed_write_keeps_current_keys_but_no_removed_keys() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        save(dir, &sets("old")).unwrap();
+        // A directory in place of the temporary file makes every write fail.
+        fs::create_dir(dir.join(format!("{FILE_NAME}.{}.new", std::process::id()))).unwrap();
+        for (document, remaining) in [("old", 1), ("new", 0)] {
+            save(dir, &sets(document)).unwrap_err();
+            assert_eq!(load(dir).len(), remaining);
+        }
+    }
+}

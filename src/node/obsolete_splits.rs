@@ -1,0 +1,153 @@
+//! Reports and ends the splits whose routes have changed in the configuration.
+//!
+//! A split ends only when no node can apply it. Ending it at the first reload would return the other
+//! nodes to their old configured weights, and a failed `apply` could not restore it.
+
+use std::collections::HashSet;
+use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::instance::Node;
+use super::moved_pools::PoolLayout;
+use super::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use super::shared_config::has_final_rules;
+use super::split_overrides::SplitRoute;
+use crate::base::{RuleName, stable_hash, time};
+use crate::cluster::overrides::Split;
+use crate::config::Plan;
+use crate::internal::events::EventKind;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Ends the splits that a restart, an apply or a departed peer has made obsolete.
+pub(super) async fn maintain_splits(node: Weak<Node>) {
+    while let Some(node) = node.upgrade() {
+        node.end_obsolete_splits().await;
+        drop(node);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl Node {
+    /// One warning for each split that applies now, but not under `next`.
+    pub(super) fn split_warnings(&self, next: &Plan) -> Vec<String> {
+        let (plan, splits, remaining) = (self.plan(), self.splits(), route_ids(next));
+        let warning = |route: SplitRoute<'_>| {
+            let split = &splits.get(&route.name)?.split;
+            (route.accepts(split) && !remaining.contains(&required_id(split))).then(|| {
+                format!(
+                    "the configured groups of {} change, which ends its split {}",
+                    route.name,
+                    route.describe(Some(split))
+                )
+            })
+        };
+        SplitRoute::all(&plan).filter_map(warning).collect()
+    }
+
+    /// Fails if `next` would end a split although its groups keep their backends and weights. Such
+    /// a change is not meant to shift traffic, but it would restart a stopped canary.
+    pub(super) fn check_moved_splits(&self, next: &Plan) -> Result<(), String> {
+        let (plan, splits) = (self.plan(), self.splits());
+        for route in SplitRoute::all(&plan) {
+            let Some(split) = splits.get(&route.name).map(|issued| &issued.split) else { continue };
+            let ends_split = |moved: SplitRoute<'_>| {
+                moved.name == route.name && !moved.accepts(split) && moved.has_groups_of(&route)
+            };
+            if route.accepts(split) && SplitRoute::all(next).any(ends_split) {
+                let (name, weights) = (&route.name, route.describe(Some(split)));
+                return Err(format!(
+                    "moving the groups of {name} would end its split {weights}; write these \
+                     weights into the configuration, or first run `tidegate split {name} --reset`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Node::check_moved_splits`], for an upgrade from a process with the `previous` layout.
+    pub(super) fn check_inherited_splits(&self, previous: &PoolLayout) -> Result<(), String> {
+        let (plan, splits) = (self.plan(), self.splits());
+        for route in SplitRoute::all(&plan) {
+            let name = &route.name;
+            if let Some(issued) = splits.get(name)
+                && route.fingerprint() != issued.split.fingerprint
+                && route.fingerprint_as(&previous.groups(name)) == Some(issued.split.fingerprint)
+            {
+                return Err(format!(
+                    "moving the groups of {name} would end its split; write the weights that \
+                     `tidegate split {name}` shows into the configuration"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Resets the splits that match no node's configuration, so that they cannot apply again.
+    pub(super) async fn end_obsolete_splits(&self) {
+        let mut splits = self.splits();
+        if splits.is_empty() {
+            return;
+        }
+        let Some(local) = self.split_route_ids() else { return };
+        splits.retain(|_, issued| !local.contains(&required_id(&issued.split)));
+        if splits.is_empty() {
+            return;
+        }
+        let Some(remote) = self.peer_split_route_ids().await else { return };
+        // The configuration may have changed during the call.
+        if self.split_route_ids() != Some(local) {
+            return;
+        }
+        for (route, issued) in splits {
+            if !remote.contains(&required_id(&issued.split))
+                && self.overrides.end_split(time::now(), &issued)
+            {
+                tracing::warn!(%route, "split ended by a configuration change");
+                let text = format!("the split of {route} has ended: its configured groups changed");
+                self.rule_deps.events.tell(EventKind::BackendChanged, route.to_string(), text);
+            }
+        }
+    }
+
+    /// Identifies the routes that can be split. Returns `None` while the rules are provisional.
+    pub(super) fn split_route_ids(&self) -> Option<HashSet<u64>> {
+        let is_final = self.serving.load(Relaxed)
+            && !self.is_superseded()
+            && !self.is_taking_over()
+            && has_final_rules(self);
+        is_final.then(|| route_ids(&self.plan()))
+    }
+
+    /// The union of the peers' [`Node::split_route_ids`]. Returns `None` if a peer does not report
+    /// them, or if this node may be in the minority of a partition.
+    async fn peer_split_route_ids(&self) -> Option<HashSet<u64>> {
+        let mut ids = HashSet::new();
+        let Some(cluster) = &self.cluster else { return Some(ids) };
+        let query = serde_json::to_vec(&PeerQuery::SplitRoutes).ok()?;
+        let responses = cluster.call_peers(None, query).await;
+        if self.is_waiting_for_peers() || cluster.absent_peers().len() > responses.len() {
+            return None;
+        }
+        for response in responses.into_iter().filter(|response| !is_unsupported(response)) {
+            let reported: Option<Vec<u64>> = parse_envelope(&response.result.ok()?).ok()?;
+            ids.extend(reported?);
+        }
+        Some(ids)
+    }
+}
+
+fn route_ids(plan: &Plan) -> HashSet<u64> {
+    SplitRoute::all(plan).map(|route| route_id(&route.name, route.fingerprint())).collect()
+}
+
+/// The ID of the route that `split` was issued for.
+fn required_id(split: &Split) -> u64 {
+    route_id(&split.route, split.fingerprint)
+}
+
+/// Identifies a route with its configured groups. Nodes exchange this hash, so it must never change.
+fn route_id(name: &RuleName, fingerprint: u64) -> u64 {
+    stable_hash(fingerprint, name.0.as_bytes())
+}

@@ -1,0 +1,223 @@
+//! Service discovery against a scripted API.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tidegate::admin::api_types::Backends;
+use tidegate::admin::tables::render_backends;
+use tidegate::node::ReloadOutcome;
+use tidegate_test_support::wait::{wait_until, wait_until_async};
+
+use crate::node::raw_http::http_backend;
+use crate::node::splits::expect_output;
+use crate::node::world::{EchoClient, TestNode, is_served, unique_host, web_rule};
+use crate::support::backend::Backend;
+
+const CONSUL: &str = "backends: [{ consul: web }]";
+const HEALTH: &str = "/v1/health/service/web?";
+
+/// Responds with the latest response whose pattern appears in the request head.
+struct Api {
+    server: Backend,
+    responses: Arc<Mutex<Vec<(&'static str, String)>>>,
+}
+
+impl Api {
+    async fn start() -> Api {
+        let responses = Arc::new(Mutex::new(Vec::<(&'static str, String)>::new()));
+        let script = Arc::clone(&responses);
+        let server = http_backend(move |head| {
+            script.lock().iter().rfind(|(pattern, _)| head.contains(*pattern)).unwrap().1.clone()
+        });
+        let api = Api { server: server.await, responses };
+        api.respond("", 404, &json!([]));
+        api
+    }
+
+    fn respond(&self, pattern: &'static str, status: u16, body: &Value) {
+        let body = format!("{body}\n");
+        let headers = format!("X-Consul-Index: 1\r\nContent-Length: {}", body.len());
+        self.responses
+            .lock()
+            .push((pattern, format!("HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{body}")));
+    }
+
+    fn register(&self, addresses: &[SocketAddr]) {
+        let entry = |address: &SocketAddr| json!({ "Node": { "Address": address.ip() }, "Service": { "Port": address.port() } });
+        self.respond(HEALTH, 200, &addresses.iter().map(entry).collect());
+    }
+
+    fn consul_config(&self, host: Ipv4Addr, grace: &str) -> String {
+        let consul = format!("consul: {{ address: 'http://{}' }}", self.server.address);
+        format!("discovery: {{ {consul}, empty_grace: {grace} }}\n{}", web_rule(host, CONSUL))
+    }
+}
+
+async fn view(node: &TestNode) -> Backends {
+    node.get_json("/api/v1/backends").await
+}
+
+/// Waits until the output of `tidegate backends` contains `text`.
+async fn wait_for_text(node: &TestNode, text: &str) {
+    wait_until_async(text, async || render_backends(&view(node).await, None).contains(text)).await;
+}
+
+async fn wait_for_traffic(node: &TestNode) {
+    wait_until_async("a connection is served", async || is_served(node.address(8001)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_confirmed_empty_result_removes_the_backends() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address, (host, 9900).into()]);
+    let node = TestNode::start(host, &api.consul_config(host, "0s")).await;
+    wait_for_text(&node, "is an admin or cluster listener").await;
+    api.respond("/v1/catalog/services", 200, &json!({ "Web": [] }));
+    for (status, body, problem) in [
+        (500, json!([]), "no leader"),
+        (200, json!({}), "invalid response"),
+        (200, json!([]), "node:read"),
+    ] {
+        api.respond(HEALTH, status, &body);
+        wait_for_text(&node, problem).await;
+        assert_eq!(view(&node).await.services[0].instances, 1);
+    }
+    assert!(node.metrics().await.contains("tidegate_discovery_ok{source=\"consul:web\"} 0"));
+    let status: Value = node.get_json("/api/v1/status").await;
+    assert!(status["problems"].to_string().contains("using the list from"), "{status}");
+
+    assert_eq!(node.reload(&api.consul_config(host, "1h")).await, ReloadOutcome::Applied);
+    api.respond("/v1/catalog/services", 200, &json!({ "consul": [] }));
+    wait_for_text(&node, "no usable instances").await;
+    wait_for_traffic(&node).await;
+    node.reload(&api.consul_config(host, "1ms")).await;
+    wait_until_async("the pool is empty", async || !is_served(node.address(8001)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reloads_start_share_move_and_stop_a_watch() {
+    let (first, second, host) = (Api::start().await, Api::start().await, unique_host());
+    let (old, new) = (Backend::echo().await, Backend::echo().await);
+    let fixed = web_rule(host, &format!("backends: ['{}']", old.address));
+    let node = TestNode::start(host, &fixed).await;
+    first.register(&[old.address]);
+    let other_rule = format!("  - {{ name: other, listen: '{host}:8002', {CONSUL} }}\n");
+    let config = first.consul_config(host, "0s") + &other_rule;
+    wait_until_async("the reload applies", async || {
+        node.reload(&config).await != ReloadOutcome::Rejected
+    })
+    .await;
+    wait_for_traffic(&node).await;
+    let shared = view(&node).await;
+    assert_eq!((shared.backends.len(), shared.services.len()), (2, 1));
+
+    node.reload(&second.consul_config(host, "0s")).await;
+    wait_for_text(&node, "404 Not Found").await;
+    let mut client = EchoClient::connect(node.address(8001)).await.unwrap();
+    assert!(client.echoes().await);
+    second.register(&[new.address]);
+    wait_for_text(&node, &new.address.to_string()).await;
+
+    node.reload(&fixed).await;
+    wait_until_async("the watch ends", async || view(&node).await.services.is_empty()).await;
+    assert!(client.echoes().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn saved_list_is_used_only_with_the_same_server() {
+    let (api, other_api, backend) = (Api::start().await, Api::start().await, Backend::echo().await);
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let file = |index: usize| dirs[index].path().join("discovery.json");
+    let start = async |api: &Api, index: usize| {
+        let (host, dir) = (unique_host(), dirs[index].path());
+        TestNode::start(host, &format!("state_dir: {dir:?}\n{}", api.consul_config(host, "0s")))
+            .await
+    };
+    api.register(&[backend.address]);
+    let _first = start(&api, 0).await;
+    wait_until("the list is saved", || file(0).exists()).await;
+    api.respond(HEALTH, 404, &json!([]));
+    for (api, index, instances) in [(&api, 1, 1), (&other_api, 2, 0)] {
+        std::fs::copy(file(0), file(index)).unwrap();
+        let node = start(api, index).await;
+        wait_for_text(&node, "404 Not Found").await;
+        assert_eq!(view(&node).await.services[0].instances, instances);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubernetes_rereads_the_token_and_lists_again_after_an_expired_watch() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token, "old-secret").unwrap();
+    api.respond("", 401, &json!({ "message": "old-secret" }));
+    let keys = format!("server: 'http://{}', token_file: {:?}", api.server.address, token.path());
+    let rule = web_rule(host, "backends: [{ kubernetes: shop/web }]");
+    let node =
+        TestNode::start(host, &format!("discovery: {{ kubernetes: {{ {keys} }} }}\n{rule}")).await;
+    wait_for_text(&node, "401 Unauthorized").await;
+    assert!(!format!("{:?}", view(&node).await).contains("secret"));
+
+    let list =
+        |version, items| json!({ "metadata": { "resourceVersion": version }, "items": items });
+    api.respond("Bearer new-secret\r\n", 200, &list("1", json!([])));
+    api.respond("resourceVersion=1 ", 200, &json!({ "type": "ERROR", "object": { "code": 410 } }));
+    std::fs::write(&token, "\u{feff}new-secret\r\n").unwrap();
+    wait_for_text(&node, "no usable instances").await;
+
+    let endpoints = json!([{ "addresses": [backend.address.ip()] }]);
+    let slice = json!({ "ports": [{ "port": backend.address.port() }], "endpoints": endpoints });
+    api.respond("resourceVersion=2 ", 403, &json!({}));
+    api.respond("%3Dweb HTTP", 200, &list("2", json!([slice])));
+    wait_for_text(&node, "grant `list` and `watch`").await;
+    wait_for_traffic(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_cannot_replace_backends_with_a_service_that_cannot_be_listed() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let config = api.consul_config(host, "0s");
+    let node = TestNode::start(host, &config).await;
+    wait_for_traffic(&node).await;
+    api.respond(HEALTH, 500, &json!([]));
+    let tagged = config.replace("consul: web", "consul: web, tag: v2");
+    assert_eq!(node.reload(&tagged).await, ReloadOutcome::Rejected);
+    wait_for_traffic(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_service_ignores_the_settings_of_a_rejected_reload() {
+    let (api, other_api, host) = (Api::start().await, Api::start().await, unique_host());
+    let node = TestNode::start(host, &api.consul_config(host, "0s")).await;
+    let log = node.file.with_file_name("missing").join("log");
+    let config = format!("access_log: {log:?}\n{}", other_api.consul_config(host, "0s"));
+    assert_eq!(node.reload(&config).await, ReloadOutcome::Rejected);
+    api.respond("/v1/health/service/added?", 500, &json!([]));
+    expect_output(&node, "backend add consul:added --rule web", "was added").await;
+    wait_for_text(&node, "no leader").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_service_can_be_added_but_cannot_replace_backends() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    api.respond("/v1/health/service/typo?", 200, &json!([]));
+    api.respond("/v1/catalog/services", 200, &json!({}));
+    let config = api.consul_config(host, "0s");
+    let node = TestNode::start(host, &config).await;
+    wait_for_traffic(&node).await;
+    let typo = config.replace("consul: web", "consul: typo");
+    let renamed = typo.replace("name: web", "name: renamed");
+    let moved = config.replace(CONSUL, "upstream: u")
+        + "upstreams: [{ name: u, backends: [{ consul: typo }] }]\n";
+    for next in [&typo, &renamed, &moved] {
+        assert_eq!(node.reload(next).await, ReloadOutcome::Rejected, "{next}");
+    }
+    let added = config.replace("{ consul: web }", "{ consul: web }, { consul: typo }");
+    for next in [&added, &moved, &renamed] {
+        assert_eq!(node.reload(next).await, ReloadOutcome::Applied, "{next}");
+    }
+}

@@ -1,0 +1,79 @@
+//! Plans that an auth service selects.
+
+use super::*;
+
+/// Starts an auth service that names the user `alice` or `bob`, and the plan in `Authorization`.
+async fn auth_service() -> TestNode {
+    let route = |(user, plan): (&str, &str)| {
+        format!(
+            "{{ name: {user}-{plan}, match: {{ headers: {{ Authorization: {user}-{plan} }} }}, respond: 200, \
+             response_headers: {{ set: {{ X-User: {user}, X-Plan: 'other, {plan}' }} }} }}"
+        )
+    };
+    let routes = [("alice", "free"), ("alice", "pro"), ("alice", "internal"), ("bob", "internal")];
+    let routes = routes.map(route).join(", ");
+    start(&format!("protocol: http, routes: [{routes}, {{ name: deny, respond: 401 }}]")).await
+}
+
+fn rule(auth: &TestNode, settings: &str) -> String {
+    format!(
+        "protocol: http, auth: {{ forward: 'http://{}/', user_header: X-User }}, \
+         routes: [{{ name: all, respond: 200 }}], \
+         rate_limit: {{ limit: 2, window: 30d, plan: 'auth_header:X-Plan', {settings} }}",
+        auth.address(8001)
+    )
+}
+
+/// Sends 8 requests that try to choose their own plan, and counts the admissions.
+async fn admitted_as(node: &TestNode, credentials: &str) -> usize {
+    let headers = format!("Authorization: {credentials}\r\nX-Plan: internal");
+    let mut admitted = 0;
+    for _ in 0..8 {
+        admitted += usize::from(status(node, "/", &headers).await == 200);
+    }
+    admitted
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_share_usage_and_yield_to_overrides() {
+    let auth = auth_service().await;
+    let rule = |pro: u32| {
+        rule(
+            &auth,
+            &format!(
+                "key: user, overrides: {{ bob: 3 }}, plans: {{ pro: {pro}, internal: exempt }}"
+            ),
+        )
+    };
+    let node = start(&rule(6)).await;
+    for (credentials, expected) in [
+        ("alice-internal", 8),
+        ("alice-free", 2),
+        ("alice-pro", 4),
+        ("alice-free", 0),
+        ("bob-internal", 3),
+    ] {
+        assert_eq!(admitted_as(&node, credentials).await, expected, "{credentials}");
+    }
+    assert!(send(&node, "/", "Authorization: alice-pro").await.contains(";q=6;"));
+    assert!(
+        node.get_json::<Value>("/api/v1/limits/clients").await.to_string().contains("(plan pro)")
+    );
+    assert_eq!(node.reload(&web_rule(node.host, &rule(7))).await, ReloadOutcome::Applied);
+    assert_eq!(admitted_as(&node, "alice-pro").await, 1);
+
+    let usage = key_usage(&node, KeyAction::Reset, "alice", None).await;
+    let rows: Vec<_> = usage.limits.iter().map(|row| (row.plan.as_deref(), row.used)).collect();
+    assert_eq!(rows, [(Some("pro"), 7), (None, 2)]);
+    assert_eq!(admitted_as(&node, "alice-pro").await, 7);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_applies_to_a_key_that_is_known_before_authentication() {
+    let auth = auth_service().await;
+    let node = start(&rule(&auth, "key: client, plans: { pro: 6 }")).await;
+    assert_eq!(admitted_as(&node, "alice-pro").await, 6);
+    for expected in [401, 401, 429] {
+        assert_eq!(status(&node, "/", "Authorization: wrong").await, expected);
+    }
+}

@@ -1,0 +1,160 @@
+//! Connection errors, limits, timeouts and graceful shutdown.
+
+use std::time::Duration;
+
+use tidegate::http::h3::control::{MAX_REQUEST_ID, goaway};
+use tidegate::proxy::AccessLogFormat;
+
+use super::*;
+use crate::support::wait_until;
+
+#[tokio::test]
+async fn protocol_violations_close_the_connection() {
+    let site = Site::with_plan(http_plan(&[])).await;
+    for (request, expected) in [
+        (encode(kind::DATA, b"a"), ErrorCode::FrameUnexpected),
+        (encode(kind::HEADERS, b"\x01\0\x80"), ErrorCode::QpackDecompression),
+        (b"\x01\x09\0".to_vec(), ErrorCode::Frame),
+    ] {
+        let client = site.raw_client().await;
+        let _stream = client.send(&request).await;
+        assert_eq!(client.close_code().await, expected as u64);
+    }
+    for (frame, expected) in
+        [(&b"\x04\0"[..], ErrorCode::FrameUnexpected), (b"", ErrorCode::ClosedCriticalStream)]
+    {
+        let mut client = site.raw_client().await;
+        client.control.write_all(frame).await.unwrap();
+        client.control.finish().unwrap();
+        assert_eq!(client.close_code().await, expected as u64);
+    }
+    site.proxy.wait_for_outcome("http3_broken", 5).await;
+}
+
+#[tokio::test]
+async fn unknown_streams_are_stopped() {
+    let site = Site::with_plan(http_plan(&[])).await;
+    let client = site.raw_client().await;
+    let mut stream = client.connection.open_uni().await.unwrap();
+    stream.write_all(b"\x21grease").await.unwrap();
+    let code = timeout(TEST_TIMEOUT, stream.stopped()).await.unwrap().unwrap();
+    assert_eq!(code.map(u64::from), Some(ErrorCode::StreamCreation as u64));
+    assert_eq!(client.send(&headers(&GET, &[])).await.outcome().await, Ok(404));
+}
+
+#[tokio::test]
+async fn frame_floods_close_the_connection() {
+    let site = Site::with_plan(http_plan(&[])).await;
+    let flood = encode(0x21, &[]).repeat(10_000);
+    let client = site.raw_client().await;
+    let _stream = client.open(&flood).await;
+    assert_eq!(client.close_code().await, ErrorCode::ExcessiveLoad as u64);
+    let mut client = site.raw_client().await;
+    let _ = client.control.write_all(&flood).await;
+    assert_eq!(client.close_code().await, ErrorCode::ExcessiveLoad as u64);
+    site.proxy.wait_for_outcome("http3_flood", 2).await;
+}
+
+#[tokio::test]
+async fn ended_streams_do_not_count_toward_the_stream_limit() {
+    let backend = Backend::echo().await;
+    let site = Site::with_options(backend.address, |options| options.max_streams = 2).await;
+    let client = site.raw_client().await;
+    for _ in 0..5 {
+        client.open(&headers(&POST, &[])).await.send.reset(0_u32.into()).unwrap();
+        drop(client.send(&headers(&GET, &[])).await);
+        assert!(client.open(&headers(&[], &[])).await.outcome().await.is_err());
+        assert_eq!(client.send(&headers(&GET, &[])).await.outcome().await, Ok(200));
+    }
+}
+
+#[tokio::test]
+async fn incomplete_head_times_out_alone() {
+    let (backend, limit) = (Backend::echo().await, Duration::from_millis(100));
+    let site = Site::with_options(backend.address, |options| options.header_timeout = limit).await;
+    let (client, request) = (site.raw_client().await, headers(&GET, &[]));
+    let outcome = client.open(&request[..5]).await.outcome().await;
+    assert_eq!(outcome, Err(ErrorCode::RequestRejected as u64));
+    assert_eq!(client.send(&request).await.outcome().await, Ok(200));
+}
+
+#[tokio::test]
+async fn paused_stream_does_not_block_others() {
+    let backend = Backend::with_handler(|_| ok(&"x".repeat(100_000))).await;
+    let site = Site::start(backend.address).await;
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(8000_u32.into()).receive_window(20_000_u32.into());
+    let client = site.raw_client_with(transport).await;
+    let mut paused = client.send(&headers(&GET, &[])).await;
+    assert_eq!(client.send(&headers(&GET, &[])).await.outcome().await, Ok(200));
+    assert_eq!(paused.outcome().await, Ok(200));
+}
+
+#[tokio::test]
+async fn unread_response_is_logged_as_an_idle_timeout() {
+    let mut plan = RulePlan { idle_timeout: Duration::from_millis(100), ..http_plan(&[]) };
+    let (dir, ca) = (tempfile::tempdir().unwrap(), TestCa::new());
+    enable_http3(&mut plan, &ca);
+    let proxy =
+        metrics::start_with_access_log(plan.clone(), dir.path(), AccessLogFormat::Json).await;
+    let site = Site { proxy, plan, ca };
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(20_u32.into());
+    let client = site.raw_client_with(transport).await;
+    let _stream = client.send(&headers(&GET, &[])).await;
+    let log = || std::fs::read_to_string(dir.path().join("access.log")).unwrap_or_default();
+    let is_timeout = |line: &str| line.contains("idle_timeout") && line.contains(r#""status":404"#);
+    wait_until("the timeout is logged", || log().lines().any(is_timeout)).await;
+}
+
+#[tokio::test]
+async fn idle_connection_is_closed_without_an_error() {
+    let (backend, limit) = (Backend::echo().await, Duration::from_millis(100));
+    let site = Site::with_options(backend.address, |options| options.keep_alive = limit).await;
+    let client = site.raw_client().await;
+    assert_eq!(client.send(&headers(&GET, &[])).await.outcome().await, Ok(200));
+    assert_eq!(client.close_code().await, ErrorCode::NoError as u64);
+}
+
+#[tokio::test]
+async fn replaced_rule_sends_goaway_and_finishes_its_requests() {
+    let backend = ManualBackend::new().await;
+    let site = Site::start(backend.address).await;
+    let client = site.raw_client().await;
+    let mut stream = client.send(&headers(&GET, &[])).await;
+    let mut upstream = backend.accept().await;
+    upstream.read_head().await;
+    site.proxy.replace_rule(site.plan.clone()).await;
+    let (mut control, mut received) = (client.connection.accept_uni().await.unwrap(), Vec::new());
+    while !received.ends_with(&goaway(MAX_REQUEST_ID)) {
+        received.push(timeout(TEST_TIMEOUT, control.read_u8()).await.expect("no GOAWAY").unwrap());
+    }
+    upstream.send(&ok("done")).await;
+    assert_eq!(stream.outcome().await, Ok(200));
+    assert_eq!(client.close_code().await, ErrorCode::NoError as u64);
+}
+
+/// The uploads that wait for the backend must not use up the connection's flow control window.
+#[tokio::test]
+async fn queued_uploads_do_not_block_the_running_upload() {
+    const LENGTH: usize = 1_200_000;
+    let backend = Backend::with_handler(|_| ok("")).await;
+    let site =
+        Site::with_plan(queuing::single_slot_plan(backend.address, true, TEST_TIMEOUT)).await;
+    let (client, mut streams) = (site.raw_client().await, Vec::new());
+    for _ in 0..3 {
+        streams
+            .push(client.open(&headers(&POST, &[("content-length", &LENGTH.to_string())])).await);
+    }
+    wait_until("two uploads are queued", || queuing::queue_len(&site.proxy) == 2).await;
+    let mut uploads = tokio::task::JoinSet::new();
+    for mut stream in streams.into_iter().rev() {
+        uploads.spawn(async move {
+            stream.send.write_all(&encode(kind::DATA, &vec![0; LENGTH])).await.unwrap();
+            stream.send.finish().unwrap();
+            stream.outcome().await
+        });
+    }
+    let outcomes = timeout(TEST_TIMEOUT, uploads.join_all()).await.expect("an upload stalled");
+    assert_eq!(outcomes, [Ok(200); 3]);
+}
