@@ -15,9 +15,10 @@ use crate::harness::node::Node;
 use crate::harness::openssl::{extract_pem, run_handshake};
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
 use crate::harness::{Requirement, acquire_permit, repo_root};
+use crate::http3::{NGTCP2, download};
 use crate::pages::examples;
 
-const REQUIREMENTS: [Requirement; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
+const REQUIREMENTS: [Requirement; 6] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY, NGTCP2];
 const P256: [&str; 3] = ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
 
 #[test]
@@ -49,12 +50,13 @@ fn tls_examples_work_as_documented() {
             "sealed" => check_backend_tls(&text),
             "api" => check_mtls_authorization(&text),
             "partners" => check_optional_client_certs(&text),
+            "site" => check_http3(&text),
             "behind" => check_proxy_protocol(&text),
             other => panic!("{page}:{line}: no test covers `{other}`"),
         }
         tested.push(name.to_owned());
     }
-    assert_eq!(tested.len(), 10, "unexpected number of examples: {tested:?}");
+    assert_eq!(tested.len(), 11, "unexpected number of examples: {tested:?}");
 }
 
 /// Starts the example with these servers as its backends. Also returns the rule's address.
@@ -105,6 +107,15 @@ fn check_termination(text: &str) {
     let (_node, web) = start_example(&certs, text, &[("127.0.0.1:8081", backend.address())]);
     assert_eq!(get(&certs, web, "localhost", &[]), "Reply from upstream b");
     run_handshake(&certs, web, &["-tls1_2"]).assert_served_by("b");
+}
+
+fn check_http3(text: &str) {
+    let (certs, backend) = (Certs::generate(), Backend::http("b"));
+    let text = text.replace("certs/site", "./certs/server");
+    let (_node, web) = start_example(&certs, &text, &[("127.0.0.1:8081", backend.address())]);
+    let response = get(&certs, web, "localhost", &["--include"]);
+    assert!(response.contains(&format!(r#"h3=":{}""#, web.port())), "{response}");
+    assert_eq!(download(web, "bytes/1000", "").len(), 1000);
 }
 
 fn check_strict_sni(text: &str) {
