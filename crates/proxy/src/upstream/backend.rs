@@ -349,10 +349,15 @@ impl PoolBackend {
         active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment).is_ok()
     }
 
+    /// Whether the latest published backend set can select this backend.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.in_use.load(Ordering::Relaxed)
+    }
+
     /// Whether connections to this backend may be kept idle and reused for other clients.
     pub(super) fn allows_reuse(&self) -> bool {
         let has_sticky_clients = || self.counters.has_sticky_clients.load(Ordering::Relaxed);
-        !self.sends_proxy_header && (self.in_use.load(Ordering::Relaxed) || has_sticky_clients())
+        !self.sends_proxy_header && (self.is_in_use() || has_sticky_clients())
     }
 
     /// Closes idle connections until active and idle connections together fit the limit. With a

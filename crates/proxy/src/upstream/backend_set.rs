@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::selection_order::SelectionOrder;
-use super::sticky::StickyBackend;
+use super::sticky::{StickyBackend, StickyIndex};
 use super::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
 use crate::balance::Policy;
 
@@ -15,8 +15,7 @@ use crate::balance::Policy;
 pub(super) struct BackendSet {
     order: SelectionOrder,
     inputs: Arc<SetInputs>,
-    /// Backend IDs by index, stored contiguously because every sticky request scans them.
-    ids: Box<[u64]>,
+    sticky_index: StickyIndex,
     subsets: SubsetCache,
     has_available_backend: bool,
 }
@@ -24,27 +23,19 @@ pub(super) struct BackendSet {
 impl BackendSet {
     pub(super) fn new(inputs: SetInputs) -> Self {
         let subsets = SubsetCache::default();
-        let ids = inputs.backends.iter().map(|backend| backend.id).collect();
         let has_available_backend = inputs.has_available_backend();
         BackendSet {
             order: inputs.order(),
             inputs: Arc::new(inputs),
-            ids,
+            sticky_index: StickyIndex::default(),
             subsets,
             has_available_backend,
         }
     }
 
-    /// The index of a sticky client's backend: the one with the same address or, if that address is
-    /// gone, the only backend with the same host name.
+    /// See [`StickyIndex::find`].
     pub(super) fn find(&self, sticky: &StickyBackend) -> Option<usize> {
-        let by_address = self.ids.iter().position(|id| *id == sticky.address_hash);
-        by_address.or_else(|| {
-            let backends = self.inputs.backends.iter().enumerate();
-            let mut by_name = backends.filter(|(_, backend)| sticky.has_same_name(backend));
-            let (index, _) = by_name.next()?;
-            by_name.next().is_none().then_some(index)
-        })
+        self.sticky_index.find(&self.inputs.backends, sticky)
     }
 
     /// See [`SetInputs::has_available_backend`].
