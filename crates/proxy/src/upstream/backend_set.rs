@@ -1,7 +1,6 @@
 //! An immutable snapshot of a pool's backends, weights and selection order. They are published
 //! together so that workers always see a consistent state.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -86,9 +85,15 @@ impl BackendSet {
     /// Marks each backend of this set and of the previous one as selectable or not. Workers close
     /// their idle connections to the backends that are not.
     pub(super) fn mark_in_use(&self, previous: &BackendSet) {
-        let selectable: HashSet<_> = self.order.backends().map(Arc::as_ptr).collect();
+        // Both sets are alive, so their addresses differ.
+        let id = Arc::as_ptr(&self.inputs).addr();
+        self.order
+            .backends()
+            .for_each(|backend| backend.selectable_in.store(id, Ordering::Relaxed));
         for backend in previous.inputs.backends.iter().chain(&self.inputs.backends) {
-            backend.in_use.store(selectable.contains(&Arc::as_ptr(backend)), Ordering::Relaxed);
+            if backend.selectable_in.load(Ordering::Relaxed) != id {
+                backend.selectable_in.store(0, Ordering::Relaxed);
+            }
             // The next sticky request sets it again.
             backend.counters.has_sticky_clients.store(false, Ordering::Relaxed);
         }
@@ -97,7 +102,7 @@ impl BackendSet {
     /// Marks all backends as unused, after the pool was replaced.
     pub(super) fn mark_unused(&self) {
         for backend in &self.inputs.backends {
-            backend.in_use.store(false, Ordering::Relaxed);
+            backend.selectable_in.store(0, Ordering::Relaxed);
         }
     }
 
