@@ -269,3 +269,24 @@ async fn small_response_that_flow_control_holds_back_is_not_logged_as_ok() {
             .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_resumes_on_another_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = dir.path().join("keys");
+    tidegate::cli::keys::generate(&keys).unwrap();
+    let cluster = |peers: &str| {
+        let identity = "node_name: n-HOST, bind_addr: 'HOST:9090'";
+        format!("cluster: {{ {identity}, keys_file: {keys:?}, peers: [{peers}] }}")
+    };
+    let first = Site::with_settings(HTTP3, &cluster("")).await;
+    let seed = format!("'{}'", first.node.address(9090));
+    let second = Site::with_settings(HTTP3, &cluster(&seed)).await;
+    // The client does not trust the second node's CA, so only a resumed session succeeds.
+    assert!(second.try_request(first.tls()).await.is_none());
+    wait_until("the session resumes", async || {
+        let tls = first.tls();
+        first.try_request(tls.clone()).await.is_some() && second.try_request(tls).await.is_some()
+    })
+    .await;
+}

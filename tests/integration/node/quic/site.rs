@@ -41,7 +41,7 @@ impl Site {
         Site::with_settings(rule_keys, "").await
     }
 
-    /// Like [`Site::start`], with top-level `settings`.
+    /// Like [`Site::start`], with top-level `settings`, in which `HOST` is the node's IP address.
     pub(super) async fn with_settings(rule_keys: &str, settings: &str) -> Site {
         let (host, ca, resume) = (unique_host(), TestCa::new(), Arc::new(Notify::new()));
         let resumed = Arc::clone(&resume);
@@ -63,8 +63,9 @@ impl Site {
         })
         .await;
         let cert = ca.issue(&["localhost"]);
+        let settings = settings.replace("HOST", &host.to_string());
         let node =
-            TestNode::start(host, &(rule(host, &cert, &backend, rule_keys, "") + settings)).await;
+            TestNode::start(host, &(rule(host, &cert, &backend, rule_keys, "") + &settings)).await;
         Site { node, ca, cert, backend, resume }
     }
 
