@@ -15,6 +15,7 @@ mod layout;
 mod limited_clients;
 mod limits;
 mod members;
+mod mirrors;
 mod nodes;
 mod purge;
 mod reload;

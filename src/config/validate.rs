@@ -18,6 +18,7 @@ mod likely_mistakes;
 mod limits;
 mod listeners;
 mod log_options;
+mod mirror;
 mod originate;
 mod plans;
 mod pool;
@@ -175,6 +176,7 @@ pub(super) fn plan(
     filters::apply(file, &mut rules, &mut diagnostics);
     let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
     pool_settings::apply(file, &mut rules, &mut diagnostics);
+    mirror::apply(file, &mut rules, &mut diagnostics);
     upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);

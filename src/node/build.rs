@@ -17,7 +17,7 @@ use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
 use crate::internal::proxy::{
-    AccessLog, HttpPlanError, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
+    AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
 use crate::internal::upstream::{
     Checker, Discovery, Pool, PoolDeps, PoolPlan, Predecessor, SharedCarryover,
@@ -42,6 +42,7 @@ pub(super) struct RuleDeps {
     pub(super) resolver: Resolver,
     pub(super) carryover: SharedCarryover,
     pub(super) checker: Checker,
+    pub(super) mirror_budget: Arc<MirrorBudget>,
     pub(super) verdicts: Arc<LocalVerdicts>,
     pub(super) votes: Arc<dyn VoteSource>,
     pub(super) loads: Arc<LoadTable>,
@@ -337,10 +338,10 @@ fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<Ac
 }
 
 /// Waits for the first health check of every new backend in `next`, which takes at most one check
-/// timeout.
+/// timeout. Mirrors are not awaited.
 pub(super) async fn wait_for_first_checks(next: &Snapshot, previous: &Snapshot) {
     // The checks already run concurrently, so awaiting them in sequence adds no time.
-    for pool in pools_only_in(next, previous) {
+    for pool in pools_only_in(next, previous).into_iter().filter(|pool| !pool.plan().is_mirror) {
         pool.first_checks().await;
     }
 }
@@ -390,6 +391,7 @@ mod tests {
     fn rule_deps() -> RuleDeps {
         RuleDeps {
             checker: Checker::default(),
+            mirror_budget: Arc::default(),
             resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
             carryover: SharedCarryover::default(),
             verdicts: Arc::default(),

@@ -160,6 +160,11 @@ impl LogMask<'_> {
         url.into()
     }
 
+    /// Whether the name or the value of a header marks it as a credential.
+    pub fn hides_header(self, name: &str, value: &str) -> bool {
+        is_credential(value) || self.is_secret_header(name)
+    }
+
     /// Writes the masked values of the header `name`, separated by commas.
     fn write_header(self, out: &mut Vec<u8>, headers: &HeaderList, name: &str) {
         let copies = headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
@@ -168,7 +173,7 @@ impl LogMask<'_> {
                 out.extend_from_slice(b", ");
             }
             let value = String::from_utf8_lossy(field.value);
-            if is_credential(&value) || self.is_secret_header(name) {
+            if self.hides_header(name, &value) {
                 out.extend_from_slice(MASK.as_bytes());
             } else {
                 let value = redact_userinfo(&value, Syntax::Valid);

@@ -58,16 +58,21 @@ impl Rule {
         distinct(self.pool_uses().map(Pool::base))
     }
 
+    /// Like [`Rule::pools`], but without mirrors, whose health does not matter to clients.
+    pub fn serving_pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        self.pools().filter(|pool| !pool.plan().is_mirror)
+    }
+
     /// The pool of the TLS route `route`, unless the route selects backends from the rule's pool.
     pub fn tls_pool(&self, route: &TlsRoute) -> Option<&Arc<Pool>> {
         let mut pools = self.tls.as_ref()?.routes.iter().zip(&self.tls_pools);
         pools.find(|(candidate, _)| std::ptr::eq(*candidate, route))?.1.as_ref()
     }
 
-    /// The pools of the rule and its routes. An upstream appears once for each use.
+    /// The pools of the rule, its routes and their mirrors. An upstream appears once for each use.
     pub fn pool_uses(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
-        let route_pools = routes.flat_map(|route| &route.parts.pools);
+        let route_pools = routes.flat_map(|route| route.parts.all_pools());
         [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
     }
 

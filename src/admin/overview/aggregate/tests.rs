@@ -169,6 +169,7 @@ fn failed_group_is_no_outage_if_another_group_serves() {
     views.backends.backends.push(down);
     let level = |views: &LocalViews| build_overview(views, &[], NOW).verdict.problems[0].level;
     let route = |weight| Route {
+        mirror: None,
         upstreams: Vec::new(),
         name: "a".into(),
         requests: Requests::default(),

@@ -16,6 +16,7 @@ use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
 use super::forward::forward;
+use super::mirror;
 use super::reply::Reply;
 use super::request_buffer;
 use super::respond::{OutgoingResponse, send_continue, send_response};
@@ -55,6 +56,9 @@ impl Drop for ResetUnlessFinished<'_> {
         if !self.is_finished {
             self.cx.client.reset_on_close();
         }
+        if self.cx.request.comparison.is_some() {
+            mirror::finish(&mut self.cx);
+        }
     }
 }
 
@@ -85,6 +89,9 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
             if route.request_buffer > 0 && request_buffer::applies(cx.request, route.request_buffer)
             {
                 out_of_line(|| request_buffer::read(cx, &route)).await?;
+            }
+            if let Some(mirror) = &route.parts.mirror {
+                mirror::start(cx, &route, mirror);
             }
             if route.cache.is_some()
                 && let Some(disposition) = out_of_line(|| cache::serve(cx, &route, groups)).await?

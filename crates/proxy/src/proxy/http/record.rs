@@ -168,6 +168,11 @@ impl<'c> RequestRecord<'c> {
         }
     }
 
+    /// The status of the response and the time at which its head was available, once it is sent.
+    pub(super) fn response_start(&self) -> Option<(u16, Instant)> {
+        (self.status != 0).then(|| (self.status, self.started_at + self.first_byte))
+    }
+
     /// When the request was finished.
     pub(super) fn ended_at(&self) -> Instant {
         self.ended_at

@@ -22,6 +22,7 @@ use crate::http::retry::is_idempotent;
 use crate::http::template::Values;
 use crate::http::upgrade::UpgradeOffer;
 use crate::net::h2::ClientKey;
+use crate::proxy::mirror_stats::Comparison;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::request_limits::RequestKeys;
 use crate::upstream::PrivateConnections;
@@ -90,6 +91,8 @@ pub(super) struct Request {
     pub(super) auth: Option<Box<AuthState>>,
     /// Set if the request has reached the cache.
     pub(super) cache_status: Option<CacheStatus>,
+    /// Set if the request is mirrored.
+    pub(super) comparison: Option<Arc<Comparison>>,
 }
 
 /// Changes to one request for its backend, in addition to the route's `request_headers`.
@@ -155,6 +158,7 @@ impl Request {
             coding: None,
             auth: None,
             cache_status: None,
+            comparison: None,
         })
     }
 

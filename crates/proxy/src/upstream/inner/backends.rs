@@ -263,9 +263,14 @@ impl PoolInner {
             ),
         });
         let checks_disabled = self.plan.check.kind.is_none();
+        // Shared verdicts decide whether this node is impaired, and thus whether it is ready.
+        let shares_verdict = is_shared && !self.plan.is_mirror;
         let (previous_verdict, health) = match previous {
             // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
-            Some(previous) if previous.verdict.key().rule != self.plan.rule => {
+            Some(previous)
+                if previous.verdict.key().rule != self.plan.rule
+                    || previous.verdict.is_shared != shares_verdict =>
+            {
                 if previous.health.circuit_open {
                     let open = previous.backend.counters.circuit().with(|circuit| circuit.clone());
                     backend.counters.circuit().with(|circuit| *circuit = open);
@@ -286,7 +291,7 @@ impl PoolInner {
         // Without checks, an inherited verdict would never be corrected.
         let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
             let key = BackendKey { rule: self.plan.rule.clone(), address: address.to_wire() };
-            let table = if is_shared { Arc::clone(&self.deps.verdicts) } else { Arc::default() };
+            let table = shares_verdict.then_some(&self.deps.verdicts);
             Arc::new(VerdictEntry::new(table, key))
         });
         if !checks_disabled {

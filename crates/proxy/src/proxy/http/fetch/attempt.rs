@@ -186,10 +186,13 @@ impl<C: Caller> Fetch<'_, C> {
         cx: &mut Context<'_>,
         attempt: &mut Attempt<'_>,
     ) -> Result<bool, UploadError> {
-        let CallerIo { client: Some(client), body: Some(body), .. } = self.caller.io() else {
+        let CallerIo { client, body: Some(body), .. } = self.caller.io() else {
             return Ok(false);
         };
-        let result = attempt.upload.poll(cx, client, attempt.backend, body);
+        let result = match client {
+            Some(client) => attempt.upload.poll(cx, client, attempt.backend, body),
+            None => attempt.upload.poll_body(cx, None, attempt.backend, body),
+        };
         let progress = attempt.upload.take_progress(body);
         self.caller.observe(FetchEvent::Uploaded(progress));
         result

@@ -269,12 +269,12 @@ pub(in crate::proxy::http) struct BackendPolicy<'a> {
 }
 
 impl BackendPolicy<'_> {
-    pub(super) fn is_restrictive(&self) -> bool {
+    pub(in crate::proxy::http) fn is_restrictive(&self) -> bool {
         self.authorizations.iter().any(Option::is_some)
     }
 
     /// Whether the rule's and the route's policies both let the client's identity use this backend.
-    pub(super) fn allows(&self, name: &Endpoint, address: &BackendSocket) -> bool {
+    pub(in crate::proxy::http) fn allows(&self, name: &Endpoint, address: &BackendSocket) -> bool {
         let destination =
             Destination { name, address: address.tcp_or_unspecified(), route: self.route };
         self.authorizations.iter().flatten().all(|authorization| {

@@ -251,8 +251,9 @@ impl RequestReader<'_> {
             meter: None,
             edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
             // Most backends use HTTP/1, and which one gets the request is not known yet. A
-            // buffered body is sent without its chunk framing.
-            keeps_chunks: route.is_none_or(|route| route.request_buffer == 0),
+            // buffered or mirrored body is stored without its chunk framing.
+            keeps_chunks: route
+                .is_none_or(|route| route.request_buffer == 0 && route.parts.mirror.is_none()),
         };
         let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
         let mut body = RequestBody::new(reader);
