@@ -1564,6 +1564,27 @@ components:
         grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
         latency_ms: {$ref: '#/components/schemas/Latency'}
         groups: {type: object, additionalProperties: {type: integer}, description: 'Weights by group name, if the route has several groups.'}
+        mirror: {$ref: '#/components/schemas/MirrorComparison'}
+
+    MirrorComparison:
+      type: object
+      description: The responses of both sides to the requests that a route has mirrored.
+      required: [pool, primary, mirror, mismatches, dropped]
+      properties:
+        pool: {type: string, description: The name of the mirror's pool.}
+        primary: {$ref: '#/components/schemas/MirroredRequests'}
+        mirror: {$ref: '#/components/schemas/MirroredRequests'}
+        mismatches: {type: integer, description: Copies whose status class differed from the primary's.}
+        dropped: {type: object, additionalProperties: {type: integer}, description: Dropped copies by reason.}
+
+    MirroredRequests:
+      type: object
+      required: [requests, errors, statuses, latency_ms]
+      properties:
+        requests: {type: integer}
+        errors: {type: integer}
+        statuses: {type: object, additionalProperties: {type: integer}}
+        latency_ms: {$ref: '#/components/schemas/Latency'}
 
     Latency:
       type: object

@@ -62,7 +62,7 @@ impl Scope {
     /// Whether a key here may have a heading of its own. Elsewhere the same word means something
     /// else: `routes` inside `tls` is not the section `routes`.
     fn has_subsections(&self) -> bool {
-        [TOP_LEVEL, "upstreams", "rules", "routes"].contains(&self.section)
+        [TOP_LEVEL, "upstreams", "rules", "routes", "mirror"].contains(&self.section)
     }
 }
 

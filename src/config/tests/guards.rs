@@ -128,6 +128,7 @@ impl KeySite {
         // Keys shared by rules and routes are listed only once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
             .replace("rule.routes.", "rule.")
+            .replace("rule.mirror.backends.", "rule.backends.")
     }
 }
 

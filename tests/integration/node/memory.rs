@@ -23,7 +23,7 @@ const MIB: u64 = 1024 * 1024;
 
 /// Reports whatever the test stores in it, in MiB.
 #[derive(Clone, Default)]
-struct FakeUsage(Arc<AtomicU64>);
+pub(super) struct FakeUsage(pub(super) Arc<AtomicU64>);
 
 impl MemorySource for FakeUsage {
     fn sample(&mut self, _: Instant) -> MemorySample {

@@ -2,6 +2,7 @@
 
 mod legacy_responses;
 mod matchers;
+mod mirror;
 mod request_buffer;
 mod rewrites;
 mod site;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::base::time;
 use crate::base::timer::Timer;
@@ -92,7 +92,7 @@ impl MirrorCaller<'_> {
     /// Sends the copy. A failure has the status that a client would have received.
     async fn send(&mut self, pool: &Arc<Pool>) -> ComparedResponse {
         // Startup and reloads do not wait for these checks.
-        pool.first_checks().await;
+        let _ = timeout(self.timeouts.request, pool.first_checks()).await;
         let result = fetch(pool, self, RetryPolicy::Never).await;
         let head =
             self.response.unwrap_or(ComparedResponse { status: 502, received_at: time::now() });
