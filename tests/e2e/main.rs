@@ -46,6 +46,7 @@ mod out_of_ports;
 mod overview;
 mod quotas;
 mod rate_limit_service;
+mod release;
 mod reload;
 mod sandbox;
 mod scale;
