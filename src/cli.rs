@@ -20,6 +20,7 @@ mod demo;
 pub mod doctor;
 mod events;
 mod examples;
+mod explain;
 mod forget;
 mod help;
 mod hints;
@@ -123,6 +124,9 @@ enum Command {
     Limits(LimitsArgs),
     /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),
+    /// Show how a request would be handled, and why. Sends nothing and uses no quota. Exits 0 even
+    /// if the request would be rejected
+    Explain(explain::ExplainArgs),
     /// Inspect the HTTP cache
     #[command(subcommand)]
     Cache(cache::CacheCommand),
@@ -247,6 +251,7 @@ pub fn main() -> ExitCode {
         Command::Status(args) => {
             print_view(&args, GetStatus::PATH, |status, _| tables::render_status(status))
         }
+        Command::Explain(args) => explain::run(args),
         Command::Cache(command) => cache::run(command),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),

@@ -19,6 +19,7 @@ use super::api_types::{
 use super::commands::{Command, CommandError, CommandKind, parse_body};
 use super::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use super::event_query::EventQuery;
+use super::explain::{self, ExplainRequest, RequestExplanation};
 use super::explain_query::ExplainQuery;
 use super::key_usage::{self, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClients};
@@ -77,6 +78,12 @@ operations! {
     ResetLimitKey(KeyRequest) -> KeyUsage: Change "/api/v1/limits/reset"
         { body: Some("KeyRequest"), max_bytes: key_usage::MAX_BODY_BYTES }
         |input| KeyRequest::from_body(input.body);
+
+    /// Show how a request would be handled, without sending it
+    Explain(ExplainRequest) -> RequestExplanation: Lookup "/api/v1/explain"
+        { body: Some("ExplainRequest"), max_bytes: explain::MAX_BODY_BYTES,
+          unsupported: Some("it runs a version without `tidegate explain`; use --config instead") }
+        |input| ExplainRequest::from_body(input.body);
 
     /// Show whether a URL is cached and, if not, why
     ExplainCache(Scoped<ExplainQuery>) -> Box<RawValue>: Read "/api/v1/cache/explain"

@@ -32,6 +32,7 @@ use crate::traffic::{
 
 mod auth;
 mod http;
+pub(super) mod offline;
 mod pools;
 mod tickets;
 
@@ -370,9 +371,9 @@ pub(super) fn limiters(snapshot: &Snapshot) -> Vec<Arc<Limiter>> {
 mod tests {
     use std::path::Path;
 
+    use super::offline::rule_deps;
     use super::*;
     use crate::config;
-    use crate::health::NoVotes;
     use crate::traffic::{AuthorizationPlan, Permission};
 
     fn plan(prefix: u8) -> Plan {
@@ -386,35 +387,6 @@ mod tests {
 "
         );
         config::parse(&text, "lb.yaml", Path::new("")).unwrap().plan
-    }
-
-    fn rule_deps() -> RuleDeps {
-        RuleDeps {
-            checker: Checker::default(),
-            mirror_budget: Arc::default(),
-            resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
-            carryover: SharedCarryover::default(),
-            verdicts: Arc::default(),
-            votes: Arc::new(NoVotes),
-            loads: Arc::default(),
-            circuits: Arc::default(),
-            limiters: Arc::default(),
-            permits: Arc::default(),
-            pacers: Arc::default(),
-            close_notify: Arc::default(),
-            tickets: Arc::default(),
-            managed: Arc::default(),
-            cookie_keys: Arc::default(),
-            caches: Arc::default(),
-            jwt_keys: Arc::default(),
-            discovery: None,
-            passwords: Arc::default(),
-            tokens: Arc::default(),
-            salt: 0,
-            secret: 0,
-            round_robin_start: 0,
-            events: EventSink::default(),
-        }
     }
 
     /// Queued connections were authorized under the old rules, so an authorization change must

@@ -30,6 +30,7 @@ mod disk_writes;
 mod drain;
 mod events;
 mod expiry;
+mod explain;
 pub(crate) mod floating_ips;
 mod instance;
 mod jwt_keys;
@@ -73,6 +74,8 @@ mod upgrade;
 
 pub use boot_error::BootError;
 pub use drain::DrainOutcome;
+#[doc(hidden)]
+pub use explain::explain_offline;
 pub use instance::Node;
 #[doc(hidden)]
 pub use memory::{MemorySample, MemorySource};

@@ -107,6 +107,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate rules", &[
         ("Show the traffic of the whole cluster", "tidegate rules --all-nodes"),
     ]),
+    ("tidegate explain", &[
+        ("Find out which route a request takes", "tidegate explain https://example.com/api -X POST"),
+        ("Test a file without a node", "tidegate explain -c lb.yaml --json https://example.com/"),
+    ]),
     ("tidegate cache", &[
         ("Find out why a page is not cached", "tidegate cache explain https://example.com/page"),
     ]),

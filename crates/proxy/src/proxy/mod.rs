@@ -14,6 +14,8 @@ pub mod access_log;
 pub mod auth_plan;
 mod client_checks;
 mod connection;
+#[doc(hidden)]
+pub mod explain;
 mod flow_budget;
 #[doc(hidden)]
 pub mod http;

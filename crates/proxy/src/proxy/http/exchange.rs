@@ -9,6 +9,7 @@ use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::http::message::Framing;
 use crate::http::path::has_dot_segments;
+use crate::http::template::{Template, Values};
 use crate::proxy::outcome::{Reason, Side};
 
 use super::cache;
@@ -108,14 +109,19 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         }
         Action::Respond(fixed) => Reply::Fixed(Arc::clone(fixed)),
         Action::Redirect { to: target, status } => {
-            let mut location = Vec::new();
-            target.write(&mut location, &cx.request.template_values(cx.info.identity()));
-            match target.max_group() > 0 && leaves_its_path(&location) {
-                true => ProxyError::client(400, RequestReason::BadPath).into(),
-                false => Reply::Redirect { status: *status, location: location.into() },
-            }
+            redirect(target, *status, &cx.request.template_values(cx.info.identity()))
         }
     })
+}
+
+/// The reply of a route that redirects to `target`.
+pub(super) fn redirect(target: &Template, status: u16, values: &Values<'_>) -> Reply {
+    let mut location = Vec::new();
+    target.write(&mut location, values);
+    match target.max_group() > 0 && leaves_its_path(&location) {
+        true => ProxyError::client(400, RequestReason::BadPath).into(),
+        false => Reply::Redirect { status, location: location.into() },
+    }
 }
 
 /// Whether the path of `location` has a dot segment, which a capture can form from part of a name.

@@ -230,7 +230,10 @@ impl RequestReader<'_> {
 
     /// The `fields` that routes may match on if the peer is not a trusted proxy.
     #[inline(never)]
-    fn fields_from_untrusted_peer<'b>(&self, fields: &[Field<'b>]) -> Vec<Field<'b>> {
+    pub(in crate::proxy::http) fn fields_from_untrusted_peer<'b>(
+        &self,
+        fields: &[Field<'b>],
+    ) -> Vec<Field<'b>> {
         // Unverified copies of this header have been removed already.
         let verified = self.http.options.client_ip_header.as_ref();
         let requires_trusted_proxy = |field: &Field<'_>| {
