@@ -269,6 +269,30 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/explain:
+    post:
+      operationId: explain
+      tags: [State]
+      summary: Show how a request would be handled, without sending it
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ExplainRequest'}
+            example: {url: 'https://example.com/api'}
+      responses:
+        '200':
+          description: The explanation. The request uses POST only to keep credentials out of the URL.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/RequestExplanation'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/cache/explain:
     get:
       operationId: explainCache
@@ -1857,6 +1881,80 @@ components:
         refused: {type: boolean, description: Whether the connection was refused.}
         hangs: {type: boolean, description: Whether it accepts connections without responding.}
         required: {type: boolean, description: Whether its entry in `cluster.peers` leads to no member.}
+
+    ExplainRequest:
+      type: object
+      description: At most 256 KiB.
+      additionalProperties: false
+      required: [url]
+      properties:
+        url: {type: string, description: 'The scheme is http, https, ws, wss, tcp, tls or udp.'}
+        method: {type: [string, 'null'], default: GET}
+        headers: {type: array, items: {type: string}, description: 'Each as `Name: value`.'}
+        client: {type: [string, 'null'], default: 192.0.2.1, description: The address that connects.}
+        rule: {type: [string, 'null'], description: "By default, the rule on the URL's port, or else the only rule for its scheme."}
+        identity: {type: [string, 'null'], description: The name in a valid client certificate.}
+        alpn: {type: array, items: {type: string}}
+
+    RequestExplanation:
+      type: object
+      description: Steps that the request does not reach are null or empty. The wording of descriptions may change.
+      required: [node, rule, route, action, status, reason, client]
+      properties:
+        node: {type: [string, 'null']}
+        rule: {type: string}
+        route: {type: [string, 'null'], description: Empty for the default backends.}
+        action: {type: string, enum: [forward, redirect, respond, reject]}
+        status: {type: [integer, 'null'], description: Null if the request is forwarded or gets no response.}
+        reason: {type: string, description: As in the access log.}
+        client: {type: string}
+        tls: {type: [string, 'null']}
+        path: {type: [string, 'null'], description: The normalized path.}
+        candidates:
+          type: array
+          description: The other routes for this host and path, followed by the five closest of the rest.
+          items:
+            type: object
+            properties:
+              route: {type: string}
+              why: {type: string}
+        access: {type: string}
+        auth: {type: [string, 'null']}
+        cors: {type: [string, 'null']}
+        limits:
+          type: array
+          items:
+            type: object
+            properties:
+              limit: {type: string}
+              rate_text: {type: string}
+              key: {type: [string, 'null'], description: Null if the client is exempt or its user is unknown.}
+              cost: {type: integer}
+              shadow: {type: boolean}
+              remaining: {type: [integer, 'null']}
+        concurrency: {type: array, items: {type: string}}
+        location: {type: [string, 'null']}
+        backend_target: {type: [string, 'null']}
+        backend_headers: {type: array, items: {type: array, items: {type: string}}, description: Pairs of name and value.}
+        groups:
+          type: array
+          items:
+            type: object
+            properties:
+              name: {type: string}
+              share: {type: number, description: The probability that the group receives this request.}
+              selected: {type: [string, 'null'], description: The backend that a sticky session or a hash selects.}
+              backends:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    address: {type: string}
+                    state: {type: [string, 'null']}
+        sticky: {type: [string, 'null']}
+        mirror: {type: [string, 'null']}
+        notes: {type: array, items: {type: string}}
+        cache: {anyOf: [{$ref: '#/components/schemas/RuleExplanation'}, {type: 'null'}]}
 
     CacheExplanation:
       type: object

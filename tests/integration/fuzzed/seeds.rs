@@ -331,6 +331,7 @@ fn operator_inputs() -> Vec<Vec<u8>> {
     let commands = [
         r#"{"client":"203.0.113.0/24","for":"1h 30m","cut":true,"wide":false}"#,
         r#"{"backend":"app.internal:80","rule":"web","weight":3}"#,
+        r#"{"url":"https://a.test:8443/b?c#d","method":"PUT","headers":["Host: e"]}"#,
     ];
     words.split(' ').chain(commands).map(|word| word.as_bytes().to_vec()).collect()
 }

@@ -18,6 +18,7 @@ mod cors;
 mod discovery;
 mod docs;
 mod events;
+mod explain;
 mod forget;
 mod grpc;
 mod jwt;
