@@ -30,6 +30,7 @@ mod limit_key;
 mod limits;
 mod logging;
 mod mirror;
+mod otlp;
 mod plans;
 mod pool;
 mod proxy_protocol;
@@ -81,6 +82,7 @@ pub(super) use limit_key::*;
 pub(super) use limits::*;
 pub(super) use logging::*;
 pub(super) use mirror::*;
+pub(super) use otlp::*;
 pub(super) use pool::*;
 pub(super) use proxy_protocol::*;
 pub(super) use rate_limit::*;
@@ -155,9 +157,6 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The type of a reserved key, whose value is never stored.
-type Reserved = ();
-
 section! {
     /// The whole file.
     struct File {
@@ -183,8 +182,8 @@ section! {
         discovery: Option<Discovery>
             => optional(Section(Discovery::KEYS)).node_specific(), omit_if "Option::is_none";
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
-        #[serde(skip)]
-        _tracing as "tracing": Reserved => later();
+        tracing: Option<Tracing>
+            => optional(Section(Tracing::KEYS)).node_specific(), omit_if "Option::is_none";
     }
 }
 

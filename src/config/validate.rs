@@ -20,6 +20,7 @@ mod listeners;
 mod log_options;
 mod mirror;
 mod originate;
+mod otlp;
 mod plans;
 mod pool;
 mod pool_settings;
@@ -180,9 +181,10 @@ pub(super) fn plan(
     upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
+    let tracing = file.tracing.as_ref().and_then(|section| otlp::plan(section, &mut diagnostics));
     if shared.is_some() {
         // The node has loaded these files already, and their current state must not block an apply.
-        let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file"];
+        let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file", "tracing.tls"];
         diagnostics
             .errors
             .retain(|error| !own_files.iter().any(|key| error.field.starts_with(key)));
@@ -228,6 +230,7 @@ pub(super) fn plan(
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         discovery: discovery::plan(file, &rules, &mut diagnostics),
+        tracing,
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);

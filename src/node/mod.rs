@@ -63,6 +63,7 @@ mod serve;
 mod service_manager;
 mod services;
 mod shared_config;
+mod span_export;
 mod split_overrides;
 mod splits;
 mod standalone_usage;

@@ -19,6 +19,7 @@ use super::discovery::{EmptyServices, SavedList, Watches};
 use super::floating_ips::{FloatingIpService, InheritedAddress};
 use super::jwt_keys::{JwtKeys, SavedKeySet};
 use super::shared_config::SharedConfig;
+use super::span_export::SpanExport;
 use super::standalone_usage::StandaloneUsage;
 use crate::base::NodeName;
 use crate::cluster::machine::MachineDeps;
@@ -35,6 +36,7 @@ pub(super) struct Services {
     pub(super) jwt_keys: Arc<JwtKeys>,
     pub(super) discovery: Arc<Watches>,
     pub(super) usage: StandaloneUsage,
+    pub(super) spans: SpanExport,
 }
 
 impl Services {
@@ -49,11 +51,12 @@ impl Services {
             jwt_keys: JwtKeys::new(plan, deps),
             discovery: Watches::new(plan, deps.resolver.clone()),
             usage: StandaloneUsage::default(),
+            spans: SpanExport::new(plan, name.clone(), deps.resolver.clone()),
         })
     }
 
     /// Every step runs the services in this order.
-    pub(super) fn all(&self) -> [&dyn Service; 8] {
+    pub(super) fn all(&self) -> [&dyn Service; 9] {
         let Services {
             purges,
             auto_bans,
@@ -63,8 +66,9 @@ impl Services {
             jwt_keys,
             discovery,
             usage,
+            spans,
         } = self;
-        [purges, auto_bans, shared_config, floating_ips, acme, jwt_keys, discovery, usage]
+        [purges, auto_bans, shared_config, floating_ips, acme, jwt_keys, discovery, usage, spans]
     }
 
     /// The state that services share with their gossip protocols.

@@ -42,6 +42,7 @@ mod migration;
 mod monitoring;
 mod namespace;
 mod netns;
+mod otlp;
 mod out_of_ports;
 mod overview;
 mod quotas;

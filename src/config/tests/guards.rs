@@ -77,6 +77,8 @@ rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule
 rule.backend_tls.insecure_skip_verify
 discovery discovery.empty_grace discovery.kubernetes discovery.kubernetes.server discovery.kubernetes.token_file
 discovery.consul discovery.consul.address discovery.consul.token_file
+tracing tracing.endpoint tracing.protocol tracing.headers tracing.timeout tracing.trust tracing.service_name
+tracing.tls.enabled tracing.tls.server_name tracing.tls.cert tracing.tls.key tracing.tls.insecure_skip_verify
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure

@@ -89,6 +89,7 @@ impl Retired {
                 }
             }
         }
+        node.services.spans.stop(self.deadline.saturating_duration_since(time::now())).await;
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
         if reload_signal().now_or_never().is_some() {
             self.forward_reload();

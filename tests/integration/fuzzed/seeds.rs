@@ -67,6 +67,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "replication" => shared_config::replication(),
         "state" => saved_states(),
         "stream" => push_pulls(),
+        "trace_context" => crate::fuzzed::targets::trace_context::seeds(),
         "usage" => usage_files(),
         "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),

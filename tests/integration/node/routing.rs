@@ -6,3 +6,4 @@ mod mirror;
 mod request_buffer;
 mod rewrites;
 mod site;
+mod trace_context;

@@ -33,6 +33,8 @@ mod mirror_budget;
 mod mirror_stats;
 #[doc(hidden)]
 pub mod offenses;
+#[doc(hidden)]
+pub mod otlp;
 mod outcome;
 mod pending_close;
 pub mod plan;

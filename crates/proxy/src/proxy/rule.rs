@@ -18,6 +18,7 @@ use crate::upstream::Pool;
 
 use super::access_log::AccessLog;
 use super::http::HttpRule;
+use super::otlp::Tracer;
 use super::plan::RuleSpec;
 use super::stats::RuleStats;
 
@@ -151,6 +152,8 @@ pub struct Snapshot {
     pub access_log: Option<Arc<AccessLog>>,
     /// Clients that are banned from all rules.
     pub bans: View<Bans>,
+    /// Set if requests are traced.
+    pub tracer: Option<Box<Tracer>>,
 }
 
 impl Snapshot {
@@ -167,7 +170,7 @@ impl Snapshot {
                 rule.plan.listen.iter().map(|addr| (ListenAddr(*addr), Arc::clone(rule)))
             })
             .partition(|(_, rule)| rule.plan.udp.is_some());
-        Snapshot { rules, by_listener, by_udp_listener, tcp, access_log, bans: View::default() }
+        Snapshot { rules, by_listener, by_udp_listener, tcp, access_log, ..Snapshot::default() }
     }
 
     /// The current version of `rule`, for the next request on a connection to `address`. Returns

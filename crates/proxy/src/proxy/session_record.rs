@@ -340,7 +340,7 @@ pub(super) fn connection_fields(
         request_id: "",
         captures: None,
     };
-    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "")
+    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "", None)
 }
 
 /// Converts `duration` to microseconds. Saturates at 71 minutes, which is longer than any wait.

@@ -452,6 +452,10 @@ impl Lease {
         self.0.label.as_ref()
     }
 
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.0.tls.is_some()
+    }
+
     /// The name of the backend's upstream.
     #[doc(hidden)]
     pub fn upstream(&self) -> Option<&Arc<str>> {

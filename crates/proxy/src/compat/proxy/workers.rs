@@ -165,6 +165,7 @@ impl ConverterState {
             tcp: input.tcp,
             access_log: input.access_log.clone(),
             bans: input.bans.clone(),
+            tracer: None,
         });
         self.converted.publish_shared(input);
     }

@@ -60,6 +60,12 @@ impl Drop for ResetUnlessFinished<'_> {
         if self.cx.request.comparison.is_some() {
             mirror::finish(&mut self.cx);
         }
+        let RequestContext { request, record, rule, .. } = &mut self.cx;
+        if request.trace.is_some()
+            && let Some(result) = record.conclude()
+        {
+            request.end_trace(&rule.plan.name.0, result, record.ended_at());
+        }
     }
 }
 

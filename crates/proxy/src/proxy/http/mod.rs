@@ -50,6 +50,7 @@ mod rule;
 mod sticky;
 mod stream;
 mod timeouts;
+mod trace;
 mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};

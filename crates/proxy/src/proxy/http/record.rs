@@ -43,7 +43,8 @@ pub(super) struct RequestRecord<'c> {
     first_byte: Duration,
     /// 0 until a response is sent.
     status: u16,
-    is_finished: bool,
+    /// The logged status, and why and by which side the request ended. Set once it is finished.
+    result: Option<(u16, RequestReason, Side)>,
     ended_at: Instant,
 }
 
@@ -76,6 +77,7 @@ impl LogFields {
                 details: RequestDetails {
                     strings,
                     version: request.head.version,
+                    trace_id: request.trace.as_ref().map(|trace| trace.context.trace_id),
                     ..Default::default()
                 },
                 client: request.client,
@@ -105,7 +107,7 @@ impl<'c> RequestRecord<'c> {
             log_fields,
             first_byte: Duration::ZERO,
             status: 0,
-            is_finished: false,
+            result: None,
             ended_at: request.started_at,
         }
     }
@@ -207,9 +209,10 @@ impl<'c> RequestRecord<'c> {
 
     /// Counts and logs the request. Only the first call has an effect.
     pub(super) fn finish(&mut self, status: u16, reason: RequestReason, side: Side) {
-        if std::mem::replace(&mut self.is_finished, true) {
+        if self.result.is_some() {
             return;
         }
+        self.result = Some((status, reason, side));
         if self.meter.is_some() {
             self.finish_meter();
         }
@@ -242,6 +245,31 @@ impl<'c> RequestRecord<'c> {
             details.grpc_status = grpc.map(GrpcStatus::name);
             self.log(total, side);
         }
+    }
+
+    /// Returns the arguments of [`RequestRecord::finish`]. An unfinished request counts as cancelled.
+    #[inline]
+    pub(super) fn conclude(&mut self) -> Option<(u16, RequestReason, Side)> {
+        if self.result.is_none() {
+            self.finish_cancelled();
+        }
+        self.result
+    }
+
+    /// Logs an unfinished request, with the panic or the cut that cancelled it.
+    #[cold]
+    fn finish_cancelled(&mut self) {
+        let cut_reason = || self.session.listener.worker.registry.cut_reason();
+        let reason = match std::thread::panicking() {
+            true => Reason::Panic,
+            false => cut_reason()
+                .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
+        };
+        // An operator disconnected the client, which is not a failure of this node or a backend.
+        if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
+            self.status = 499;
+        }
+        self.finish_with_sent_status(reason.into(), Side::Proxy);
     }
 
     #[cold]
@@ -317,22 +345,8 @@ impl ByteCounter for RequestRecord<'_> {
 }
 
 impl Drop for RequestRecord<'_> {
-    /// Logs an unfinished request, with the panic or the cut that cancelled it.
     fn drop(&mut self) {
-        if self.is_finished {
-            return;
-        }
-        let cut_reason = || self.session.listener.worker.registry.cut_reason();
-        let reason = match std::thread::panicking() {
-            true => Reason::Panic,
-            false => cut_reason()
-                .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
-        };
-        // An operator disconnected the client, which is not a failure of this node or a backend.
-        if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
-            self.status = 499;
-        }
-        self.finish_with_sent_status(reason.into(), Side::Proxy);
+        self.conclude();
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod backend_head;
 mod reader;
+mod server_span;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -33,6 +34,7 @@ use super::grpc_call::GrpcCall;
 use super::route::Route;
 use super::sticky::Binding;
 use super::stream::RequestBody;
+use super::trace::Trace;
 pub(super) use reader::{ReadOutcome, RequestReader};
 
 /// A request with a larger head gets an HTTP/2 backend connection of its own. nginx closes the whole
@@ -93,6 +95,8 @@ pub(super) struct Request {
     pub(super) cache_status: Option<CacheStatus>,
     /// Set if the request is mirrored.
     pub(super) comparison: Option<Arc<Comparison>>,
+    /// Set with `tracing`.
+    pub(super) trace: Option<Trace>,
 }
 
 /// Changes to one request for its backend, in addition to the route's `request_headers`.
@@ -159,6 +163,7 @@ impl Request {
             auth: None,
             cache_status: None,
             comparison: None,
+            trace: None,
         })
     }
 

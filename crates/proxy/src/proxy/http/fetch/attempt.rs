@@ -357,6 +357,9 @@ impl<C: Caller> Fetch<'_, C> {
             self.caller.on_interim(cx, head);
             return HandledHead::Consumed(None);
         }
+        if let Some(recording) = self.recording() {
+            recording.set_attempt_response(head);
+        }
         if let Some(error) = self.retryable_status(head, progress) {
             return HandledHead::Unread(Some(Err(error)));
         }

@@ -59,7 +59,7 @@ impl RequestCopy {
         }
         let mut permit = mirror.budget.admit(&mirror.stats, plan.max_in_flight)?;
         let mut head = BackendHead::default();
-        request.write_backend_head(&mut head, route, cx.info.identity(), route.keeps_connections);
+        request.write_traced_head(&mut head, route, cx.info.identity(), route.keeps_connections);
         head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
         head.fields.add(MARKER_HEADER, b"1");
         let target_bytes = head.path.len() + head.query.as_ref().map_or(0, String::len);

@@ -136,6 +136,9 @@ impl RequestReader<'_> {
             self.snapshot.access_log.as_ref().is_some_and(|log| !log.options().skips(head));
         let mut request = Request::new(head, &origin, id, client, is_logged);
         request.rejection = self.route(head, &origin, &mut request).err();
+        if let Some(tracer) = &self.snapshot.tracer {
+            request.start_trace((tracer, self.worker.index), head, &self.http.secret_names);
+        }
         if matches!(body, BodyStart::Http2(_)) || request.head.body != Framing::None {
             self.start_body(cx, &mut request, body);
         }
