@@ -105,8 +105,8 @@ def measure_tail(bench: Bench) -> Iterator[Row]:
 def measure_explain(bench: Bench) -> Iterator[Row]:
     backend, port = free_port(), free_port()
     routes = ", ".join(
-        f'{{ name: r{index}, match: {{ path_prefix: /{index} }}, backends: ["127.0.0.1:{backend}"], '
-        "rate_limit: { requests_per_second: 10 } }"
+        f'{{ name: r{index}, match: {{ path_prefix: /{index} }}, '
+        f'backends: ["127.0.0.1:{backend}"], rate_limit: {{ requests_per_second: 10 }} }}'
         for index in range(ROUTES)
     )
     node = bench.start_node("node", rules(port, backend, f"routes: [{routes}]"))

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
+use base64ct::{Base64UrlUnpadded, Encoding as _};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use super::error::{ConfigErrors, file_error};
@@ -22,6 +22,7 @@ use super::validate::resolve;
 use super::written::PlanSource;
 use crate::base::file::open;
 use crate::base::redact::redact_path;
+use crate::cluster::transport::keyring::{Key, KeyId, Keyring};
 
 /// A configuration that was loaded only to be inspected.
 pub struct OfflinePlan {
@@ -113,7 +114,9 @@ impl SubstituteFiles {
                 ("ca", || self_signed(IsCa::Ca(BasicConstraints::Unconstrained)))
             }
             "token_file" | "secret_file" => ("token", || Ok(random_text())),
-            "keys_file" => ("keys", || Ok(Base64::encode_string(&rand::random::<[u8; 32]>()))),
+            "keys_file" => ("keys", || {
+                Ok(Keyring::new(rand::random(), Key::new(KeyId::MIN, rand::random())).to_text())
+            }),
             "jwks_file" => ("jwks", key_set),
             "basic" | "overrides_file" => ("empty", || Ok("# No entries\n".to_owned())),
             _ => return Ok(None),

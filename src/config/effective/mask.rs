@@ -43,16 +43,22 @@ impl SecretMask {
 
     /// Redacts the value of the header `name`.
     pub(crate) fn header(&self, name: &str, value: &str) -> String {
-        self.secrets.redact_header(name, &self.without_variables(value))
+        match self.secrets.is_secret(name, value) {
+            true => self.secrets.redact(&self.without_variables(value, |_| true)),
+            false => self.text(value),
+        }
     }
 
     /// Redacts a URL, a request target or a sentence.
     pub(crate) fn text(&self, text: &str) -> String {
-        self.secrets.redact_urls(&self.without_variables(text))
+        // Replacing part of a secret would make the rest unrecognizable. Only a variable that spans
+        // several parts of a URL is therefore replaced first.
+        let text = self.without_variables(text, |value| value.contains(['?', '&', '=', '@']));
+        self.without_variables(&self.secrets.redact_urls(&text), |_| true)
     }
 
-    fn without_variables(&self, text: &str) -> String {
-        let variables = self.variables.iter();
+    fn without_variables(&self, text: &str, applies: fn(&str) -> bool) -> String {
+        let variables = self.variables.iter().filter(|(value, _)| applies(value));
         let used = variables.filter(|(value, _)| value.len() >= MIN_EMBEDDED_LEN || value == text);
         used.fold(text.to_owned(), |text, (value, reference)| text.replace(value, reference))
     }
