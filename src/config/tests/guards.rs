@@ -101,13 +101,7 @@ impl KeySite {
 
     /// The type of the key's value, or of its items if it is a list.
     pub(super) fn item_kind(&self) -> &'static Kind {
-        let (Presence::Optional(kind)
-        | Presence::Guard(kind, _)
-        | Presence::Required(kind)
-        | Presence::RequiredUnless(kind, _)) = &self.key.presence
-        else {
-            panic!("{} has no value", self.field)
-        };
+        let kind = self.key.kind();
         match kind {
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => item,
             kind => kind,
@@ -159,13 +153,7 @@ pub(super) fn key_sites() -> Vec<KeySite> {
         sites: &mut Vec<KeySite>,
     ) {
         for key in keys {
-            let (Presence::Optional(kind)
-            | Presence::Guard(kind, _)
-            | Presence::Required(kind)
-            | Presence::RequiredUnless(kind, _)) = &key.presence
-            else {
-                continue;
-            };
+            let kind = key.kind();
             let (field, before) =
                 (format!("{prefix}{}", key.name), format!("{before}{}: ", key.name));
             if let Some((keys, [open, close, separator])) = nested_keys(kind) {
