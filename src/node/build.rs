@@ -13,6 +13,7 @@ use crate::base::{RuleName, time};
 use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
+use crate::http::log_options::LogOptions;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
@@ -94,7 +95,9 @@ pub(super) fn build_snapshot(
     // Do everything that can fail before any pool starts its health checks.
     let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, old(rule), deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
-    let access_log = open_access_log(plan, previous).map_err(BuildError::AccessLog)?;
+    let log_options = Arc::new(log_options(plan));
+    let access_log =
+        open_access_log(plan, &log_options, previous).map_err(BuildError::AccessLog)?;
     for rule in &plan.rules {
         rule.http
             .as_ref()
@@ -105,7 +108,7 @@ pub(super) fn build_snapshot(
     let rules = plan.rules.specs.iter().zip(tls);
     let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
     let rules = rules.collect::<Result<_, _>>()?;
-    Ok(Snapshot::new(rules, plan.tcp, access_log))
+    Ok(Snapshot { log_options, ..Snapshot::new(rules, plan.tcp, access_log) })
 }
 
 pub(super) fn rules_by_name(snapshot: &Snapshot) -> HashMap<&RuleName, &Arc<Rule>> {
@@ -321,8 +324,7 @@ fn build_client_pacers(
     })
 }
 
-fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<AccessLog>>> {
-    let Some(log) = &plan.access_log else { return Ok(None) };
+fn log_options(plan: &Plan) -> LogOptions {
     let mut options = plan.access_log_options.clone();
     // A CDN also sends its secret to the rules that do not require it.
     let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
@@ -332,9 +334,18 @@ fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<Ac
             options.secrets.headers.push(name);
         }
     }
+    options
+}
+
+fn open_access_log(
+    plan: &Plan,
+    options: &Arc<LogOptions>,
+    previous: &Snapshot,
+) -> io::Result<Option<Arc<AccessLog>>> {
+    let Some(log) = &plan.access_log else { return Ok(None) };
     Ok(Some(match &previous.access_log {
-        Some(open) if open.plan() == log && **open.options() == options => Arc::clone(open),
-        _ => AccessLog::open_with(log, Arc::new(options))?,
+        Some(open) if open.plan() == log && open.options() == options => Arc::clone(open),
+        _ => AccessLog::open_with(log, Arc::clone(options))?,
     }))
 }
 

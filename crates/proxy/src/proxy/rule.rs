@@ -21,6 +21,7 @@ use super::http::HttpRule;
 use super::otlp::Tracer;
 use super::plan::RuleSpec;
 use super::stats::RuleStats;
+use crate::http::log_options::LogOptions;
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 pub struct Rule {
@@ -150,6 +151,8 @@ pub struct Snapshot {
     pub tcp: TcpOptions,
     /// The access log, if it is enabled.
     pub access_log: Option<Arc<AccessLog>>,
+    /// The added fields and masked values. They apply to `tidegate tail` even if the log is disabled.
+    pub log_options: Arc<LogOptions>,
     /// Clients that are banned from all rules.
     pub bans: View<Bans>,
     /// Set if requests are traced.
@@ -170,7 +173,17 @@ impl Snapshot {
                 rule.plan.listen.iter().map(|addr| (ListenAddr(*addr), Arc::clone(rule)))
             })
             .partition(|(_, rule)| rule.plan.udp.is_some());
-        Snapshot { rules, by_listener, by_udp_listener, tcp, access_log, ..Snapshot::default() }
+        let log_options =
+            access_log.as_ref().map(|log| Arc::clone(log.options())).unwrap_or_default();
+        Snapshot {
+            rules,
+            by_listener,
+            by_udp_listener,
+            tcp,
+            access_log,
+            log_options,
+            ..Snapshot::default()
+        }
     }
 
     /// The current version of `rule`, for the next request on a connection to `address`. Returns

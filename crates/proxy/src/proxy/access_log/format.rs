@@ -201,7 +201,7 @@ fn write_unquoted(out: &mut Vec<u8>, text: &str) {
 }
 
 /// The `reason` label of the request or session.
-fn reason(record: &Record) -> &'static str {
+pub(super) fn reason(record: &Record) -> &'static str {
     record.request.as_ref().map_or(record.outcome.reason.label(), |request| request.reason)
 }
 

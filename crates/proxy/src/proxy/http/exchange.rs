@@ -60,6 +60,9 @@ impl Drop for ResetUnlessFinished<'_> {
         if self.cx.request.comparison.is_some() {
             mirror::finish(&mut self.cx);
         }
+        if self.cx.session.listener.worker.active_tap().is_some() {
+            self.cx.record.offer_to_late_tail(self.cx.request);
+        }
         let RequestContext { request, record, rule, .. } = &mut self.cx;
         if request.trace.is_some()
             && let Some(result) = record.conclude()
