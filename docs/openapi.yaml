@@ -501,6 +501,30 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/tail:
+    post:
+      operationId: tail
+      tags: [Connections]
+      summary: Follow the completed requests and connections of all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/TailRequest'}
+            example: {filter: {status: 5xx}}
+      responses:
+        '200':
+          description: The next batch, within 2 s. A tail expires after 10 s without a request.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/TailBatch'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/connections/kill:
     post:
       operationId: killConnections
@@ -1270,6 +1294,54 @@ components:
         used: {type: integer, description: Tokens used.}
         remaining: {type: integer, description: Tokens left.}
         reset_s: {type: number, description: Seconds until the bucket is full or the window ends.}
+
+    TailCursor:
+      type: object
+      description: Send the `next` of a batch as `after`. Repeating a cursor repeats the batch.
+      required: [session, batch]
+      properties:
+        session: {type: integer}
+        batch: {type: integer}
+
+    TailRequest:
+      type: object
+      additionalProperties: false
+      properties:
+        filter:
+          type: object
+          description: The options of `tidegate tail`. Repeat the filter in every request.
+          additionalProperties: false
+          properties:
+            rule: {type: string}
+            route: {type: string}
+            status: {type: string}
+            client: {type: string}
+            method: {type: string}
+            host: {type: string}
+            path: {type: string}
+            backend: {type: string}
+            reason: {type: string}
+            slower_than: {type: string}
+            node: {type: string}
+        after: {$ref: '#/components/schemas/TailCursor'}
+        close: {type: boolean, description: Ends the tail of `after`.}
+
+    TailBatch:
+      type: object
+      required: [next, entries, dropped, interrupted, nodes, missing]
+      properties:
+        next: {$ref: '#/components/schemas/TailCursor'}
+        entries:
+          type: array
+          description: JSON access log lines, with `node` and sometimes `partial`.
+          items: {type: object, additionalProperties: true}
+        dropped:
+          type: object
+          description: Entries dropped since the previous batch, by node.
+          additionalProperties: {type: integer}
+        interrupted: {type: array, items: {type: string}, description: Nodes that may have lost further entries.}
+        nodes: {type: array, items: {type: string}, description: Nodes whose traffic is included.}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 
     MissingNode:
       type: object

@@ -36,6 +36,7 @@ mod packaging;
 mod purge;
 mod show_config;
 mod split;
+mod tail;
 mod test_tools;
 mod top;
 mod upgrade;
@@ -64,6 +65,7 @@ use limits::LimitsArgs;
 use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, DrainCommandArgs, UnbanArgs};
 use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
+use tail::TailArgs;
 use test_tools::{BackendServerArgs, CertsArgs, ClientArgs};
 use top::TopArgs;
 
@@ -138,6 +140,8 @@ enum Command {
     Top(TopArgs),
     /// List cluster events in chronological order
     Events(EventArgs),
+    /// Print the requests and connections of all nodes as they complete
+    Tail(Box<TailArgs>),
     /// Block a client IP address or network on every node
     Ban(BanArgs),
     /// Remove a ban on every node
@@ -255,6 +259,7 @@ pub fn main() -> ExitCode {
         Command::Cache(command) => cache::run(command),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
+        Command::Tail(args) => tail::run(&args),
         Command::Top(args) => top::top(&args),
         Command::Ban(args) => overrides::ban(&args),
         Command::Unban(args) => overrides::unban(&args),

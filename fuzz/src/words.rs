@@ -7,6 +7,7 @@ use std::str::FromStr;
 use tidegate::admin::Target;
 use tidegate::admin::commands::CommandKind;
 use tidegate::admin::explain::ExplainRequest;
+use tidegate::admin::tail::TailRequest;
 use tidegate::base::Endpoint;
 use tidegate::node::NotifyAddress;
 
@@ -28,6 +29,9 @@ pub fn fuzz(bytes: &[u8]) {
         if let Err(error) = kind.parse_command(bytes) {
             assert!(!error.message().is_empty());
         }
+    }
+    if let Err(error) = TailRequest::from_body(bytes) {
+        assert!(!error.message().is_empty());
     }
     if let Ok(NotifyAddress::Unix(address)) = NotifyAddress::parse(bytes)
         && let Some(name) = bytes.strip_prefix(b"@")

@@ -36,6 +36,7 @@ pub mod session;
 pub mod shared_config;
 pub mod splits;
 pub mod tables;
+pub mod tail;
 pub mod upgrade;
 
 #[cfg(test)]

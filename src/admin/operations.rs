@@ -31,6 +31,7 @@ use super::shared_config::{
     self, ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange, ConfigHistory,
 };
 use super::splits::{SplitRequest, Splits};
+use super::tail::{TailBatch, TailRequest};
 use super::upgrade;
 use crate::cache::Purge;
 
@@ -105,6 +106,12 @@ operations! {
     KillConnections(Scoped<ConnectionOperation>) -> Box<RawValue>: Change "/api/v1/connections/kill"
         { body: Some("KillRequest"), schema: "Killed" }
         |input| scoped(input, ConnectionOperation::Kill(ConnectionFilter::from_body(input.body)?));
+
+    /// Follow the completed requests and connections of all nodes
+    Tail(TailRequest) -> TailBatch: Lookup "/api/v1/tail"
+        { body: Some("TailRequest"),
+          unsupported: Some("it runs a version without `tidegate tail`; select another node with --admin") }
+        |input| TailRequest::from_body(input.body);
 
     /// Get the running configuration
     GetConfig(ConfigQuery) -> RunningConfig: Read "/api/v1/config" { schema: "Config" }

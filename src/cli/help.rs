@@ -14,6 +14,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "top",
             "status",
             "events",
+            "tail",
             "explain",
             "members",
             "ips",

@@ -70,6 +70,7 @@ mod standalone_usage;
 mod startup_wait;
 mod state_file;
 mod state_owner;
+mod tail;
 mod tickets;
 mod upgrade;
 

@@ -141,6 +141,11 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("List the backend failures of the last day",
             "tidegate events --since 24h --kind backend_down"),
     ]),
+    ("tidegate tail", &[
+        ("Follow the server errors of one rule", "tidegate tail --rule api --status 5xx"),
+        ("Follow the slow requests of one client, as JSON",
+            "tidegate tail --client 203.0.113.7 --slower-than 500ms --format json"),
+    ]),
     ("tidegate ban", &[
         ("Block an address for ten minutes", "tidegate ban 203.0.113.7 --for 10m"),
         ("Block a network, and close its open connections", "tidegate ban 203.0.113.0/24 --cut"),

@@ -331,6 +331,7 @@ fn operator_inputs() -> Vec<Vec<u8>> {
                  http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0";
     let commands = [
         r#"{"client":"203.0.113.0/24","for":"1h 30m","cut":true,"wide":false}"#,
+        r#"{"filter":{"status":"429,5xx","slower_than":"1s"},"after":{"session":1,"batch":2}}"#,
         r#"{"backend":"app.internal:80","rule":"web","weight":3}"#,
         r#"{"url":"https://a.test:8443/b?c#d","method":"PUT","headers":["Host: e"]}"#,
     ];
