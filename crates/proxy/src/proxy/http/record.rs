@@ -40,6 +40,8 @@ pub(super) struct RequestRecord<'c> {
     pub(super) meter: Option<Meter>,
     /// `None` without an access log or a tail.
     log_fields: Option<Box<LogFields>>,
+    /// Whether the request had `log_fields` from its start.
+    is_observed: bool,
     first_byte: Duration,
     /// 0 until a response is sent.
     status: u16,
@@ -115,6 +117,7 @@ impl<'c> RequestRecord<'c> {
             timings: BackendTimings::new(request.started_at),
             meter: None,
             log_fields,
+            is_observed,
             first_byte: Duration::ZERO,
             status: 0,
             result: None,
@@ -254,21 +257,19 @@ impl<'c> RequestRecord<'c> {
                 (status, reason.label(), self.first_byte);
             details.grpc_status = grpc.map(GrpcStatus::name);
             self.log(total, side);
-        } else {
-            self.unlogged_end = Some((status, reason, side));
         }
     }
 
     /// Shows the ending `request` to a tail that started after it.
     #[cold]
     pub(super) fn offer_to_late_tail(&mut self, request: &Request) {
-        if self.log_fields.is_some() || self.is_finished && self.unlogged_end.is_none() {
+        if self.is_observed {
             return;
         }
         let fields = self.log_fields.insert(LogFields::new(self.session, self.rule, request));
         fields.audience = Audience::LateTail;
         // An unfinished request is logged when the record is dropped.
-        let Some((status, reason, side)) = self.unlogged_end.take() else { return };
+        let Some((status, reason, side)) = self.result else { return };
         let total = self.ended_at.duration_since(self.started_at);
         let grpc = self.grpc.as_ref().map(|call| call.final_status(total, status, reason, side));
         let details = &mut fields.details;
