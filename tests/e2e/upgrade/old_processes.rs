@@ -3,6 +3,8 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use tidegate_test_support::tail::TailCommand;
+
 use super::{HttpConnection, TIMEOUT, UpgradableNode, wait_for_exit};
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
@@ -170,4 +172,22 @@ fn stop_closes_the_idle_http_connections_of_an_old_process() {
     let (old, current) = (node.upgrade(), node.pid());
     node.command("leave").unwrap();
     [old, current].into_iter().for_each(wait_for_exit);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn tail_resumes_after_an_upgrade_and_shows_the_last_connection_of_the_old_process() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let backend = Backend::echo("b");
+    let (node, web) = start_node(&backend, "", "");
+    let held = EchoConnection::open(web).unwrap();
+    let tail = TailCommand::start(super::binary(), node.admin, "");
+    tail.expect("following 1 node");
+    let old = node.upgrade();
+    tail.expect("the tail was interrupted");
+    for connection in [held, EchoConnection::open(web).unwrap()] {
+        drop(connection);
+        tail.expect(&format!("TCP {web}"));
+    }
+    wait_for_exit(old);
 }

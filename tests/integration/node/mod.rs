@@ -46,6 +46,7 @@ mod sign_in;
 mod sockets;
 mod splits;
 mod startup;
+mod tail;
 mod tickets;
 mod tls_modes;
 mod tls_sessions;
