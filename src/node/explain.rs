@@ -119,6 +119,9 @@ fn evaluate(
     if is_translated && url_port != 0 {
         out.notes.push(format!("assumes that port {url_port} is forwarded to {}", listen[0]));
     }
+    if plan.tracing.is_some() && out.backend_target.is_some() {
+        out.notes.push("tracing also sets a new traceparent header".to_owned());
+    }
     let mask = SecretMask::new(plan).map_err(CommandError::Conflict)?;
     for (name, value) in &mut out.backend_headers {
         *value = mask.header(name, value);

@@ -30,6 +30,8 @@ pub(in crate::proxy) fn explain_request(
     run: &DryRun,
     out: &mut Explanation,
 ) {
+    // Without the tracer, the request cannot export a span.
+    let snapshot = &Snapshot { bans: snapshot.bans.clone(), ..Snapshot::empty() };
     let (info, worker) = (client_info(run), WorkerContext::new(0, View::<Snapshot>::default()));
     let reader = RequestReader {
         connection: info.connection,
