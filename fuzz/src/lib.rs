@@ -45,7 +45,7 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 32] = [
+pub const ALL: [Target; 33] = [
     ("acme", acme::fuzz),
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
