@@ -26,7 +26,7 @@ const RULE_KEYS: [&str; 5] = [
     "|backends: [@0]|upstream: app",
     "||cors: { origins: ['https://ui.test'], methods: [GET, PUT] }",
     "|||access: { deny: [127.0.0.3/32, 10.0.0.0/8] }",
-    "||http: { normalize_path: true }",
+    "||http: { path: normalize }",
     "|||||||require: { headers: { X-Edge: edge-edge-edge-edge } }",
 ];
 const MATCH_KEYS: [&str; 5] = [
@@ -161,6 +161,7 @@ rules:
     health_check: {{ type: none }}
     {}
     routes:
+      - {{ name: exact, match: {{ path: /ab }}, backends: [@0] }}
 {routes}",
         pick(rng, &RULE_KEYS, "\n    ")
     )

@@ -83,6 +83,7 @@ rules:
     tls: {{ certificates: [{a}, {b}], strict_sni: true, client_ca: ca.pem }}
     backends: ['127.0.0.1:1']
   - listen: '127.0.0.1:9443'
+    backends: []
     tls:
       mode: passthrough
       routes:
