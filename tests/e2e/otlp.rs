@@ -14,7 +14,7 @@ use crate::harness::{Requirement, acquire_permit, binary, repo_root, run, wait_u
 use crate::http3::{NGTCP2, download, site_config};
 
 /// A Python interpreter that can import opentelemetry-proto and grpcio.
-const OTLP: Requirement = Requirement::Tool("otlp-python", "python3-pip; see .ci/run");
+pub(crate) const OTLP: Requirement = Requirement::Tool("otlp-python", "python3-pip; see .ci/run");
 const CURL: Requirement = Requirement::Tool("curl", "curl");
 const TRACE: &str = "0123456789abcdeffedcba9876543210";
 const PARENT: &str = "1a2b3c4d5e6f7089";
@@ -142,14 +142,14 @@ fn cache_fill_continues_the_trace_on_the_owner() {
     collector.span(json!({ "trace": owner["trace"], "name": "GET cache_fill" }));
 }
 
-struct Collector {
+pub(crate) struct Collector {
     server: Server,
     protocol: &'static str,
-    url: String,
+    pub(crate) url: String,
 }
 
 impl Collector {
-    fn start(protocol: &'static str, tls: Option<&Certs>) -> Collector {
+    pub(crate) fn start(protocol: &'static str, tls: Option<&Certs>) -> Collector {
         let (address, mut command) = (free_loopback_addr(), Command::new("otlp-python"));
         command.arg(repo_root().join("tests/e2e/otlp/collector.py"));
         command.args([protocol, &address.port().to_string()]);
@@ -169,7 +169,7 @@ impl Collector {
 
     /// Waits for a span that has all of `fields`.
     #[track_caller]
-    fn span(&self, fields: Value) -> Value {
+    pub(crate) fn span(&self, fields: Value) -> Value {
         wait_until(&format!("a span has {fields}"), DEFAULT_TIMEOUT, || self.find(&fields)).0
     }
 
@@ -180,7 +180,7 @@ impl Collector {
     }
 }
 
-fn rule(listen: SocketAddr, keys: &str) -> String {
+pub(crate) fn rule(listen: SocketAddr, keys: &str) -> String {
     format!(
         "rules: [{{ name: web, listen: '{listen}', protocol: http, \
          health_check: {{ type: none }}, {keys} }}]\n"
