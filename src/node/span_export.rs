@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::base::NodeName;
+use crate::base::metrics::Sink;
 use crate::config::Plan;
 use crate::internal::proxy::otlp::{ExportStats, Exporter, Tracer};
 use crate::net::Resolver;
@@ -52,6 +53,12 @@ impl SpanExport {
         }
         let secrets = plan.access_log_options.secrets.clone();
         Some(Box::new(self.exporter.get()?.tracer(settings.sampler, secrets)))
+    }
+
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
+        if self.exporter.get().is_some() {
+            self.stats.collect(out);
+        }
     }
 
     /// Exports the remaining spans of a process that should exit within `remaining_timeout`.

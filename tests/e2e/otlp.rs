@@ -100,8 +100,9 @@ fn every_http_version_is_traced_and_a_shutdown_flushes() {
     let mut node = collector.node(&site_config(listen, &certs, backend.address()));
     download(listen, "bytes/10", "");
     collector.span(json!({ "network.protocol.version": "3", "url.scheme": "https" }));
-    let echoes = ["1.1", "2"]
-        .map(|version| (version, curl(&format!("https://{listen}/"), &format!("--http{version}"))));
+    let echoes = ["1.1", "2"].map(|version| {
+        (version, curl(&format!("https://{listen}/echo"), &format!("--http{version}")))
+    });
     node.signal(libc::SIGTERM);
     node.wait_exit(DEFAULT_TIMEOUT);
     for (version, echo) in echoes {

@@ -18,11 +18,8 @@ impl Service for SpanExport {
         }
     }
 
-    fn metrics(&self, out: &mut dyn Sink) {
-        if self.exporter.get().is_some() {
-            self.stats.collect(out);
-        }
-    }
+    /// The counters are part of the traffic metrics, which include old processes.
+    fn metrics(&self, _: &mut dyn Sink) {}
 
     fn problems(&self) -> Vec<ProblemCause> {
         let error = self.stats.error().filter(|_| self.is_enabled.load(Relaxed));
