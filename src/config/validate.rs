@@ -181,7 +181,10 @@ pub(super) fn plan(
     upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
-    let tracing = file.tracing.as_ref().and_then(|section| otlp::plan(section, &mut diagnostics));
+    let tracing = file
+        .tracing
+        .as_ref()
+        .and_then(|section| otlp::plan(section, cluster.as_ref(), &mut diagnostics));
     if shared.is_some() {
         // The node has loaded these files already, and their current state must not block an apply.
         let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file", "tracing.tls"];

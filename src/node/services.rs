@@ -54,7 +54,7 @@ impl Services {
             discovery: Watches::new(plan, deps.resolver.clone()),
             usage: StandaloneUsage::default(),
             tails: Tails::new(plan).map_err(BootError::ReplicationKeys)?,
-            spans: SpanExport::new(plan, name.clone(), deps.resolver.clone()),
+            spans: SpanExport::new(plan, deps.resolver.clone()),
         })
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::base::NodeName;
 use crate::base::metrics::Sink;
 use crate::config::Plan;
 use crate::internal::proxy::otlp::{ExportStats, Exporter, Tracer};
@@ -20,7 +19,6 @@ const MAX_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Owns the exporter, which starts with the first plan that has a `tracing` section.
 pub(super) struct SpanExport {
-    node_name: NodeName,
     workers: usize,
     resolver: Resolver,
     exporter: OnceLock<Exporter>,
@@ -29,9 +27,9 @@ pub(super) struct SpanExport {
 }
 
 impl SpanExport {
-    pub(super) fn new(plan: &Plan, node_name: NodeName, resolver: Resolver) -> Self {
+    pub(super) fn new(plan: &Plan, resolver: Resolver) -> Self {
         let (exporter, stats, is_enabled) = Default::default();
-        SpanExport { node_name, workers: plan.workers, resolver, exporter, stats, is_enabled }
+        SpanExport { workers: plan.workers, resolver, exporter, stats, is_enabled }
     }
 
     /// Applies `plan`, and returns the tracer for its snapshot. If tracing was switched off, the
@@ -39,9 +37,7 @@ impl SpanExport {
     pub(super) fn configure(&self, plan: &Plan) -> Option<Box<Tracer>> {
         self.is_enabled.store(plan.tracing.is_some(), Relaxed);
         let settings = plan.tracing.as_ref()?;
-        let mut export = settings.export.clone();
-        let instance = export.resource.entry("service.instance.id".to_owned());
-        instance.or_insert_with(|| self.node_name.to_string());
+        let export = settings.export.clone();
         if let Some(exporter) = self.exporter.get() {
             exporter.configure(export);
         } else {

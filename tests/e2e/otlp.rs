@@ -80,6 +80,7 @@ fn auth_requests_and_attempts_are_children_of_the_server_span() {
         }));
     }
     assert!(!collector.server.output().contains("hunter2"));
+    assert_ne!(server["service.instance.id"], "local");
     for field in ["trace_id", "t"] {
         node.wait_for_log(&format!(r#""{field}":"{TRACE}""#));
     }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::cluster::host_name;
 use super::{Diagnostics, originate};
 use crate::base::percent::percent_decode;
+use crate::cluster::ClusterPlan;
 use crate::config::error::Problem;
 use crate::config::file::{BackendTls, OtlpProtocol, SamplingTrust, Tracing};
 use crate::config::url::Url;
@@ -23,6 +25,7 @@ struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
 /// Returns `None` if the environment disables tracing, or after reporting an error.
 pub(super) fn plan(
     section: &Tracing,
+    cluster: Option<&ClusterPlan>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<TracingPlan>> {
     let variables = Variables(&|name| std::env::var(name).ok());
@@ -36,6 +39,8 @@ pub(super) fn plan(
     let mut export = export_plan(section, &variables)
         .map_err(|problem| diagnostics.error("tracing", problem.message, problem.hint))
         .ok()?;
+    let instance = cluster.map_or_else(host_name, |cluster| cluster.node_name.to_string());
+    export.resource.entry("service.instance.id".to_owned()).or_insert(instance);
     let is_https = export.url.scheme_str() == Some("https");
     if section.tls.as_ref().is_some_and(|tls| tls.enabled != is_https) {
         let hint = "use `https://` with TLS enabled, or `http://` without `tls`";
