@@ -195,6 +195,11 @@ async fn poll_peer(
         Err(channel::Error::Handshake(error)) if error.kind() != std::io::ErrorKind::TimedOut => {
             Err("rejected the connection; it may run a version without `tidegate tail`".to_owned())
         }
+        Err(channel::Error::Transfer(error))
+            if error.kind() == std::io::ErrorKind::UnexpectedEof =>
+        {
+            Err("closed the connection".to_owned())
+        }
         Err(error) => Err(error.to_string()),
     }
 }
