@@ -14,8 +14,6 @@ const GROUPS: &[(&str, &[&str])] = &[
             "top",
             "status",
             "events",
-            "tail",
-            "explain",
             "members",
             "ips",
             "backends",

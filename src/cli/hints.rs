@@ -69,8 +69,7 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["log", "logs", "journal"],
-        "logs go to standard error; for the service, use `journalctl -u tidegate`; to follow \
-         requests, use `tidegate tail`",
+        "logs go to standard error; for the service, use `journalctl -u tidegate`",
     ),
     (&["version"], "use `tidegate --version`"),
     (

@@ -13,7 +13,6 @@ mod recovery;
 mod remote_access;
 mod screen_reader;
 mod screenshots;
-mod tail;
 mod traffic;
 pub(crate) mod upstreams;
 mod windows;

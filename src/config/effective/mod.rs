@@ -3,7 +3,6 @@
 
 mod defaults;
 pub mod diff;
-mod mask;
 mod overridden;
 mod render;
 mod secrets;
@@ -21,7 +20,6 @@ use super::plan::Plan;
 use super::schema_check;
 use super::written::PlanSource;
 
-pub(crate) use mask::SecretMask;
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::EffectiveConfig;
 use secrets::Secrets;

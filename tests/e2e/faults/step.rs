@@ -44,9 +44,9 @@ pub(super) enum Fault {
     /// The switch port on the floating IP's network stops forwarding, but keeps its carrier.
     DeadPort,
     NoBackend,
-    /// Affects all nodes and the CA. Consul is unreachable too.
+    /// Affects all nodes and the CA.
     DnsOutage,
-    /// Affects all nodes. The mirror and the collector are unreachable too.
+    /// Affects all nodes.
     CaOutage,
 }
 

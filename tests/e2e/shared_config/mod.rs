@@ -2,7 +2,6 @@
 
 mod failures;
 mod guards;
-mod http3;
 mod jwt_keys;
 mod measurements;
 mod model;

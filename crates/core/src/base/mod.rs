@@ -22,8 +22,7 @@ pub mod memory;
 pub mod metrics;
 #[doc(hidden)]
 pub mod out_of_line;
-#[doc(hidden)]
-pub mod percent;
+pub(crate) mod percent;
 pub mod ratio;
 #[doc(hidden)]
 pub mod redact;

@@ -29,8 +29,6 @@ mod fields;
 mod file;
 mod format;
 mod record;
-#[doc(hidden)]
-pub mod tap;
 mod timestamps;
 
 #[doc(hidden)]

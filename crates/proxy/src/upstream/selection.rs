@@ -21,7 +21,6 @@ use crate::base::{BackendSocket, ClientAddr, id};
 
 mod flows;
 mod permits;
-mod preview;
 mod probing;
 mod sticky;
 mod waiting;

@@ -20,7 +20,6 @@ mod report;
 mod retry;
 mod reuse;
 mod select;
-mod spans;
 mod state;
 mod upload;
 

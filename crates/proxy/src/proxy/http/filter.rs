@@ -13,7 +13,7 @@
 
 mod access;
 mod alt_svc;
-pub(super) mod auth;
+mod auth;
 mod auto_ban;
 mod cache;
 mod client_cert;

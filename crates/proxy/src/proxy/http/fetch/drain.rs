@@ -48,8 +48,7 @@ impl Attempt<'_> {
         .await;
     }
 
-    /// Discards the body of `reader`. Ready when it has ended or failed.
-    pub(in crate::proxy::http) fn poll_discard(
+    fn poll_discard(
         &mut self,
         task: &mut Context<'_>,
         reader: &mut BodyReader,

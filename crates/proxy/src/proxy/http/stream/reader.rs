@@ -1,6 +1,5 @@
 //! Decodes a body into frames.
 
-use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -74,14 +73,6 @@ pub(in crate::proxy::http) struct BodyRules {
     pub(in crate::proxy::http) meter: Option<Meter>,
 }
 
-/// Receives each frame of a body as it is read. It can neither delay nor change the body.
-pub(in crate::proxy::http) trait BodyObserver:
-    fmt::Debug + Send + Sync
-{
-    /// The end of the body may be reported more than once.
-    fn on_frame(&mut self, frame: Frame<'_>);
-}
-
 /// The decoding state of one body.
 #[derive(Debug)]
 pub(in crate::proxy::http) struct BodyReader {
@@ -92,7 +83,6 @@ pub(in crate::proxy::http) struct BodyReader {
     /// Bytes of content so far, without chunk framing.
     length: u64,
     trailers: Option<Box<HeaderList>>,
-    pub(super) observer: Option<Box<dyn BodyObserver>>,
     has_ended: bool,
 }
 
@@ -130,28 +120,7 @@ impl BodyReader {
             Framing::Length(length) => Some(length),
             Framing::Chunked | Framing::UntilClose => None,
         };
-        Some(BodyReader {
-            source,
-            rules,
-            remaining,
-            length: 0,
-            trailers: None,
-            observer: None,
-            has_ended: false,
-        })
-    }
-
-    /// A reader that has already read `length` bytes and the end of its body.
-    pub(super) fn ended(length: u64, trailers: Option<HeaderList>) -> Self {
-        BodyReader {
-            source: Source::Plain,
-            rules: BodyRules::default(),
-            remaining: Some(0),
-            length,
-            trailers: trailers.map(Box::new),
-            observer: None,
-            has_ended: true,
-        }
+        Some(BodyReader { source, rules, remaining, length: 0, trailers: None, has_ended: false })
     }
 
     /// Whether the last frame was read.
@@ -277,8 +246,6 @@ impl BodyReader {
         {
             *awaits_trailers = false;
             self.has_ended |= self.remaining == Some(0);
-            // An observer would otherwise miss the end.
-            self.emit(&[]);
         }
     }
 
@@ -304,17 +271,9 @@ impl BodyReader {
         Frame { data, trailers: self.trailers(), end: self.has_ended }
     }
 
-    /// Like [`BodyReader::frame`] for data that was just read, which is also passed to the meter
-    /// and the observer.
+    /// Like [`BodyReader::frame`] for data that was just read, which is also passed to the meter.
     #[inline]
-    fn emit<'a>(&'a mut self, data: &'a [u8]) -> Frame<'a> {
-        if let Some(observer) = &mut self.observer {
-            observer.on_frame(Frame {
-                data,
-                trailers: self.trailers.as_deref(),
-                end: self.has_ended,
-            });
-        }
+    fn emit<'a>(&'a self, data: &'a [u8]) -> Frame<'a> {
         if let Some(meter) = self.meter() {
             meter.on_frame(self.frame(data));
         }
