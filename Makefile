@@ -1,7 +1,7 @@
 # Common development tasks. Run `make` to list them.
 
 .DEFAULT_GOAL := help
-.PHONY: help build test check demo up down kill lint bench fuzz package install
+.PHONY: help build test check demo up down kill lint bench fuzz package release install
 
 compose := $(shell command -v docker-compose || echo docker compose)
 
@@ -40,6 +40,9 @@ fuzz: ## Fuzz each target for 60 seconds, or for SECONDS=N
 
 package: ## Build a release artifact: make package KIND=deb, tar or image
 	deploy/package $(or $(KIND),deb)
+
+release: ## Build all release artifacts from one binary, with checksums and an SBOM
+	deploy/release
 
 install: ## Install the binary into Cargo's bin directory
 	cargo install --locked --path .

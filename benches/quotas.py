@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
 from harness.api import AUDIENCE, ISSUER, USER, Api, body, run_api, token_header
-from harness.bench import Bench, Row, find_number, main, output, ratio, require
+from harness.bench import Bench, Row, main, ratio, require, rules
 from harness.node import TIMEOUT_SECONDS, Node, Server, free_port
 
 REQUESTS = 10_000
@@ -44,12 +44,8 @@ METERED_LIMIT = (
 def measure_cpu(bench: Bench) -> Iterator[Row]:
     bench.reserve_proxy_cpu()
     api = bench.stack.enter_context(run_api(bench.directory))
-    backend, jwt_port, plain_port, peer_port = (free_port() for _ in range(4))
-    bench.start_nginx(
-        backend,
-        "http { access_log off; keepalive_requests 1000000000; "
-        f"server {{ listen 127.0.0.1:{backend}; return 200 ok; }} }}",
-    )
+    backend = bench.start_backend()
+    jwt_port, plain_port, peer_port = (free_port() for _ in range(3))
     proxies = {
         jwt_port: bench.start_node("jwt", rules(jwt_port, backend, api.auth_section())),
         plain_port: bench.start_node("plain", rules(plain_port, backend)),
@@ -62,10 +58,7 @@ def measure_cpu(bench: Bench) -> Iterator[Row]:
         require(status(port, invalid) == 401, "a proxy does not check the signature")
 
     def load(port: int) -> int:
-        header, url = f"Authorization: Bearer {token}", f"http://127.0.0.1:{port}/"
-        report = output("wrk", "-t1", "-c64", f"-d{bench.seconds}", "-H", header, url)
-        require("Non-2xx" not in report and "Socket errors" not in report, report)
-        return find_number(r"(\d+) requests in", report)
+        return bench.run_wrk(port, "-H", f"Authorization: Bearer {token}")
 
     jwt, plain, peer = bench.compare(proxies, load)
     yield Row("CPU per request, × no auth", ratio(jwt, plain), "At most 1.1")
@@ -104,19 +97,10 @@ def measure_fetches(bench: Bench) -> Iterator[Row]:
 
 def measure_usage(bench: Bench) -> Iterator[Row]:
     api = bench.stack.enter_context(run_api(bench.directory))
-    output(bench.binary, "keys", "generate", "--file", bench.directory / "keys")
-    ports, peers = [free_port() for _ in range(3)], [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [
-        bench.start_node(
-            f"n{index}",
-            f'cluster: {{ node_name: n{index}, bind_addr: "{peers[index]}", '
-            f"peers: {json.dumps(peers)}, keys_file: keys }}\n"
-            + rules(port, api.server_port, api.auth_section(), METERED_LIMIT),
-        )
-        for index, port in enumerate(ports)
-    ]
-    for node in nodes:
-        node.wait_until(lambda: json.loads(node.get("/api/v1/status"))["gossip"]["alive"] == 3)
+    ports = [free_port() for _ in range(3)]
+    nodes = bench.start_cluster(
+        [rules(port, api.server_port, api.auth_section(), METERED_LIMIT) for port in ports]
+    )
     # The costs are on both sides of the reservation.
     token, costs = api.sign(), random.Random(1).choices(range(3000), k=REQUESTS)
     send_concurrently(ports, lambda client, i: download(client, token, "events", 3, costs[i]))
@@ -138,12 +122,6 @@ def measure_memory(bench: Bench) -> Iterator[Row]:
         time.sleep(SETTLE_SECONDS)
         require(used_tokens(node) == 2 * cost, "the node did not charge the reported cost")
         yield Row(f"Peak memory after 10 MB / 1 GB ({kind})", " / ".join(peaks), "Constant")
-
-
-def rules(port: int, backend: int, *settings: str) -> str:
-    keys = [f'listen: "127.0.0.1:{port}"', f'backends: ["127.0.0.1:{backend}"]', *settings]
-    keys.append("health_check: { type: none }")
-    return f"rules: [{{ name: api, protocol: http, {', '.join(keys)} }}]\n"
 
 
 def start_haproxy(bench: Bench, api: Api, port: int, backend: int) -> Server:

@@ -269,6 +269,30 @@ paths:
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
 
+  /api/v1/explain:
+    post:
+      operationId: explain
+      tags: [State]
+      summary: Show how a request would be handled, without sending it
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ExplainRequest'}
+            example: {url: 'https://example.com/api'}
+      responses:
+        '200':
+          description: The explanation. The request uses POST only to keep credentials out of the URL.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/RequestExplanation'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/cache/explain:
     get:
       operationId: explainCache
@@ -476,6 +500,30 @@ paths:
         '400': {$ref: '#/components/responses/BadRequest'}
         '401': {$ref: '#/components/responses/Unauthorized'}
         '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/tail:
+    post:
+      operationId: tail
+      tags: [Connections]
+      summary: Follow the completed requests and connections of all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/TailRequest'}
+            example: {filter: {status: 5xx}}
+      responses:
+        '200':
+          description: The next batch, within 2 s. A tail expires after 10 s without a request.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/TailBatch'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
 
   /api/v1/connections/kill:
     post:
@@ -1247,6 +1295,54 @@ components:
         remaining: {type: integer, description: Tokens left.}
         reset_s: {type: number, description: Seconds until the bucket is full or the window ends.}
 
+    TailCursor:
+      type: object
+      description: Send the `next` of a batch as `after`. Repeating a cursor repeats the batch.
+      required: [session, batch]
+      properties:
+        session: {type: integer}
+        batch: {type: integer}
+
+    TailRequest:
+      type: object
+      additionalProperties: false
+      properties:
+        filter:
+          type: object
+          description: The options of `tidegate tail`. Repeat the filter in every request.
+          additionalProperties: false
+          properties:
+            rule: {type: string}
+            route: {type: string}
+            status: {type: string}
+            client: {type: string}
+            method: {type: string}
+            host: {type: string}
+            path: {type: string}
+            backend: {type: string}
+            reason: {type: string}
+            slower_than: {type: string}
+            node: {type: string}
+        after: {$ref: '#/components/schemas/TailCursor'}
+        close: {type: boolean, description: Ends the tail of `after`.}
+
+    TailBatch:
+      type: object
+      required: [next, entries, dropped, interrupted, nodes, missing]
+      properties:
+        next: {$ref: '#/components/schemas/TailCursor'}
+        entries:
+          type: array
+          description: JSON access log lines, with `node` and sometimes `partial`.
+          items: {type: object, additionalProperties: true}
+        dropped:
+          type: object
+          description: Entries dropped since the previous batch, by node.
+          additionalProperties: {type: integer}
+        interrupted: {type: array, items: {type: string}, description: Nodes that may have lost further entries.}
+        nodes: {type: array, items: {type: string}, description: Nodes whose traffic is included.}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
     MissingNode:
       type: object
       description: A member that did not respond.
@@ -1564,6 +1660,27 @@ components:
         grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
         latency_ms: {$ref: '#/components/schemas/Latency'}
         groups: {type: object, additionalProperties: {type: integer}, description: 'Weights by group name, if the route has several groups.'}
+        mirror: {$ref: '#/components/schemas/MirrorComparison'}
+
+    MirrorComparison:
+      type: object
+      description: The responses of both sides to the requests that a route has mirrored.
+      required: [pool, primary, mirror, mismatches, dropped]
+      properties:
+        pool: {type: string, description: The name of the mirror's pool.}
+        primary: {$ref: '#/components/schemas/MirroredRequests'}
+        mirror: {$ref: '#/components/schemas/MirroredRequests'}
+        mismatches: {type: integer, description: Copies whose status class differed from the primary's.}
+        dropped: {type: object, additionalProperties: {type: integer}, description: Dropped copies by reason.}
+
+    MirroredRequests:
+      type: object
+      required: [requests, errors, statuses, latency_ms]
+      properties:
+        requests: {type: integer}
+        errors: {type: integer}
+        statuses: {type: object, additionalProperties: {type: integer}}
+        latency_ms: {$ref: '#/components/schemas/Latency'}
 
     Latency:
       type: object
@@ -1836,6 +1953,80 @@ components:
         refused: {type: boolean, description: Whether the connection was refused.}
         hangs: {type: boolean, description: Whether it accepts connections without responding.}
         required: {type: boolean, description: Whether its entry in `cluster.peers` leads to no member.}
+
+    ExplainRequest:
+      type: object
+      description: At most 256 KiB.
+      additionalProperties: false
+      required: [url]
+      properties:
+        url: {type: string, description: 'The scheme is http, https, ws, wss, tcp, tls or udp.'}
+        method: {type: [string, 'null'], default: GET}
+        headers: {type: array, items: {type: string}, description: 'Each as `Name: value`.'}
+        client: {type: [string, 'null'], default: 192.0.2.1, description: The address that connects.}
+        rule: {type: [string, 'null'], description: "By default, the rule on the URL's port, or else the only rule for its scheme."}
+        identity: {type: [string, 'null'], description: The name in a valid client certificate.}
+        alpn: {type: array, items: {type: string}}
+
+    RequestExplanation:
+      type: object
+      description: Steps that the request does not reach are null or empty. The wording of descriptions may change.
+      required: [node, rule, route, action, status, reason, client]
+      properties:
+        node: {type: [string, 'null']}
+        rule: {type: string}
+        route: {type: [string, 'null'], description: Empty for the default backends.}
+        action: {type: string, enum: [forward, redirect, respond, reject]}
+        status: {type: [integer, 'null'], description: Null if the request is forwarded or gets no response.}
+        reason: {type: string, description: As in the access log.}
+        client: {type: string}
+        tls: {type: [string, 'null']}
+        path: {type: [string, 'null'], description: The normalized path.}
+        candidates:
+          type: array
+          description: The other routes for this host and path, followed by the five closest of the rest.
+          items:
+            type: object
+            properties:
+              route: {type: string}
+              why: {type: string}
+        access: {type: string}
+        auth: {type: [string, 'null']}
+        cors: {type: [string, 'null']}
+        limits:
+          type: array
+          items:
+            type: object
+            properties:
+              limit: {type: string}
+              rate_text: {type: string}
+              key: {type: [string, 'null'], description: Null if the client is exempt or its user is unknown.}
+              cost: {type: integer}
+              shadow: {type: boolean}
+              remaining: {type: [integer, 'null']}
+        concurrency: {type: array, items: {type: string}}
+        location: {type: [string, 'null']}
+        backend_target: {type: [string, 'null']}
+        backend_headers: {type: array, items: {type: array, items: {type: string}}, description: Pairs of name and value.}
+        groups:
+          type: array
+          items:
+            type: object
+            properties:
+              name: {type: string}
+              share: {type: number, description: The probability that the group receives this request.}
+              selected: {type: [string, 'null'], description: The backend that a sticky session or a hash selects.}
+              backends:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    address: {type: string}
+                    state: {type: [string, 'null']}
+        sticky: {type: [string, 'null']}
+        mirror: {type: [string, 'null']}
+        notes: {type: array, items: {type: string}}
+        cache: {anyOf: [{$ref: '#/components/schemas/RuleExplanation'}, {type: 'null'}]}
 
     CacheExplanation:
       type: object

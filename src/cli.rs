@@ -20,6 +20,7 @@ mod demo;
 pub mod doctor;
 mod events;
 mod examples;
+mod explain;
 mod forget;
 mod help;
 mod hints;
@@ -35,6 +36,7 @@ mod packaging;
 mod purge;
 mod show_config;
 mod split;
+mod tail;
 mod test_tools;
 mod top;
 mod upgrade;
@@ -63,6 +65,7 @@ use limits::LimitsArgs;
 use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, DrainCommandArgs, UnbanArgs};
 use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
+use tail::TailArgs;
 use test_tools::{BackendServerArgs, CertsArgs, ClientArgs};
 use top::TopArgs;
 
@@ -123,6 +126,9 @@ enum Command {
     Limits(LimitsArgs),
     /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),
+    /// Show how a request would be handled, and why. Sends nothing and uses no quota. Exits 0 even
+    /// if the request would be rejected
+    Explain(explain::ExplainArgs),
     /// Inspect the HTTP cache
     #[command(subcommand)]
     Cache(cache::CacheCommand),
@@ -134,6 +140,8 @@ enum Command {
     Top(TopArgs),
     /// List cluster events in chronological order
     Events(EventArgs),
+    /// Print the requests and connections of all nodes as they complete
+    Tail(Box<TailArgs>),
     /// Block a client IP address or network on every node
     Ban(BanArgs),
     /// Remove a ban on every node
@@ -247,9 +255,11 @@ pub fn main() -> ExitCode {
         Command::Status(args) => {
             print_view(&args, GetStatus::PATH, |status, _| tables::render_status(status))
         }
+        Command::Explain(args) => explain::run(args),
         Command::Cache(command) => cache::run(command),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
+        Command::Tail(args) => tail::run(&args),
         Command::Top(args) => top::top(&args),
         Command::Ban(args) => overrides::ban(&args),
         Command::Unban(args) => overrides::unban(&args),

@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import json
 import os
 import re
 import resource
@@ -35,6 +36,7 @@ class Bench:
     seconds: int
     directory: Path
     stack: contextlib.ExitStack
+    before: Path | None = None
 
     def write(self, name: str, text: str) -> Path:
         file = self.directory / name
@@ -45,6 +47,24 @@ class Bench:
         file, admin_port = self.directory / f"{name}.yaml", free_port()
         write_config(file, admin_port, sections, workers)
         return self.stack.enter_context(run_node(self.binary, file, admin_port))
+
+    def start_cluster(self, configs: list[str]) -> list[Node]:
+        """Starts a node for each of `configs`, and waits until all have joined."""
+        output(self.binary, "keys", "generate", "--file", self.directory / "keys")
+        peers = [f"127.0.0.1:{free_port()}" for _ in configs]
+        nodes = [
+            self.start_node(
+                f"n{index}",
+                f'cluster: {{ node_name: n{index}, bind_addr: "{peers[index]}", '
+                f"peers: {json.dumps(peers)}, keys_file: keys }}\n{sections}",
+            )
+            for index, sections in enumerate(configs)
+        ]
+        for node in nodes:
+            node.wait_until(
+                lambda: json.loads(node.get("/api/v1/status"))["gossip"]["alive"] == len(nodes)
+            )
+        return nodes
 
     def start_server(self, port: int, *command: str | Path) -> Server:
         """Starts a server, and waits until it has bound a TCP or UDP port."""
@@ -60,6 +80,23 @@ class Bench:
             "events { worker_connections 4096; multi_accept on; }\n",
         )
         return self.start_server(port, "nginx", "-p", self.directory, "-c", file)
+
+    def start_backend(self) -> int:
+        """Starts an HTTP server that responds with `ok`, and returns its port."""
+        port = free_port()
+        self.start_nginx(
+            port,
+            "http { access_log off; keepalive_requests 1000000000; "
+            f"server {{ listen 127.0.0.1:{port}; return 200 ok; }} }}",
+        )
+        return port
+
+    def run_wrk(self, port: int, *options: str) -> int:
+        """Sends one round of requests, which must all succeed, and returns their number."""
+        url = f"http://127.0.0.1:{port}/"
+        report = output("wrk", "-t1", "-c64", f"-d{self.seconds}", *options, url)
+        require("Non-2xx" not in report and "Socket errors" not in report, report)
+        return find_number(r"(\d+) requests in", report)
 
     def compare(
         self, proxies: Mapping[int, Server], load: Callable[[int], int]
@@ -83,6 +120,12 @@ class Bench:
         """Keeps the clients and backends that start from now on off the proxies' CPU."""
         os.sched_setaffinity(0, LOAD_CPUS)
         self.stack.callback(os.sched_setaffinity, 0, CPUS)
+
+
+def rules(port: int, backend: int, *settings: str) -> str:
+    keys = [f'listen: "127.0.0.1:{port}"', f'backends: ["127.0.0.1:{backend}"]', *settings]
+    keys.append("health_check: { type: none }")
+    return f"rules: [{{ name: api, protocol: http, {', '.join(keys)} }}]\n"
 
 
 def ratio(costs: list[float], baseline: list[float]) -> str:
@@ -112,23 +155,33 @@ def find_number(pattern: str, report: str) -> int:
     return int(match[1])
 
 
-def main(description: str | None, cases: Mapping[str, Callable[[Bench], Iterator[Row]]]) -> None:
+def main(
+    description: str | None,
+    cases: Mapping[str, Callable[[Bench], Iterator[Row]]],
+    rounds: int = 7,
+    accepts_before: bool = False,
+) -> None:
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("binary", type=Path, help="the tidegate binary to measure")
     parser.add_argument("--cases", nargs="+", choices=list(cases), default=list(cases))
-    parser.add_argument("--rounds", type=int, default=7, help="the rounds of a CPU comparison")
+    parser.add_argument("--rounds", type=int, default=rounds, help="the rounds of a CPU comparison")
     parser.add_argument("--seconds", type=int, default=1, help="the load per proxy and round")
+    if accepts_before:
+        parser.add_argument("--before", type=Path, help="an older binary to compare with")
     arguments = parser.parse_args()
     _, max_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_descriptors, max_descriptors))
     # An exception stops the servers, which the default action would leave running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     binary = arguments.binary.resolve()
+    before = arguments.before.resolve() if accepts_before and arguments.before else None
     print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)
     for name in arguments.cases:
         with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-            bench = Bench(binary, arguments.rounds, arguments.seconds, Path(directory), stack)
+            bench = Bench(
+                binary, arguments.rounds, arguments.seconds, Path(directory), stack, before
+            )
             for row in cases[name](bench):
                 print(f"| {row.name} | {row.result} | {row.target} |", flush=True)

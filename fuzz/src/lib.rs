@@ -37,6 +37,7 @@ pub mod records;
 pub mod replication;
 pub mod state;
 pub mod stream;
+pub mod trace_context;
 pub mod usage;
 pub mod words;
 
@@ -44,7 +45,7 @@ pub mod words;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 32] = [
+pub const ALL: [Target; 33] = [
     ("acme", acme::fuzz),
     ("bundle", bundle::fuzz),
     ("codec", codec::fuzz),
@@ -75,6 +76,7 @@ pub const ALL: [Target; 32] = [
     ("replication", replication::fuzz),
     ("state", state::fuzz),
     ("stream", stream::fuzz),
+    ("trace_context", trace_context::fuzz),
     ("usage", usage::fuzz),
     ("words", words::fuzz),
 ];

@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use tidegate::admin::Target;
 use tidegate::admin::commands::CommandKind;
+use tidegate::admin::explain::ExplainRequest;
+use tidegate::admin::tail::TailRequest;
 use tidegate::base::Endpoint;
 use tidegate::node::NotifyAddress;
 
@@ -20,13 +22,16 @@ const COMMANDS: [CommandKind; 8] = [
     CommandKind::Forget,
 ];
 
-/// Parses `bytes` as each admin command body, a `NOTIFY_SOCKET` address, an endpoint and an admin
-/// API target.
+/// Parses `bytes` as each admin command body, a `NOTIFY_SOCKET` address, an endpoint, an admin
+/// API target and a request to explain.
 pub fn fuzz(bytes: &[u8]) {
     for kind in COMMANDS {
         if let Err(error) = kind.parse_command(bytes) {
             assert!(!error.message().is_empty());
         }
+    }
+    if let Err(error) = TailRequest::from_body(bytes) {
+        assert!(!error.message().is_empty());
     }
     if let Ok(NotifyAddress::Unix(address)) = NotifyAddress::parse(bytes)
         && let Some(name) = bytes.strip_prefix(b"@")
@@ -36,6 +41,10 @@ pub fn fuzz(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     round_trip::<Endpoint>(text);
     round_trip::<Target>(text);
+    let from_url = ExplainRequest { url: text.to_owned(), ..ExplainRequest::default() };
+    if let Ok((_, run)) = ExplainRequest::from_body(bytes).unwrap_or(from_url).parse() {
+        assert_eq!(run.head.find("\r\n\r\n"), Some(run.head.len() - 4));
+    }
 }
 
 fn round_trip<T: FromStr + Display + PartialEq + Debug>(text: &str) {

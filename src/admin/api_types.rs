@@ -32,7 +32,7 @@ pub use members::{Member, Members};
 pub use overrides::{BackendOverride, Ban, Bans};
 pub use peers::{AbsentPeerLink, PeerLink, PeerLinks};
 pub use requests::{Latency, Requests};
-pub use rules::{Route, Rule, Rules};
+pub use rules::{MirrorComparison, Route, Rule, Rules};
 pub use status::{
     CertificateStatus, ConfigStatus, GossipStatus, ProblemKind, ReloadResult, RuleChange,
     StateStatus, Status, StatusProblem, TicketStatus, UnservedRule,

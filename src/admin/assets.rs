@@ -40,6 +40,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "sections.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sections.js")),
         "sign-in.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sign-in.js")),
         "stream.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/stream.js")),
+        "tail.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/tail.js")),
         "traffic.css" => (CSS_TYPE, include_str!("dashboard/traffic.css")),
         "format.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/format.js")),
         _ => return None,

@@ -65,12 +65,7 @@ impl ExplainQuery {
         let mut text = format!("GET {} HTTP/1.1\r\n", pattern.target());
         let mut has_host = false;
         for header in &self.headers {
-            let name = header.split_once(':').map(|(name, _)| name);
-            let name = name.filter(|name| is_token(name) && !header.contains(['\r', '\n']));
-            let name = name.ok_or_else(|| {
-                invalid("invalid header: expected `Name: value` on one line".to_owned())
-            })?;
-            has_host |= name.eq_ignore_ascii_case("host");
+            has_host |= header_name(header)?.eq_ignore_ascii_case("host");
             text += &format!("{header}\r\n");
         }
         if !has_host {
@@ -105,6 +100,14 @@ impl ExplainedRequest<'_> {
         let (target, host) = url.rsplit_once(' ').unwrap_or((&url, ""));
         format!("{host}{target}")
     }
+}
+
+/// Validates a header of the form `Name: value`, and returns its name.
+pub(super) fn header_name(header: &str) -> Result<&str, CommandError> {
+    let name = header.split_once(':').map(|(name, _)| name);
+    name.filter(|name| is_token(name) && !header.contains(['\r', '\n'])).ok_or_else(|| {
+        CommandError::Invalid("invalid header: expected `Name: value` on one line".to_owned())
+    })
 }
 
 /// Extracts the authority, which is empty for a path, and the port from a valid `url`.

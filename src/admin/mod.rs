@@ -14,6 +14,7 @@ mod connection_info;
 pub mod connections;
 pub mod event_query;
 mod event_stream;
+pub mod explain;
 pub mod explain_query;
 pub mod guard;
 pub mod humanize;
@@ -35,6 +36,7 @@ pub mod session;
 pub mod shared_config;
 pub mod splits;
 pub mod tables;
+pub mod tail;
 pub mod upgrade;
 
 #[cfg(test)]

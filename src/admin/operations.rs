@@ -19,6 +19,7 @@ use super::api_types::{
 use super::commands::{Command, CommandError, CommandKind, parse_body};
 use super::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use super::event_query::EventQuery;
+use super::explain::{self, ExplainRequest, RequestExplanation};
 use super::explain_query::ExplainQuery;
 use super::key_usage::{self, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClients};
@@ -30,6 +31,7 @@ use super::shared_config::{
     self, ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange, ConfigHistory,
 };
 use super::splits::{SplitRequest, Splits};
+use super::tail::{TailBatch, TailRequest};
 use super::upgrade;
 use crate::cache::Purge;
 
@@ -78,6 +80,12 @@ operations! {
         { body: Some("KeyRequest"), max_bytes: key_usage::MAX_BODY_BYTES }
         |input| KeyRequest::from_body(input.body);
 
+    /// Show how a request would be handled, without sending it
+    Explain(ExplainRequest) -> RequestExplanation: Lookup "/api/v1/explain"
+        { body: Some("ExplainRequest"), max_bytes: explain::MAX_BODY_BYTES,
+          unsupported: Some("it runs a version without `tidegate explain`; use --config instead") }
+        |input| ExplainRequest::from_body(input.body);
+
     /// Show whether a URL is cached and, if not, why
     ExplainCache(Scoped<ExplainQuery>) -> Box<RawValue>: Read "/api/v1/cache/explain"
         { schema: "CacheExplanation" }
@@ -98,6 +106,12 @@ operations! {
     KillConnections(Scoped<ConnectionOperation>) -> Box<RawValue>: Change "/api/v1/connections/kill"
         { body: Some("KillRequest"), schema: "Killed" }
         |input| scoped(input, ConnectionOperation::Kill(ConnectionFilter::from_body(input.body)?));
+
+    /// Follow the completed requests and connections of all nodes
+    Tail(TailRequest) -> TailBatch: Lookup "/api/v1/tail"
+        { body: Some("TailRequest"),
+          unsupported: Some("it runs a version without `tidegate tail`; select another node with --admin") }
+        |input| TailRequest::from_body(input.body);
 
     /// Get the running configuration
     GetConfig(ConfigQuery) -> RunningConfig: Read "/api/v1/config" { schema: "Config" }

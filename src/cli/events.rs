@@ -103,7 +103,7 @@ fn events_path(args: &EventArgs, cursor: &str) -> String {
 }
 
 /// Whether the error is expected while a node restarts.
-fn is_transient(error: &ClientError) -> bool {
+pub(super) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Rejected(_, reason) => reason == NODE_STOPPED,
         other => !matches!(other, ClientError::Unauthorized(..) | ClientError::Resolve(..)),

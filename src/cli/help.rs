@@ -14,6 +14,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "top",
             "status",
             "events",
+            "tail",
+            "explain",
             "members",
             "ips",
             "backends",

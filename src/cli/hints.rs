@@ -69,7 +69,8 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["log", "logs", "journal"],
-        "logs go to standard error; for the service, use `journalctl -u tidegate`",
+        "logs go to standard error; for the service, use `journalctl -u tidegate`; to follow \
+         requests, use `tidegate tail`",
     ),
     (&["version"], "use `tidegate --version`"),
     (

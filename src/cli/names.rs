@@ -65,6 +65,20 @@ impl NameValidator<'_> {
         Ok(())
     }
 
+    /// Warns if no rule on any node has `route`.
+    pub(super) async fn warn_unknown_route(&self, route: &str) -> Result<(), CliError> {
+        let (nodes, _) = self.fetch_all::<Rules>(GetRules::PATH).await?;
+        let routes = nodes.into_iter().flat_map(|item| item.rules).flat_map(|rule| rule.routes);
+        let names: BTreeSet<String> = routes.map(|route| route.name).collect();
+        if !names.contains(route) {
+            print_note(format_args!(
+                "no node currently has a route `{route}`{}",
+                hint(route, &names)
+            ));
+        }
+        Ok(())
+    }
+
     /// Warns if no node has `backend`. This is not an error, because connections can stay open
     /// after their backend is removed.
     pub(super) async fn warn_unknown_backend(&self, backend: &str) -> Result<(), CliError> {

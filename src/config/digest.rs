@@ -187,8 +187,8 @@ fn hide_keys(section: &mut Value, keys: &[Key]) {
     for key in keys {
         match (section.get_mut(key.name), key.kind()) {
             _ if key.node_specific => remove_keys(section, &[key.name]),
-            (Some(value), Some(Kind::Path | Kind::Secret(_))) => *value = value.is_string().into(),
-            (Some(value), Some(kind)) => hide_nested_keys(value, kind),
+            (Some(value), Kind::Path | Kind::Secret(_)) => *value = value.is_string().into(),
+            (Some(value), kind) => hide_nested_keys(value, kind),
             _ => {}
         }
     }

@@ -29,6 +29,8 @@ mod jwt;
 mod limit_key;
 mod limits;
 mod logging;
+mod mirror;
+mod otlp;
 mod plans;
 mod pool;
 mod proxy_protocol;
@@ -79,6 +81,8 @@ pub(super) use jwt::*;
 pub(super) use limit_key::*;
 pub(super) use limits::*;
 pub(super) use logging::*;
+pub(super) use mirror::*;
+pub(super) use otlp::*;
 pub(super) use pool::*;
 pub(super) use proxy_protocol::*;
 pub(super) use rate_limit::*;
@@ -153,9 +157,6 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The type of a reserved key, whose value is never stored.
-type Reserved = ();
-
 section! {
     /// The whole file.
     struct File {
@@ -181,8 +182,8 @@ section! {
         discovery: Option<Discovery>
             => optional(Section(Discovery::KEYS)).node_specific(), omit_if "Option::is_none";
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
-        #[serde(skip)]
-        _tracing as "tracing": Reserved => later();
+        tracing: Option<Tracing>
+            => optional(Section(Tracing::KEYS)).node_specific(), omit_if "Option::is_none";
     }
 }
 
@@ -236,6 +237,8 @@ impl File {
             rule.http3 = rule.http3.take().filter(|http3| http3.enabled);
             Cors::remove_disabled(rule);
             Cache::remove_disabled(rule);
+            Mirror::remove_disabled(rule);
+            normalize_mirror(rule.mirror.as_deref_mut(), rule_uses_tls);
             for route in rule.routes.iter_mut().flatten() {
                 normalize_limits(&mut route.rate_limit);
                 // A disabled `auth` is kept if it overrides the rule's `auth`.
@@ -257,6 +260,7 @@ impl File {
                 let backends =
                     route.backends.iter_mut().chain(groups.flat_map(|g| &mut g.backends));
                 normalize_backends(backends.flatten(), route_uses_tls);
+                normalize_mirror(route.mirror.as_deref_mut(), route_uses_tls);
             }
         }
         self
@@ -289,6 +293,14 @@ fn normalize_backends<'a>(
             backend.tls = Some(BackendTls::default());
         }
         backend.tls = enabled_tls(backend.tls.take(), inherits_tls);
+    }
+}
+
+/// Keeps a backend's disabled `tls`, because a mirror can also inherit TLS from an upstream.
+fn normalize_mirror(mirror: Option<&mut Mirror>, inherits_tls: bool) {
+    for backend in mirror.into_iter().flat_map(|mirror| &mut mirror.backends).flatten() {
+        let has_section = backend.as_ref().is_some_and(|backend| backend.tls.is_some());
+        normalize_backends(std::iter::once(backend), inherits_tls || has_section);
     }
 }
 

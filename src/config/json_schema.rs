@@ -42,7 +42,7 @@ impl Builder {
         let (mut properties, mut required) = (Map::new(), Vec::new());
         let mut object = Map::new();
         for key in keys {
-            let Some(property) = self.property(key, scope) else { continue };
+            let property = self.property(key, scope);
             properties.insert(key.name.to_owned(), property);
             match key.presence {
                 Presence::Required(_) => required.push(key.name),
@@ -66,13 +66,12 @@ impl Builder {
         object
     }
 
-    /// Builds the JSON Schema of one key, with its description. Returns `None` for a reserved key.
-    fn property(&mut self, key: &Key, scope: &Scope) -> Option<Value> {
+    /// Builds the JSON Schema of one key, with its description.
+    fn property(&mut self, key: &Key, scope: &Scope) -> Value {
         let (kind, may_be_empty) = match &key.presence {
             Presence::Optional(kind) => (kind, true),
             Presence::Guard(kind, guard) => (kind, guard.unless.is_some()),
             Presence::Required(kind) | Presence::RequiredUnless(kind, _) => (kind, false),
-            Presence::Reserved => return None,
         };
         let mut forms = self.forms(kind, &self.reference.enter(scope, key.name));
         let needs_items = matches!(
@@ -91,7 +90,7 @@ impl Builder {
         if let Some(description) = self.reference.describe(scope, key.name) {
             property["description"] = description.into();
         }
-        Some(property)
+        property
     }
 
     /// The JSON Schemas of the alternative ways to write a value of this kind.

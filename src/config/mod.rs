@@ -23,6 +23,7 @@ mod guard;
 mod json_schema;
 mod load;
 mod max_memory;
+mod offline;
 mod overrides;
 mod placeholders;
 pub mod plan;
@@ -53,6 +54,8 @@ pub use file_watch::FileWatcher;
 pub use json_schema::json_schema;
 pub use load::{Loaded, STANDARD_INPUT, base_dir, display_name, is_pipe, load, parse, reload};
 pub use max_memory::MaxMemory;
+#[doc(hidden)]
+pub use offline::OfflinePlan;
 pub use plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
 pub use rule_set::RuleSet;
 pub use schema_check::nearest;

@@ -17,6 +17,7 @@ use crate::cluster::ClusterPlan;
 use crate::cluster::floating_ips::FloatingIpPlan;
 use crate::http::log_options::LogOptions;
 use crate::internal::proxy::AccessLogPlan;
+use crate::internal::proxy::otlp::TracingPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
 
@@ -85,6 +86,8 @@ pub struct NodeSettings {
     pub floating_ips: Vec<FloatingIpPlan>,
     /// The APIs from which backends are discovered.
     pub discovery: DiscoveryPlan,
+    /// OpenTelemetry settings; `None` if disabled.
+    pub tracing: Option<Arc<TracingPlan>>,
 }
 
 /// The `discovery:` settings.

@@ -38,19 +38,18 @@ impl Key {
         Key { node_specific: true, ..self }
     }
 
-    /// The kind of the value, or `None` for a reserved key.
-    pub(super) fn kind(&self) -> Option<&Kind> {
+    /// The kind of the value.
+    pub(super) fn kind(&self) -> &Kind {
         match &self.presence {
             Presence::Optional(kind)
             | Presence::Guard(kind, _)
             | Presence::Required(kind)
-            | Presence::RequiredUnless(kind, _) => Some(kind),
-            Presence::Reserved => None,
+            | Presence::RequiredUnless(kind, _) => kind,
         }
     }
 }
 
-/// Whether a key may, must or cannot be written.
+/// Whether a key may or must be written.
 #[derive(Clone, Copy)]
 pub(super) enum Presence {
     /// Optional. An empty value is treated as absent.
@@ -62,8 +61,6 @@ pub(super) enum Presence {
     Required(Kind),
     /// Required unless one of the named keys is set. A list may be empty.
     RequiredUnless(Kind, &'static [&'static str]),
-    /// Reserved for a later release and rejected by name.
-    Reserved,
 }
 
 /// Describes a protective key, for the error that is reported when it is empty.
@@ -170,11 +167,6 @@ pub(super) const fn required_unless(kind: Kind, siblings: &'static [&'static str
     Key::new(Presence::RequiredUnless(kind, siblings))
 }
 
-/// Declares a key that is reserved for a later release, and is rejected if it is set.
-pub(super) const fn later() -> Key {
-    Key::new(Presence::Reserved)
-}
-
 pub(super) const COUNT: Kind = Kind::Int(1, u32::MAX as u64);
 /// A count that may be 0.
 pub(super) const COUNT_OR_NONE: Kind = Kind::Int(0, u32::MAX as u64);
@@ -192,7 +184,7 @@ pub(super) const NETWORKS: Kind = Kind::List(&Kind::Text(any::<IpNet>));
 
 /// The keys with these names. An unknown name is a compile error.
 pub(super) const fn select<const N: usize>(keys: &[Key], names: [&str; N]) -> [Key; N] {
-    let (mut selected, mut i) = ([later(); N], 0);
+    let (mut selected, mut i) = ([keys[0]; N], 0);
     while i < N {
         selected[i] = keys[index_of(keys, names[i])];
         i += 1;

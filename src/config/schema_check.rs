@@ -25,7 +25,7 @@ use unknown::{
     has_overrides, hidden_key_error, key_list, may_be_override, may_be_secret, unknown_key_error,
 };
 pub(super) use values::check_scalar;
-use values::{list_mismatch, type_mismatch, unsupported};
+use values::{list_mismatch, type_mismatch};
 
 /// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
 const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
@@ -378,9 +378,6 @@ impl Checker {
                 continue;
             }
             match &key.presence {
-                Presence::Reserved => {
-                    self.reject(key_node, &child_field, unsupported("", "remove it"));
-                }
                 Presence::Guard(..) if is_empty => {}
                 // An empty value counts as left out; a required one is reported as missing below.
                 _ if is_empty => {

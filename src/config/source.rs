@@ -17,7 +17,7 @@ use super::shared_rules::{SharedRules, is_shared_key};
 use super::variables::{self, Environment};
 use super::yaml::{SpannedNode, Value};
 
-pub(super) use redaction::Redactor;
+pub(super) use redaction::{Redactor, is_secret_variable};
 
 /// Maps the resolved path of a referenced file to a copy that is read instead.
 pub type FileCopies = BTreeMap<PathBuf, PathBuf>;

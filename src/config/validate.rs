@@ -18,7 +18,9 @@ mod likely_mistakes;
 mod limits;
 mod listeners;
 mod log_options;
+mod mirror;
 mod originate;
+mod otlp;
 mod plans;
 mod pool;
 mod pool_settings;
@@ -175,12 +177,17 @@ pub(super) fn plan(
     filters::apply(file, &mut rules, &mut diagnostics);
     let acme = acme::plan(file, &mut rules, state_dir, &mut diagnostics);
     pool_settings::apply(file, &mut rules, &mut diagnostics);
+    mirror::apply(file, &mut rules, &mut diagnostics);
     upstream_uses::check(file, &rules, &mut diagnostics);
     diagnostics.bundle = None;
     let admin = admin(&file.admin, &mut diagnostics);
+    let tracing = file
+        .tracing
+        .as_ref()
+        .and_then(|section| otlp::plan(section, cluster.as_ref(), &mut diagnostics));
     if shared.is_some() {
         // The node has loaded these files already, and their current state must not block an apply.
-        let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file"];
+        let own_files = ["admin.token_file", "admin.tls", "cluster.keys_file", "tracing.tls"];
         diagnostics
             .errors
             .retain(|error| !own_files.iter().any(|key| error.field.starts_with(key)));
@@ -226,6 +233,7 @@ pub(super) fn plan(
         cluster,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         discovery: discovery::plan(file, &rules, &mut diagnostics),
+        tracing,
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);

@@ -13,11 +13,12 @@ use crate::base::{RuleName, time};
 use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
+use crate::http::log_options::LogOptions;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
 use crate::internal::proxy::{
-    AccessLog, HttpPlanError, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
+    AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
 use crate::internal::upstream::{
     Checker, Discovery, Pool, PoolDeps, PoolPlan, Predecessor, SharedCarryover,
@@ -32,6 +33,7 @@ use crate::traffic::{
 
 mod auth;
 mod http;
+pub(super) mod offline;
 mod pools;
 mod tickets;
 
@@ -42,6 +44,7 @@ pub(super) struct RuleDeps {
     pub(super) resolver: Resolver,
     pub(super) carryover: SharedCarryover,
     pub(super) checker: Checker,
+    pub(super) mirror_budget: Arc<MirrorBudget>,
     pub(super) verdicts: Arc<LocalVerdicts>,
     pub(super) votes: Arc<dyn VoteSource>,
     pub(super) loads: Arc<LoadTable>,
@@ -92,7 +95,9 @@ pub(super) fn build_snapshot(
     // Do everything that can fail before any pool starts its health checks.
     let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, old(rule), deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
-    let access_log = open_access_log(plan, previous).map_err(BuildError::AccessLog)?;
+    let log_options = Arc::new(log_options(plan));
+    let access_log =
+        open_access_log(plan, &log_options, previous).map_err(BuildError::AccessLog)?;
     for rule in &plan.rules {
         rule.http
             .as_ref()
@@ -103,7 +108,7 @@ pub(super) fn build_snapshot(
     let rules = plan.rules.specs.iter().zip(tls);
     let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
     let rules = rules.collect::<Result<_, _>>()?;
-    Ok(Snapshot::new(rules, plan.tcp, access_log))
+    Ok(Snapshot { log_options, ..Snapshot::new(rules, plan.tcp, access_log) })
 }
 
 pub(super) fn rules_by_name(snapshot: &Snapshot) -> HashMap<&RuleName, &Arc<Rule>> {
@@ -319,8 +324,7 @@ fn build_client_pacers(
     })
 }
 
-fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<AccessLog>>> {
-    let Some(log) = &plan.access_log else { return Ok(None) };
+fn log_options(plan: &Plan) -> LogOptions {
     let mut options = plan.access_log_options.clone();
     // A CDN also sends its secret to the rules that do not require it.
     let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
@@ -330,17 +334,26 @@ fn open_access_log(plan: &Plan, previous: &Snapshot) -> io::Result<Option<Arc<Ac
             options.secrets.headers.push(name);
         }
     }
+    options
+}
+
+fn open_access_log(
+    plan: &Plan,
+    options: &Arc<LogOptions>,
+    previous: &Snapshot,
+) -> io::Result<Option<Arc<AccessLog>>> {
+    let Some(log) = &plan.access_log else { return Ok(None) };
     Ok(Some(match &previous.access_log {
-        Some(open) if open.plan() == log && **open.options() == options => Arc::clone(open),
-        _ => AccessLog::open_with(log, Arc::new(options))?,
+        Some(open) if open.plan() == log && open.options() == options => Arc::clone(open),
+        _ => AccessLog::open_with(log, Arc::clone(options))?,
     }))
 }
 
 /// Waits for the first health check of every new backend in `next`, which takes at most one check
-/// timeout.
+/// timeout. Mirrors are not awaited.
 pub(super) async fn wait_for_first_checks(next: &Snapshot, previous: &Snapshot) {
     // The checks already run concurrently, so awaiting them in sequence adds no time.
-    for pool in pools_only_in(next, previous) {
+    for pool in pools_only_in(next, previous).into_iter().filter(|pool| !pool.plan().is_mirror) {
         pool.first_checks().await;
     }
 }
@@ -369,9 +382,9 @@ pub(super) fn limiters(snapshot: &Snapshot) -> Vec<Arc<Limiter>> {
 mod tests {
     use std::path::Path;
 
+    use super::offline::rule_deps;
     use super::*;
     use crate::config;
-    use crate::health::NoVotes;
     use crate::traffic::{AuthorizationPlan, Permission};
 
     fn plan(prefix: u8) -> Plan {
@@ -385,34 +398,6 @@ mod tests {
 "
         );
         config::parse(&text, "lb.yaml", Path::new("")).unwrap().plan
-    }
-
-    fn rule_deps() -> RuleDeps {
-        RuleDeps {
-            checker: Checker::default(),
-            resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
-            carryover: SharedCarryover::default(),
-            verdicts: Arc::default(),
-            votes: Arc::new(NoVotes),
-            loads: Arc::default(),
-            circuits: Arc::default(),
-            limiters: Arc::default(),
-            permits: Arc::default(),
-            pacers: Arc::default(),
-            close_notify: Arc::default(),
-            tickets: Arc::default(),
-            managed: Arc::default(),
-            cookie_keys: Arc::default(),
-            caches: Arc::default(),
-            jwt_keys: Arc::default(),
-            discovery: None,
-            passwords: Arc::default(),
-            tokens: Arc::default(),
-            salt: 0,
-            secret: 0,
-            round_robin_start: 0,
-            events: EventSink::default(),
-        }
     }
 
     /// Queued connections were authorized under the old rules, so an authorization change must

@@ -20,7 +20,7 @@ use crate::base::text::printable;
 use crate::base::time;
 use crate::cache::resource_url;
 use crate::internal::proxy::http::HttpRule;
-use crate::internal::proxy::{Rule, Snapshot};
+use crate::internal::proxy::{Route, Rule, Snapshot};
 
 impl Node {
     /// Builds the response to `GET /api/v1/cache/explain`.
@@ -56,7 +56,9 @@ impl Node {
         let snapshot = self.snapshot.current();
         query.with_request(|request| {
             let rules = select_rules(&snapshot, query.rule.as_deref(), request.port)?;
-            let explain = |(rule, http)| self.explain_rule(rule, http, &request);
+            let explain = |(rule, http): (&Rule, &HttpRule)| {
+                self.explain_rule(rule, http, http.route_for(&request.head), &request)
+            };
             Ok(CacheExplanation {
                 node: self.name.to_string(),
                 url: request.display_url(),
@@ -65,13 +67,13 @@ impl Node {
         })?
     }
 
-    fn explain_rule(
+    pub(super) fn explain_rule(
         &self,
         rule: &Rule,
         http: &HttpRule,
+        route: Option<&Arc<Route>>,
         request: &ExplainedRequest<'_>,
     ) -> RuleExplanation {
-        let route = http.route_for(&request.head);
         let cache = route.and_then(|route| route.cache());
         let head = &request.head;
         let query = cache

@@ -159,7 +159,7 @@ impl Node {
 
     /// A backend's addresses: the literal address, even if it is no longer configured, or the
     /// current addresses of its hostname.
-    fn backend_addresses(&self, backend: &Endpoint) -> Vec<BackendSocket> {
+    pub(super) fn backend_addresses(&self, backend: &Endpoint) -> Vec<BackendSocket> {
         if let Some(address) = backend.fixed_address() {
             return vec![address];
         }

@@ -30,6 +30,7 @@ mod disk_writes;
 mod drain;
 mod events;
 mod expiry;
+mod explain;
 pub(crate) mod floating_ips;
 mod instance;
 mod jwt_keys;
@@ -62,17 +63,21 @@ mod serve;
 mod service_manager;
 mod services;
 mod shared_config;
+mod span_export;
 mod split_overrides;
 mod splits;
 mod standalone_usage;
 mod startup_wait;
 mod state_file;
 mod state_owner;
+mod tail;
 mod tickets;
 mod upgrade;
 
 pub use boot_error::BootError;
 pub use drain::DrainOutcome;
+#[doc(hidden)]
+pub use explain::explain_offline;
 pub use instance::Node;
 #[doc(hidden)]
 pub use memory::{MemorySample, MemorySource};

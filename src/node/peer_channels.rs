@@ -1,4 +1,4 @@
-//! The TLS channels on the push/pull port, which carry shared configuration and ACME records.
+//! The TLS channels on the push/pull port, which carry shared configuration, ACME records and tails.
 
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -35,6 +35,9 @@ impl Node {
     fn peer_channels(&self) -> impl Iterator<Item = &Arc<Channel>> {
         let owner = self.state_owner.as_ref().and_then(|owner| owner.channel.as_ref());
         let shared = self.services.shared_config.iter().map(|shared| &shared.channel);
-        shared.chain(&self.services.acme.deps.channel).chain(owner)
+        shared
+            .chain(&self.services.acme.deps.channel)
+            .chain(owner)
+            .chain(&self.services.tails.channel)
     }
 }

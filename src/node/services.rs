@@ -19,7 +19,9 @@ use super::discovery::{EmptyServices, SavedList, Watches};
 use super::floating_ips::{FloatingIpService, InheritedAddress};
 use super::jwt_keys::{JwtKeys, SavedKeySet};
 use super::shared_config::SharedConfig;
+use super::span_export::SpanExport;
 use super::standalone_usage::StandaloneUsage;
+use super::tail::Tails;
 use crate::base::NodeName;
 use crate::cluster::machine::MachineDeps;
 use crate::cluster::purges::{LogLimits, Purges};
@@ -35,6 +37,8 @@ pub(super) struct Services {
     pub(super) jwt_keys: Arc<JwtKeys>,
     pub(super) discovery: Arc<Watches>,
     pub(super) usage: StandaloneUsage,
+    pub(super) tails: Tails,
+    pub(super) spans: SpanExport,
 }
 
 impl Services {
@@ -49,11 +53,13 @@ impl Services {
             jwt_keys: JwtKeys::new(plan, deps),
             discovery: Watches::new(plan, deps.resolver.clone()),
             usage: StandaloneUsage::default(),
+            tails: Tails::new(plan).map_err(BootError::ReplicationKeys)?,
+            spans: SpanExport::new(plan, deps.resolver.clone()),
         })
     }
 
     /// Every step runs the services in this order.
-    pub(super) fn all(&self) -> [&dyn Service; 8] {
+    pub(super) fn all(&self) -> [&dyn Service; 10] {
         let Services {
             purges,
             auto_bans,
@@ -63,8 +69,21 @@ impl Services {
             jwt_keys,
             discovery,
             usage,
+            tails,
+            spans,
         } = self;
-        [purges, auto_bans, shared_config, floating_ips, acme, jwt_keys, discovery, usage]
+        [
+            purges,
+            auto_bans,
+            shared_config,
+            floating_ips,
+            acme,
+            jwt_keys,
+            discovery,
+            usage,
+            tails,
+            spans,
+        ]
     }
 
     /// The state that services share with their gossip protocols.

@@ -13,6 +13,7 @@ mod recovery;
 mod remote_access;
 mod screen_reader;
 mod screenshots;
+mod tail;
 mod traffic;
 pub(crate) mod upstreams;
 mod windows;

@@ -1,7 +1,8 @@
 //! HTTP/3 with ngtcp2 and aioquic. `upgrade/http3.rs` covers upgrades and Chromium.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{free_loopback_addr, temp_dir};
-use crate::harness::{Requirement, acquire_permit, repo_root, run};
+use crate::harness::{Requirement, acquire_permit, repo_root, run, wait_until};
 use crate::namespace::isolated;
 
 pub(crate) const NGTCP2: Requirement = Requirement::Tool("gtlsclient", "ngtcp2-client");
@@ -89,4 +90,15 @@ pub(crate) fn download(server: SocketAddr, path: &str, options: &str) -> Vec<u8>
     client.args([server.ip().to_string(), server.port().to_string()]);
     run(client.arg(format!("https://localhost/{path}")), TIMEOUT);
     fs::read(directory.path().join(path.rsplit('/').next().unwrap())).unwrap_or_default()
+}
+
+/// Accepts a request, and sends the headers of a response with `length` bytes.
+pub(crate) fn start_response(backend: &TcpListener, length: usize) -> TcpStream {
+    backend.set_nonblocking(true).unwrap();
+    let ((mut stream, _), _) = wait_until("the request arrives", TIMEOUT, || backend.accept().ok());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
+    assert!(BufReader::new(&stream).lines().any(|line| line.unwrap().is_empty()));
+    write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").unwrap();
+    stream
 }

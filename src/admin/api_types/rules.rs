@@ -103,4 +103,32 @@ pub struct Route {
     /// route has a single group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, u32>,
+    /// `None` if the route has no mirror.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Box<MirrorComparison>>,
+}
+
+impl Route {
+    /// `rule/route`, or `rule` for the rule's own backends.
+    pub(crate) fn full_name(&self, rule: &Rule) -> String {
+        match &*self.name {
+            "" => rule.name.clone(),
+            name => format!("{}/{name}", rule.name),
+        }
+    }
+}
+
+/// The results of the requests that a route has mirrored. Latencies end at the response headers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MirrorComparison {
+    /// The name of the mirror's pool in `GET /api/v1/backends`.
+    pub pool: String,
+    /// The responses that clients received.
+    pub primary: Requests,
+    /// The mirror's responses to the same requests.
+    pub mirror: Requests,
+    /// Copies whose status class differed from the primary's.
+    pub mismatches: u64,
+    /// Sampled requests that were not mirrored, by reason.
+    pub dropped: BTreeMap<String, u64>,
 }

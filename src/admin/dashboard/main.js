@@ -6,6 +6,7 @@ import { drawDetail, selection } from "./detail.js";
 import { extend } from "./history.js";
 import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
+import { mountTail } from "./tail.js";
 import { ago, setClock, shortList, span } from "./format.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
@@ -162,4 +163,5 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
+mountTail(byId("tail"));
 listen((kind, data) => (kind === "happened" ? addEvent : applyUpdate)(JSON.parse(data)), showRejection);

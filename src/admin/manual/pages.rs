@@ -60,6 +60,7 @@ pub(super) static ALL: &[Document] = documents![
     "troubleshooting",
     "upgrades",
     "reference/access-log",
+    "reference/tracing",
     "reference/acme",
     "reference/admin-api",
     "reference/auth",

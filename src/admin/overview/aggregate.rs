@@ -91,7 +91,10 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
     rates::fill_node_rates(&mut overview.nodes, &reports);
     let routes = views.rules.rules.iter().flat_map(|rule| &rule.routes);
     let sole_upstreams = sole_upstreams(&views.rules);
-    let groups: Vec<_> = routes.map(|route| &route.groups).chain(&sole_upstreams).collect();
+    let mirrors = routes.clone().filter_map(|route| route.mirror.as_ref());
+    let mirrors: BTreeMap<_, _> = mirrors.map(|mirror| (mirror.pool.clone(), 0)).collect();
+    let groups: Vec<_> =
+        routes.map(|route| &route.groups).chain(&sole_upstreams).chain([&mirrors]).collect();
     overview.verdict = summarize(&overview, &groups, &reports, now);
     overview
 }

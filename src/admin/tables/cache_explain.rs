@@ -30,7 +30,7 @@ pub fn render_cache_explanation_all_nodes(
     nodes.chain(missing).collect::<Vec<_>>().join("\n")
 }
 
-fn render_rule(rule: &RuleExplanation) -> String {
+pub(super) fn render_rule(rule: &RuleExplanation) -> String {
     let route = rule.route.as_deref().map(|route| format!(", {}", route_label(route)));
     let heading = format!("rule {}{}: {}", rule.rule, route.unwrap_or_default(), summary(rule));
     let mut lines = KeyValueLines::default();

@@ -2,6 +2,7 @@
 
 use super::caches::{render_caches, render_caches_all_nodes};
 use super::layout::Width;
+use super::mirrors::{render_mirrors, render_mirrors_all_nodes};
 use super::nodes::{CounterTable, TOTAL_LABEL, group_by_name, render_missing_nodes, sum};
 use super::requests::render_requests;
 use crate::admin::api_types::{NodeResponses, Requests, Rule, Rules};
@@ -22,13 +23,14 @@ pub fn render_rules(view: &Rules, width: Width) -> String {
         let lines = named_routes(view).map(|(name, requests)| (vec![name], requests));
         text += &format!("\n{}", render_requests(&["ROUTE"], lines, width));
     }
-    text + &render_caches(view, width)
+    text + &render_mirrors(view, width) + &render_caches(view, width)
 }
 
 /// `tidegate rules --all-nodes`: one row per rule or route and node, and a total for each.
 pub fn render_rules_all_nodes(responses: &NodeResponses<Rules>, width: Width) -> String {
     let text = TABLE.render_all_nodes(responses, |view| &view.rules, width);
     text + &render_routes_all_nodes(responses, width)
+        + &render_mirrors_all_nodes(responses, width)
         + &render_caches_all_nodes(responses, width)
         + &render_missing_nodes(responses)
 }
@@ -62,10 +64,7 @@ fn total_cells(rules: &[(&str, &Rule)]) -> [String; 7] {
 /// The full name and the requests of each route.
 fn named_routes(view: &Rules) -> impl Iterator<Item = (String, &Requests)> {
     view.rules.iter().flat_map(|rule| {
-        rule.routes.iter().map(move |route| match &*route.name {
-            "" => (rule.name.clone(), &route.requests),
-            name => (format!("{}/{name}", rule.name), &route.requests),
-        })
+        rule.routes.iter().map(move |route| (route.full_name(rule), &route.requests))
     })
 }
 
@@ -117,6 +116,7 @@ web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 M
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };
         view.rules[0].requests = Some(requests.clone());
         let route = |name: &str| Route {
+            mirror: None,
             upstreams: Vec::new(),
             name: name.into(),
             requests: requests.clone(),

@@ -107,6 +107,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate rules", &[
         ("Show the traffic of the whole cluster", "tidegate rules --all-nodes"),
     ]),
+    ("tidegate explain", &[
+        ("Find out which route a request takes", "tidegate explain https://example.com/api -X POST"),
+        ("Test a file without a node", "tidegate explain -c lb.yaml --json https://example.com/"),
+    ]),
     ("tidegate cache", &[
         ("Find out why a page is not cached", "tidegate cache explain https://example.com/page"),
     ]),
@@ -136,6 +140,11 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Print events as they happen", "tidegate events --follow"),
         ("List the backend failures of the last day",
             "tidegate events --since 24h --kind backend_down"),
+    ]),
+    ("tidegate tail", &[
+        ("Follow the server errors of one rule", "tidegate tail --rule api --status 5xx"),
+        ("Follow the slow requests of one client, as JSON",
+            "tidegate tail --client 203.0.113.7 --slower-than 500ms --format json"),
     ]),
     ("tidegate ban", &[
         ("Block an address for ten minutes", "tidegate ban 203.0.113.7 --for 10m"),

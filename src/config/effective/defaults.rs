@@ -113,7 +113,8 @@ fn rule_default(key: &str, written: &Mapping, rule: &RuleSpec) -> ShownDefault {
 
 /// Whether the rule's default backends, or all backends of its routes, come from upstreams.
 fn relies_on_upstreams(rule: &RuleSpec) -> bool {
-    let mut pools = rule.pool_uses().filter(|pool| !pool.backends.is_empty()).peekable();
+    let mut pools =
+        rule.pool_uses().filter(|pool| !pool.is_mirror && !pool.backends.is_empty()).peekable();
     rule.pool.upstream.is_some()
         || pools.peek().is_some() && pools.all(|pool| pool.upstream.is_some())
 }

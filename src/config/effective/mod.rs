@@ -3,6 +3,7 @@
 
 mod defaults;
 pub mod diff;
+mod mask;
 mod overridden;
 mod render;
 mod secrets;
@@ -20,6 +21,7 @@ use super::plan::Plan;
 use super::schema_check;
 use super::written::PlanSource;
 
+pub(crate) use mask::SecretMask;
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::EffectiveConfig;
 use secrets::Secrets;

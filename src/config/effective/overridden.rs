@@ -4,6 +4,7 @@ use super::defaults::rule_at;
 use super::render::{Content, Node};
 use crate::base::{Endpoint, RuleName};
 use crate::config::plan::Plan;
+use crate::internal::proxy::http_plan::MirrorPlan;
 use crate::internal::upstream::PoolPlan;
 
 /// An active operator override of a backend.
@@ -87,13 +88,21 @@ fn pool_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
         return plan.rules.pools().find(|pool| pool.upstream.as_ref() == Some(name));
     }
     let rule = rule_at(field, plan)?;
+    let mirror_pool = |route: &str| {
+        let key = MirrorPlan::pool_key(&rule.name, route);
+        rule.pool_uses().find(|pool| pool.rule == key)
+    };
     let Some((_, route)) = owner.split_once(".routes[") else {
+        if owner.ends_with(".mirror") {
+            return mirror_pool("");
+        }
         return (!owner.contains('.')).then_some(&rule.pool);
     };
     let (route, group) = route.split_once(']')?;
     let route = rule.http.as_ref()?.routes.get(route.parse::<usize>().ok()?)?;
     let group = match group.strip_prefix(".groups[") {
         Some(group) => group.strip_suffix(']')?.parse().ok()?,
+        None if group == ".mirror" => return mirror_pool(&route.name),
         None => 0,
     };
     route.action.groups().get(group).map(|group| &*group.pool)

@@ -79,7 +79,7 @@ impl Secrets {
     }
 
     /// Whether the header or parameter `name` with this `value` may be a credential.
-    fn is_secret(&self, name: &str, value: &str) -> bool {
+    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
         names_secret(name)
             || self.required_names.contains(&name.to_ascii_lowercase())
             || self.contains_secret(value)

@@ -13,7 +13,7 @@ use crate::config::file::{File, Mapping, Yaml};
 use crate::config::plan::Plan;
 use crate::config::positions::Positions;
 use crate::config::scalars::{matches_keyword, parse_bool};
-use crate::config::schema::{Key, Kind, Presence};
+use crate::config::schema::{Key, Kind};
 use crate::config::yaml::Position;
 
 /// Controls whether unset keys and keys set to their default are shown.
@@ -84,13 +84,7 @@ impl Walker<'_> {
         let mode = if is_disabled { Mode::Written } else { mode };
         let mut entries = Vec::new();
         for key in keys {
-            let (Presence::Optional(kind)
-            | Presence::Guard(kind, _)
-            | Presence::Required(kind)
-            | Presence::RequiredUnless(kind, _)) = &key.presence
-            else {
-                continue;
-            };
+            let kind = key.kind();
             let field = if section_field.is_empty() {
                 key.name.to_owned()
             } else {

@@ -124,6 +124,9 @@ rule_and_route! {
     /// A route's section replaces the rule's. If it is disabled, the route has no CORS policy.
     shared cors: Option<Cors>
         => optional(Shorthand(Cors::KEYS)).http_only(), omit_if "Option::is_none";
+    /// A route's section replaces the rule's. If it is disabled, the route has no mirror.
+    shared mirror: Option<Box<Mirror>>
+        => optional(Shorthand(Mirror::KEYS)).http_only(), omit_if "Option::is_none";
 }
 
 /// The schema of a route. `config show` and error messages list a few of its keys earlier than

@@ -32,6 +32,7 @@ const REFERENCE_PAGES: &[&str] = reference_pages![
     "routes",
     "tcp",
     "tls",
+    "tracing",
     "udp",
 ];
 const TOP_LEVEL: &str = "Top-level keys";
@@ -62,7 +63,7 @@ impl Scope {
     /// Whether a key here may have a heading of its own. Elsewhere the same word means something
     /// else: `routes` inside `tls` is not the section `routes`.
     fn has_subsections(&self) -> bool {
-        [TOP_LEVEL, "upstreams", "rules", "routes"].contains(&self.section)
+        [TOP_LEVEL, "upstreams", "rules", "routes", "mirror"].contains(&self.section)
     }
 }
 
@@ -108,7 +109,7 @@ impl Reference {
     /// The scope of the keys inside `key`.
     pub(super) fn enter(&self, scope: &Scope, key: &'static str) -> Scope {
         match (scope.section, key) {
-            ("backends" | "auth" | "health_check", "tls") => {
+            ("backends" | "auth" | "health_check" | "tracing", "tls") => {
                 Scope { section: "backend_tls", prefix: String::new() }
             }
             (_, "plans") => Scope { section: "rate_limit", prefix: "overrides.".to_owned() },

@@ -19,13 +19,7 @@ fn for_each_leaf(
         | Kind::Shorthand(keys)
         | Kind::TextOr(_, keys) => {
             for key in *keys {
-                if let Presence::Optional(kind)
-                | Presence::Guard(kind, _)
-                | Presence::Required(kind)
-                | Presence::RequiredUnless(kind, _) = &key.presence
-                {
-                    for_each_leaf(&[path, &[key.name]].concat(), kind, visit);
-                }
+                for_each_leaf(&[path, &[key.name]].concat(), key.kind(), visit);
             }
         }
         _ => visit(path, kind),

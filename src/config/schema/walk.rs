@@ -29,7 +29,7 @@ impl Walker<'_> {
         // A section sets few of its keys, so a scan is faster than hashing each key.
         let entries = || section.as_mapping().into_iter().flatten();
         for key in keys {
-            let Some(kind) = key.kind() else { continue };
+            let kind = key.kind();
             if let Some((_, value)) = entries().find(|(name, _)| name.as_str() == Some(key.name)) {
                 self.keys.push(key.name);
                 self.value(kind, value, &join(field, key.name));

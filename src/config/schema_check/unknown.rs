@@ -5,7 +5,7 @@ use crate::config::error::{Problem, quote};
 use crate::config::guard::has_text;
 use crate::config::positions::Positions;
 use crate::config::scalars::matches_keyword;
-use crate::config::schema::{Key, Kind, Presence};
+use crate::config::schema::{Key, Kind};
 use crate::config::yaml::{SpannedNode, Value};
 
 /// Keys of HAProxy, nginx, Traefik and Consul, with their tidegate equivalents.
@@ -47,7 +47,7 @@ pub(super) fn unknown_key_error(
     let is_singular_or_plural = |key: &&Key| {
         key.name.strip_suffix('s') == Some(name) || name.strip_suffix('s') == Some(key.name)
     };
-    if let Some(key) = keys.iter().filter(|key| is_supported(key)).find(is_singular_or_plural) {
+    if let Some(key) = keys.iter().find(is_singular_or_plural) {
         return Problem::new(message, format!("did you mean `{}`?", key.name));
     }
     let equivalents = FOREIGN_KEYS
@@ -61,7 +61,7 @@ pub(super) fn unknown_key_error(
     }
     let subsections: Vec<_> = keys
         .iter()
-        .filter(|key| nested_keys(&key.presence).any(known_in))
+        .filter(|key| nested_keys(key.kind()).any(known_in))
         .map(|key| format!("`{}:`", key.name))
         .collect();
     if !subsections.is_empty() {
@@ -84,7 +84,7 @@ pub(super) fn unknown_key_error(
     let section = field.rsplit('.').next().unwrap_or_default();
     let mut same_named =
         outer.iter().flat_map(|keys| keys.iter()).filter(|key| key.name == section);
-    if same_named.any(|key| nested_keys(&key.presence).any(known_in)) {
+    if same_named.any(|key| nested_keys(key.kind()).any(known_in)) {
         return Problem::new(message, format!("move it into the outer `{section}:`"));
     }
     if let Some(suggestion) = nearest(name, supported(keys)) {
@@ -147,30 +147,18 @@ pub(super) fn key_list(keys: &[Key]) -> String {
 }
 
 fn supported(keys: &[Key]) -> impl Iterator<Item = &'static str> {
-    keys.iter().filter(|key| is_supported(key)).map(|key| key.name)
-}
-
-/// Whether a hint may suggest `key`. Reserved keys are excluded.
-fn is_supported(key: &Key) -> bool {
-    !matches!(key.presence, Presence::Reserved)
+    keys.iter().map(|key| key.name)
 }
 
 /// The nested keys, if the key's value is a section.
-fn nested_keys(presence: &Presence) -> impl Iterator<Item = &'static [Key]> {
-    let mut kind = match presence {
-        Presence::Optional(kind)
-        | Presence::Guard(kind, _)
-        | Presence::Required(kind)
-        | Presence::RequiredUnless(kind, _) => Some(kind),
-        _ => None,
-    };
-    while let Some(Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item)) = kind {
-        kind = Some(item);
+fn nested_keys(mut kind: &Kind) -> impl Iterator<Item = &'static [Key]> {
+    while let Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) = kind {
+        kind = item;
     }
-    kind.and_then(|kind| match kind {
+    match kind {
         Kind::Section(keys) | Kind::AnyOf(_, keys) | Kind::Shorthand(keys) => Some(*keys),
         _ => None,
-    })
+    }
     .into_iter()
 }
 

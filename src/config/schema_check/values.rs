@@ -145,8 +145,3 @@ fn keyword_hint(words: &[Word]) -> String {
         .collect();
     format!("write {}", keywords.join(" or "))
 }
-
-/// The error for a reserved feature. `subject` is empty or ends with a space.
-pub(super) fn unsupported(subject: &str, hint: impl Into<String>) -> Problem {
-    Problem::new(format!("{subject}is not supported yet"), hint)
-}

@@ -91,9 +91,7 @@ impl Secrets {
         let Ok((tree, _)) = expanded else { return secrets };
         secrets.collect(&tree, "");
         for (value, name, uses) in used_variables {
-            let is_location =
-                LOCATION_SUFFIXES.iter().any(|suffix| name.to_ascii_uppercase().ends_with(suffix));
-            let value = value.filter(|_| names_secret(&name) && !is_location);
+            let value = value.filter(|_| is_secret_variable(&name));
             let Some(value) = value else { continue };
             let value = value.to_string_lossy().trim().to_ascii_lowercase();
             secrets.add(&value, format!("${{{name}}}"));
@@ -220,6 +218,12 @@ impl Secrets {
         });
         matches.max_by_key(|(length, _)| *length)
     }
+}
+
+/// Whether the `name` of an environment variable suggests that it contains a secret.
+pub(in crate::config) fn is_secret_variable(name: &str) -> bool {
+    let upper = name.to_ascii_uppercase();
+    names_secret(name) && !LOCATION_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
 }
 
 /// Records the uses of each variable in `node`. `ancestors` holds the positions that lead to it.

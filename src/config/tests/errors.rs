@@ -103,14 +103,6 @@ fn suggests_closest_key_or_value() {
 }
 
 #[test]
-fn rejects_reserved_keys_as_unsupported() {
-    assert!(
-        error_lines(&format!("{}tracing: {{ sample: 1% }}\n", rule("")))[0]
-            .contains("is not supported")
-    );
-}
-
-#[test]
 fn accepts_no_op_values() {
     for text in [
         "health_check:",

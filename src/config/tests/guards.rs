@@ -62,6 +62,8 @@ rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cac
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
 rule.cache.ignore_query rule.cache.ignore_cookies rule.cache.wait_timeout
 rule.auto_ban.exempt rule.auto_ban.ipv6_prefix
+rule.mirror rule.mirror.enabled rule.mirror.upstream rule.mirror.backends rule.mirror.methods rule.mirror.credentials
+rule.mirror.max_body rule.mirror.max_in_flight rule.mirror.timeout
 rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
 rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
@@ -75,6 +77,8 @@ rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule
 rule.backend_tls.insecure_skip_verify
 discovery discovery.empty_grace discovery.kubernetes discovery.kubernetes.server discovery.kubernetes.token_file
 discovery.consul discovery.consul.address discovery.consul.token_file
+tracing tracing.endpoint tracing.protocol tracing.headers tracing.timeout tracing.trust tracing.service_name
+tracing.tls.enabled tracing.tls.server_name tracing.tls.cert tracing.tls.key tracing.tls.insecure_skip_verify
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
@@ -97,13 +101,7 @@ impl KeySite {
 
     /// The type of the key's value, or of its items if it is a list.
     pub(super) fn item_kind(&self) -> &'static Kind {
-        let (Presence::Optional(kind)
-        | Presence::Guard(kind, _)
-        | Presence::Required(kind)
-        | Presence::RequiredUnless(kind, _)) = &self.key.presence
-        else {
-            panic!("{} has no value", self.field)
-        };
+        let kind = self.key.kind();
         match kind {
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => item,
             kind => kind,
@@ -126,6 +124,7 @@ impl KeySite {
         // Keys shared by rules and routes are listed only once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
             .replace("rule.routes.", "rule.")
+            .replace("rule.mirror.backends.", "rule.backends.")
     }
 }
 
@@ -154,13 +153,7 @@ pub(super) fn key_sites() -> Vec<KeySite> {
         sites: &mut Vec<KeySite>,
     ) {
         for key in keys {
-            let (Presence::Optional(kind)
-            | Presence::Guard(kind, _)
-            | Presence::Required(kind)
-            | Presence::RequiredUnless(kind, _)) = &key.presence
-            else {
-                continue;
-            };
+            let kind = key.kind();
             let (field, before) =
                 (format!("{prefix}{}", key.name), format!("{before}{}: ", key.name));
             if let Some((keys, [open, close, separator])) = nested_keys(kind) {

@@ -179,9 +179,3 @@ fn following_a_hint_fixes_the_config() {
         assert_eq!(load_valid(&text.replacen(from, to, 1)).warnings, [], "after {hint}");
     }
 }
-
-#[test]
-fn reserved_keys_are_never_suggested() {
-    let errors = load_invalid(&(rule("") + "tracings: 1"));
-    assert!(errors.iter().all(|error| !error.hint.contains("`tracing`")), "{errors}");
-}

@@ -131,14 +131,8 @@ pub(super) fn schema_keys(
         }
     }
     for key in section {
-        if let schema::Presence::Optional(kind)
-        | schema::Presence::Guard(kind, _)
-        | schema::Presence::Required(kind)
-        | schema::Presence::RequiredUnless(kind, _) = &key.presence
-        {
-            found.push(key.name);
-            collect_nested(kind, found);
-        }
+        found.push(key.name);
+        collect_nested(key.kind(), found);
     }
     found.clone()
 }

@@ -20,6 +20,12 @@ pub(super) struct DefaultTls {
     pub(super) plan: Option<Arc<OriginatePlan>>,
 }
 
+impl DefaultTls {
+    pub(super) fn from_plan(plan: Option<Arc<OriginatePlan>>) -> Self {
+        DefaultTls { enabled: plan.is_some(), plan }
+    }
+}
+
 /// Builds the default TLS settings for backends from the `backend_tls` of a rule or route.
 pub(super) fn default_tls(
     tls: &BackendTls,

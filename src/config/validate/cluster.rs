@@ -175,7 +175,7 @@ fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
     }
 }
 
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let contents = std::fs::read_to_string("/proc/sys/kernel/hostname");
     let contents =
         contents.or_else(|_| std::fs::read_to_string("/etc/hostname")).unwrap_or_default();

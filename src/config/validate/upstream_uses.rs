@@ -23,7 +23,7 @@ pub(super) fn check(file: &File, rules: &[(usize, RuleSpec)], diagnostics: &mut 
             let message = format!("{} identifies an upstream", quote(&rule.name.0));
             diagnostics.error(&format!("{path}.name"), message, "give the rule another name");
         }
-        check_settings(rule.pool_uses(), &path, diagnostics);
+        check_settings(rule.pool_uses().filter(|pool| !pool.is_mirror), &path, diagnostics);
         let routes = Vec::from_iter(routes(*i, config, rule));
         check_overridden_settings(rule, &routes, &path, diagnostics);
         // The first route with `backend_tls` that uses each pool.
@@ -113,7 +113,8 @@ fn check_overridden_settings(
     path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let Some(name) = rule.pool_uses().find_map(|pool| pool.upstream.as_ref()) else { return };
+    let mut pools = rule.pool_uses().filter(|pool| !pool.is_mirror);
+    let Some(name) = pools.find_map(|pool| pool.upstream.as_ref()) else { return };
     let is_inline = |pool: &PoolPlan| pool.upstream.is_none() && !pool.backends.is_empty();
     let inline_routes: Vec<_> =
         routes.iter().filter(|route| route.pools.iter().copied().any(is_inline)).collect();

@@ -29,6 +29,7 @@ serve! {
     GetLimitedClients => |node, filter| Ok(node.select_limited_clients(&filter).await);
     ShowLimitKey => |node, request| node.key_usage(&request, KeyAction::Show).await;
     ResetLimitKey => |node, request| node.key_usage(&request, KeyAction::Reset).await;
+    Explain => |node, request| node.explain(request).await;
     ExplainCache => |node, (query, all_nodes)| node.explain_cache(query, all_nodes).await;
     GetConnections, KillConnections => |node, (operation, all_nodes)| match all_nodes {
         false => node.run_connection_operation(&operation, usize::MAX).await,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{cache_stats, requests};
 use crate::admin::api_types;
 use crate::balance::Policy;
+use crate::internal::proxy::http::RouteMirror;
 use crate::internal::proxy::http_plan::RoutePlan;
 use crate::internal::proxy::{RequestCounts, Rule};
 use crate::internal::upstream::{Pool, PoolMemo, PoolStatus};
@@ -26,7 +27,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let pool = pools.totals(&rule.pool);
     let counts = rule.stats.counts();
     let (mut usable, mut total) = (pool.usable, pool.total);
-    for pool in rule.pools().skip(1) {
+    for pool in rule.serving_pools().skip(1) {
         let status = pools.totals(pool);
         (usable, total) = (usable + status.usable, total + status.total);
     }
@@ -40,6 +41,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
     let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
     let mut route_upstreams = route_upstreams(rule);
+    let mut mirrors = route_mirrors(rule);
     api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
@@ -66,6 +68,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
                 requests: requests::view(counts),
                 upstreams: route_upstreams.remove(*name).unwrap_or_default(),
                 groups,
+                mirror: mirrors.remove(*name).map(Box::new),
             })
             .collect(),
     }
@@ -90,6 +93,24 @@ fn route_upstreams(rule: &Rule) -> BTreeMap<&str, Vec<Option<String>>> {
         .filter(|route| route.parts.pools.iter().any(|pool| pool.plan().upstream.is_some()))
         .map(|route| (&*route.name, route.parts.pools.iter().map(upstream_name).collect()))
         .collect()
+}
+
+/// The comparison of each mirror with its primary backends, by route name.
+fn route_mirrors(rule: &Rule) -> BTreeMap<&str, api_types::MirrorComparison> {
+    let routes = rule.http.iter().flat_map(|http| http.routes());
+    let mirrors = routes.filter_map(|route| {
+        let RouteMirror { pool, stats, .. } = route.parts.mirror.as_deref()?;
+        let dropped = stats.dropped().filter(|(_, count)| *count > 0);
+        let comparison = api_types::MirrorComparison {
+            pool: pool.plan().rule.to_string(),
+            primary: requests::view(&stats.primary.counts()),
+            mirror: requests::view(&stats.mirror.counts()),
+            mismatches: stats.mismatches(),
+            dropped: dropped.map(|(reason, count)| (reason.to_owned(), count)).collect(),
+        };
+        Some((&*route.name, comparison))
+    });
+    mirrors.collect()
 }
 
 /// The name of the policy in the configuration.

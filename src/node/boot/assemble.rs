@@ -204,6 +204,7 @@ fn standalone_deps(
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),
         checker: Checker::default(),
+        mirror_budget: Arc::default(),
         verdicts: Arc::default(),
         votes: Arc::new(NoVotes),
         limiters: Arc::default(),

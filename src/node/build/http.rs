@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::slice;
 use std::sync::Arc;
 
-use crate::internal::proxy::http::RuleCache;
+use crate::internal::proxy::http::{RouteMirror, RuleCache};
 use crate::internal::proxy::http_plan::{HttpPlan, RoutePlan};
 use crate::internal::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
 use crate::net::prefetch;
@@ -34,6 +34,16 @@ pub(super) fn build(
     let previous = PreviousRule::new(old);
     let mut auth = Authenticators::new(previous.rule, deps);
     let (rule_limits, route_limits) = previous.all_limits(http, deps);
+    let mirror = |route: &str| {
+        let plan = http.mirrors.get(route)?;
+        let old = previous.route(route).and_then(|route| route.parts.mirror.as_ref());
+        Some(Arc::new(RouteMirror {
+            plan: plan.clone(),
+            pool: pools.get(&plan.pool),
+            stats: old.map(|old| Arc::clone(&old.stats)).unwrap_or_default(),
+            budget: Arc::clone(&deps.mirror_budget),
+        }))
+    };
     let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
         pools: route.action.groups().iter().map(|group| pools.get(&group.pool)).collect(),
         full_name: Some(format!("{}/{}", plan.name, route.name).as_str().into()),
@@ -42,6 +52,7 @@ pub(super) fn build(
         client_pacers: previous.client_pacers(route, ipv6_prefix(plan), deps),
         auth: auth.get_or_create(route.options.auth.as_ref()),
         stats: previous.stats(&route.name),
+        mirror: mirror(&route.name),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
     let routes = routes.collect();
@@ -53,6 +64,7 @@ pub(super) fn build(
         client_pacers: None,
         auth: auth.get_or_create(http.options.auth.as_ref()),
         stats: previous.stats(""),
+        mirror: mirror(""),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
     let cache = http.cache_size.map(|max_size| RuleCache {

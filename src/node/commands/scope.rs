@@ -17,12 +17,14 @@ use crate::base::{Endpoint, RuleName};
 use crate::cluster::overrides::BackendRef;
 use crate::config::Plan;
 use crate::internal::proxy::RuleSpec;
-use crate::internal::proxy::http_plan::RoutePlan;
+use crate::internal::proxy::http_plan::{MirrorPlan, RoutePlan};
 use crate::internal::upstream::{BackendPlan, PoolPlan};
 use crate::node::backend_overrides;
 
 /// Maximum number of names listed in a message.
 const MAX_LISTED: usize = 20;
+/// The group number that stands for `#mirror`.
+const MIRROR_GROUP: usize = 0;
 
 /// A configured pool with its rule and route. For an upstream, these are one of its users.
 #[derive(Clone, Copy)]
@@ -30,7 +32,7 @@ pub(super) struct NamedPool<'a> {
     pub(super) rule: &'a RuleSpec,
     /// `None` for the rule's own backends.
     route: Option<&'a RoutePlan>,
-    /// The one-based index of the group within the route.
+    /// The one-based index of the group within the route, or [`MIRROR_GROUP`].
     group: usize,
     /// Whether this is the upstream of a TLS route. `--route` cannot select such a route.
     is_tls_upstream: bool,
@@ -61,6 +63,9 @@ impl<'a> NamedPool<'a> {
         if let Some(upstream) = &self.plan.upstream {
             return format!("--upstream {upstream}");
         }
+        if self.group == MIRROR_GROUP {
+            return format!("--rule {}", self.plan.rule);
+        }
         match self.route_option() {
             Some(route) => format!("--rule {} --route {route}", self.rule.name),
             None => format!("--rule {}", self.rule.name),
@@ -69,6 +74,9 @@ impl<'a> NamedPool<'a> {
 
     /// The value for `--route`, with the group number if the route has several groups.
     fn route_option(&self) -> Option<String> {
+        if self.group == MIRROR_GROUP {
+            return Some(format!("{}#mirror", self.route_name()));
+        }
         let route = self.route?;
         Some(match route.action.groups().len() {
             1 => route.name.clone(),
@@ -209,7 +217,7 @@ impl<'a> Scope<'a> {
         }
         let (rule, route) = name.0.rsplit_once('/').unwrap_or((&*name.0, ""));
         let (route, group) = route.split_once('#').unwrap_or((route, "1"));
-        self.matches_rule(rule) && self.matches_route(route, group.parse().unwrap_or(1))
+        self.matches_rule(rule) && self.matches_route(route, parse_group(group).unwrap_or(1))
     }
 
     fn selects(&self, pool: &NamedPool<'_>) -> bool {
@@ -231,8 +239,8 @@ impl<'a> Scope<'a> {
     /// `api` selects all groups of a route, and `api#2` only the second.
     fn matches_route(&self, name: &str, group: usize) -> bool {
         self.route.is_none_or(|scope| match scope.split_once('#') {
-            Some((scope, number)) => scope == name && number.parse() == Ok(group),
-            None => scope == name,
+            Some((scope, number)) => scope == name && parse_group(number) == Some(group),
+            None => scope == name && group != MIRROR_GROUP,
         })
     }
 
@@ -272,8 +280,28 @@ pub(super) fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>>
                 plan: &group.pool,
             })
         });
-        std::iter::once(rule_pool).chain(route_pools).chain(tls_pools)
+        std::iter::once(rule_pool).chain(route_pools).chain(tls_pools).chain(mirror_pools(rule))
     })
+}
+
+/// The pools of the mirrors of `rule`. Inline backends that routes inherit belong to the rule.
+fn mirror_pools(rule: &RuleSpec) -> Vec<NamedPool<'_>> {
+    let Some(http) = &rule.http else { return Vec::new() };
+    let inherited_key = MirrorPlan::pool_key(&rule.name, "");
+    let pools = http.routes.iter().map(Some).chain([None]).filter_map(|route| {
+        let plan = &*http.mirrors.get(route.map_or("", |route| route.name.as_str()))?.pool;
+        let route = route.filter(|_| plan.rule != inherited_key);
+        Some(NamedPool { rule, route, group: MIRROR_GROUP, is_tls_upstream: false, plan })
+    });
+    pools.collect()
+}
+
+/// Parses the text after the `#` of a route name.
+fn parse_group(text: &str) -> Option<usize> {
+    match text {
+        "mirror" => Some(MIRROR_GROUP),
+        number => number.parse().ok().filter(|group| *group != MIRROR_GROUP),
+    }
 }
 
 /// Keeps the first use of each pool.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming};
+use tokio::time::sleep_until;
 
 use self::slices::Slices;
 use super::client::{Client, run_blocking};
@@ -19,6 +20,9 @@ use crate::config::plan::DiscoveryApi;
 const WATCH_DURATION: Duration = Duration::from_secs(30);
 /// The slices are listed again if the version stays the same for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(300);
+/// Publishing a list takes time in proportion to its size, so changes that follow each other closely
+/// are published together. With 5,000 endpoints, each change still applies within 100 ms.
+const BATCH_INTERVAL_PER_ENDPOINT: Duration = Duration::from_micros(16);
 
 /// Follows a service until it must be listed again.
 ///
@@ -76,19 +80,29 @@ async fn read_events(
     check_status(response.status())?;
     feed.confirm();
     let mut body = response.into_body();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| format!("the watch was interrupted: {error}"))?;
-        if let Some(bytes) = frame.data_ref()
-            && slices.receive(bytes)?
-        {
+    let (mut next_batch, mut has_changes) = (time::now(), false);
+    let mut result = Ok(());
+    while result.is_ok() && !slices.is_expired() {
+        tokio::select! {
+            frame = body.frame() => match frame.map(|frame| frame.map(Frame::into_data)) {
+                Some(Ok(data)) => has_changes |= slices.receive(&data.unwrap_or_default())?,
+                Some(Err(error)) => result = Err(format!("the watch was interrupted: {error}")),
+                None => break,
+            },
+            () = sleep_until(next_batch.into()), if has_changes => {}
+        }
+        let now = time::now();
+        if next_batch <= now && std::mem::take(&mut has_changes) {
+            next_batch = now + BATCH_INTERVAL_PER_ENDPOINT * slices.endpoint_count() as u32;
             feed.update(slices.listing());
         }
-        if slices.is_expired() {
-            return Ok(None);
-        }
     }
+    if has_changes {
+        feed.update(slices.listing());
+    }
+    result?;
     slices.discard_partial_event();
-    Ok(Some(slices))
+    Ok((!slices.is_expired()).then_some(slices))
 }
 
 fn check_status(status: StatusCode) -> Result<(), String> {

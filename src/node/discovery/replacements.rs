@@ -24,7 +24,9 @@ impl BackendScopes {
         let mut scopes = BTreeMap::<String, BTreeMap<String, usize>>::new();
         let pools = plan.rules.iter().flat_map(|rule| {
             let listener = rule.listen.iter().min().copied();
-            rule.pools().map(move |pool| (&rule.name, listener, pool))
+            rule.pools()
+                .filter(|pool| !pool.is_mirror)
+                .map(move |pool| (&rule.name, listener, pool))
         });
         let mut seen = HashSet::new();
         for (rule, listener, pool) in pools {

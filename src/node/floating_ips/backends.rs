@@ -70,7 +70,7 @@ impl BackendMonitor {
     ) -> BTreeMap<IpAddr, UnreachablePools> {
         let (mut previous, mut outages) = (std::mem::take(&mut self.pools), Vec::new());
         for rule in &snapshot.rules {
-            for (index, pool) in rule.pools().enumerate() {
+            for (index, pool) in rule.serving_pools().enumerate() {
                 let mut backends = pool.snapshot().backends;
                 backends.retain(|backend| {
                     backend.state != BackendState::Draining && backend.weight > 0

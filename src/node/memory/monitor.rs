@@ -151,6 +151,7 @@ impl MonitorThread {
         // not as closing.
         let closing = self.control.closing_bytes() as u64;
         let budget = self.measure(now);
+        self.control.set_limit(budget.limit);
         let previous = self.state.pressure();
         let pressure = self.state.update(budget, closing, now);
         if pressure != previous {

@@ -43,6 +43,7 @@ impl Node {
 
     fn collect_local_traffic_metrics(&self, out: &mut dyn Sink) {
         self.workers.collect(out);
+        self.services.spans.collect(out);
         self.snapshot.current().collect(out);
     }
 

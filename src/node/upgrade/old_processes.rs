@@ -12,11 +12,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::frame::Attachments;
+use super::link::CallError;
 use super::metrics::MetricTotals;
 use super::old_process::OldProcess;
 use super::protocol::Request;
 use crate::admin::api_types::DrainingProcess;
 use crate::admin::connections::ConnectionOperation;
+use crate::admin::tail::{TailBatch, TailRequest};
 use crate::base::time;
 use crate::internal::upstream::InheritedLoad;
 use crate::traffic::Recount;
@@ -87,6 +89,23 @@ impl OldProcesses {
     pub(in crate::node) async fn all_exited(&self) {
         // `self` owns the sender, so this cannot fail.
         let _ = self.processes.subscribe().wait_for(Vec::is_empty).await;
+    }
+
+    /// Polls a tail in the old process `pid`. Returns `None` if the process has exited.
+    pub(in crate::node) async fn poll_tail(
+        &self,
+        pid: u32,
+        request: TailRequest,
+    ) -> Option<Result<TailBatch, String>> {
+        let process = self.list().into_iter().find(|process| process.state.lock().pid == pid)?;
+        match process.link.call(&Request::Tail(Box::new(request))).await {
+            Ok(batch) => Some(Ok(batch)),
+            Err(CallError::Closed) => None,
+            Err(CallError::Failed(reason)) if reason.starts_with("unsupported request") => {
+                Some(Err("runs a version without `tidegate tail`".to_owned()))
+            }
+            Err(CallError::Failed(reason)) => Some(Err(format!("rejected the tail: {reason}"))),
+        }
     }
 
     /// Runs `operation` in every old process. The error is the number of connections in a process

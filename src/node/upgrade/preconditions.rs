@@ -18,7 +18,7 @@ impl Node {
     /// pass on its addresses. The `previous` metrics list a backend by name only while it is unresolved.
     pub(super) fn check_resolved_names(&self, previous: &MetricTotals) -> Result<(), String> {
         let backends = previous.backends();
-        for pool in all_pools(&self.snapshot.current()) {
+        for pool in all_pools(&self.snapshot.current()).filter(|pool| !pool.plan().is_mirror) {
             let unresolved = pool.snapshot().backends.into_iter().filter(|b| b.address.is_none());
             let mut names = unresolved.map(|backend| backend.name.to_string());
             if let Some(name) = names.find(|name| !backends.contains(&**name)) {

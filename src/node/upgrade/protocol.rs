@@ -12,6 +12,7 @@ use super::connection_counts::{ConnectionCounts, KeyPermits};
 use super::metrics::MetricTotals;
 use super::permit_requests::PermitRequests;
 use crate::admin::connections::ConnectionOperation;
+use crate::admin::tail::TailRequest;
 use crate::base::{KeyHash, LimitId, NodeId};
 use crate::config::ExportedSource;
 use crate::internal::proxy::{FlowState, QuicRoute};
@@ -51,6 +52,8 @@ pub(super) enum Request {
     Report { overrides: Option<String>, with_metrics: bool },
     /// To an old process: list or close connections. Returns the result of the admin API.
     Connections(ConnectionOperation),
+    /// To an old process: poll a tail. Returns the result of the admin API.
+    Tail(Box<TailRequest>),
     /// To an old process: reopen the access log.
     ReopenLog,
     /// To an old process: close idle connections now, and all others after this time.

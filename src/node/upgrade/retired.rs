@@ -13,6 +13,7 @@ use super::protocol::{Report, Request};
 use super::state;
 use crate::base::time;
 use crate::node::instance::Node;
+use crate::node::tail::TailScope;
 
 /// Maximum wait for the workers or the admin servers, so that a stuck one cannot prevent the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,6 +90,8 @@ impl Retired {
                 }
             }
         }
+        node.services.spans.stop(self.deadline.saturating_duration_since(time::now())).await;
+        self.serve_until(node.services.tails.flush()).await;
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
         if reload_signal().now_or_never().is_some() {
             self.forward_reload();
@@ -130,6 +133,14 @@ impl Retired {
                     }
                 });
             }
+            Request::Tail(request) => {
+                tokio::spawn(async move {
+                    match node.poll_tail(*request, TailScope::Process).await {
+                        Ok(batch) => responder.reply(batch).await,
+                        Err(error) => responder.fail(error.message().into_owned()).await,
+                    }
+                });
+            }
             Request::Configure(source) => {
                 tokio::spawn(async move {
                     node.follow_rules(*source).await;
@@ -162,16 +173,22 @@ impl Retired {
         let _ = timeout(EXIT_TIMEOUT, self.node.workers.unlisten_all()).await;
     }
 
-    /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
-    async fn send_final_metrics(&mut self) {
-        let delegate = Arc::clone(&self.node.upgrade.delegate);
+    /// Handles the requests of the current process until `finished` resolves.
+    async fn serve_until(&mut self, finished: impl Future<Output = ()>) {
+        let mut finished = std::pin::pin!(finished);
         loop {
             tokio::select! {
-                () = delegate.charges_delivered() => break,
-                // A charge may be waiting for the link to the next process.
+                () = &mut finished => return,
                 Some(incoming) = self.requests.recv() => self.handle(incoming).await,
             }
         }
+    }
+
+    /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
+    async fn send_final_metrics(&mut self) {
+        let delegate = Arc::clone(&self.node.upgrade.delegate);
+        // A charge may be waiting for the link to the next process.
+        self.serve_until(delegate.charges_delivered()).await;
         while let Some(link) = self.link.clone() {
             if link.call::<()>(&Request::Exit(self.node.metric_totals())).await.is_ok() {
                 return;

@@ -161,7 +161,7 @@ fn record(bed: &Testbed, node: usize, key: Key, response: Response) -> Option<bo
     is_admitted
 }
 
-fn connect_locally(port: u16) -> Option<TcpStream> {
+pub(super) fn connect_locally(port: u16) -> Option<TcpStream> {
     connect((Ipv4Addr::LOCALHOST, port).into(), IO_TIMEOUT)
 }
 
@@ -171,7 +171,12 @@ fn connect(address: SocketAddr, timeout: Duration) -> Option<TcpStream> {
     Some(stream)
 }
 
-fn exchange(mut stream: TcpStream, request: &str, headers: &str, body: &str) -> Response {
+pub(super) fn exchange(
+    mut stream: TcpStream,
+    request: &str,
+    headers: &str,
+    body: &str,
+) -> Response {
     let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
     stream.write_all(format!("{head}\r\n{body}").as_bytes()).ok()?;
     let response = std::io::read_to_string(stream).ok()?;

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use super::features::record::FeatureSample;
 use super::step::Fault;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) size: usize,
     pub(super) skips_jwt_and_udp: bool,
+    pub(super) has_all_features: bool,
     pub(super) start: f64,
     /// The state that all nodes had at the start.
     pub(super) initial: State,
@@ -22,6 +24,8 @@ pub(super) struct History {
     /// The outcome of each quota reset: whether it was acknowledged.
     pub(super) resets: Vec<bool>,
     pub(super) observations: Vec<Observation>,
+    /// Empty unless the run has all features.
+    pub(super) feature_samples: Vec<FeatureSample>,
     /// Requests to the floating IP, and whether a backend responded.
     pub(super) probes: Vec<(Span, bool)>,
     pub(super) requests: Vec<QuotaRequest>,
@@ -164,6 +168,7 @@ impl History {
         History {
             size: self.size,
             skips_jwt_and_udp: self.skips_jwt_and_udp,
+            has_all_features: self.has_all_features,
             start,
             initial: self.recovered.expect("the cluster has recovered").1,
             baseline: Some(baseline),

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::clients::admin_view;
+use super::features::{COLLECTOR_PORT, CONSUL_PORT, MIRROR_PORT};
 use super::history::{Injection, Span};
-use super::origin::{ECHO_PORT, HTTP_PORT};
+use super::origin::HTTP_PORT;
 use super::step::Fault;
 use super::testbed::{Testbed, shell};
 use crate::harness::host::Host;
@@ -69,17 +70,27 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
             shell(&switch, &format!("ip link set port{number} {master}"));
         }
         Fault::NoBackend => {
-            let ports = format!("-p tcp --dport {HTTP_PORT}:{ECHO_PORT}");
+            // The range covers all backends.
+            let ports = format!("-p tcp --dport {HTTP_PORT}:{MIRROR_PORT}");
             filter(&switch, &format!("INPUT -s 10.0.0.{number},10.0.1.{number} {ports} -j DROP"));
         }
         Fault::DnsOutage => {
             filter(&switch, "INPUT -p udp --dport 53 -j REJECT");
             filter(&switch, "INPUT -p tcp --dport 53 -j REJECT");
+            if bed.features.is_some() {
+                // The test itself still registers instances, over loopback.
+                filter(&switch, &format!("INPUT ! -i lo -p tcp --dport {CONSUL_PORT} -j REJECT"));
+            }
         }
         Fault::CaOutage => {
             let port = bed.ca.directory().parse::<http::Uri>().unwrap().port_u16().unwrap();
             let rule = format!("INPUT -p tcp --dport {port} -j REJECT --reject-with tcp-reset");
             filter(&switch, &rule);
+            if bed.features.is_some() {
+                for port in [MIRROR_PORT, COLLECTOR_PORT] {
+                    filter(&switch, &format!("INPUT -p tcp --dport {port} -j DROP"));
+                }
+            }
         }
     }
 }

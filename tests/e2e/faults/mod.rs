@@ -2,6 +2,7 @@
 
 mod check;
 mod clients;
+mod features;
 mod history;
 mod inject;
 mod machine;
@@ -31,7 +32,7 @@ const DEFAULT_SIZES: [usize; 3] = [2, 3, 5];
 #[test]
 #[ignore = "needs root, Pebble and faketime, and takes two minutes"]
 fn cluster_keeps_its_invariants() {
-    let Some(_permit) = acquire_permit(&[
+    let mut requirements = vec![
         Requirement::Root,
         Requirement::Tool("ip", "iproute2"),
         Requirement::Tool("iptables", "iptables"),
@@ -39,9 +40,11 @@ fn cluster_keeps_its_invariants() {
         Requirement::Tool("faketime", "faketime"),
         // Ten unoptimized nodes need more than one CPU.
         Requirement::IdleHost,
-    ]) else {
-        return;
-    };
+    ];
+    if features::is_enabled() {
+        requirements.extend(["consul", "curl"].map(|tool| Requirement::Tool(tool, tool)));
+    }
+    let Some(_permit) = acquire_permit(&requirements) else { return };
     let seed = setting("FAULT_SEED").unwrap_or(DEFAULT_SEED);
     let duration = Duration::from_secs(setting("FAULT_SECONDS").unwrap_or(DEFAULT_SECONDS));
     let sizes = setting("FAULT_NODES").map_or(DEFAULT_SIZES.to_vec(), |size| vec![size as usize]);

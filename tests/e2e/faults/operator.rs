@@ -1,18 +1,18 @@
 //! Runs operator commands, and records whether they were acknowledged.
 
-use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
 use super::clients::{admin_request, client_address};
+use super::features::Features;
 use super::history::{Key, Register, Write};
 use super::origin::HTTP_PORT;
 use super::rules::{self, BACKEND_NAME, DOMAINS, FLOATING_IP};
 use super::step::Operation;
-use super::testbed::{ADMIN_PORT, Testbed};
+use super::testbed::Testbed;
 use crate::acme::TIMEOUT;
-use crate::harness::{binary, try_run};
+use crate::harness::try_run;
 
 /// Short enough that some bans arrive during the handover of an upgrade.
 const BAN_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,8 +60,9 @@ impl Operator<'_> {
         let line = |round| format!("{} {quota}\n", Key::Overridden.name(round));
         let overrides: String = (0..=bed.round_count).map(line).collect();
         let overrides = bed.site.write(&format!("overrides-{version}"), &overrides);
-        let text =
+        let mut text =
             rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides, &bed.secret_file);
+        text.extend(bed.features.as_ref().map(Features::rules));
         let file = bed.site.write(&format!("rules-{version}.yaml"), &text);
         let option = if bed.allows_missing { " --allow-missing" } else { "" };
         (version, self.cli(&format!("apply {file}{option}")))
@@ -92,9 +93,7 @@ impl Operator<'_> {
     }
 
     fn cli(&self, line: &str) -> bool {
-        let mut command = Command::new(binary());
-        command.args(line.split(' ')).env("TIDEGATE_TOKEN_FILE", &self.bed.token_file);
-        command.env("TIDEGATE_ADMIN", format!("http://127.0.0.1:{ADMIN_PORT}"));
+        let mut command = self.bed.command(line);
         let (span, output) = self.bed.timed(|| try_run(&mut command, TIMEOUT));
         let code = output.as_ref().and_then(|output| output.status.code());
         let text = output.map_or(Vec::new(), |output| [output.stdout, output.stderr].concat());

@@ -1,8 +1,8 @@
 //! The shared rules, and the numbers in them that clients and checkers need.
 
 use super::origin::{COST, ECHO_PORT, HTTP_PORT};
-use super::setting;
 use super::tokens::ISSUER;
+use super::{features, setting};
 
 pub(super) const FLOATING_IP: &str = "10.0.0.100";
 pub(super) const BACKEND_NAME: &str = "app.test";
@@ -29,6 +29,11 @@ pub(super) fn overridden_quota(version: u32) -> usize {
 pub(super) fn render(version: u32, acme: &str, overrides_file: &str, secret_file: &str) -> String {
     let cache_scope = std::env::var("FAULT_CACHE_SCOPE").unwrap_or("cluster".into());
     let jwt_and_udp = if skips_jwt_and_udp() { String::new() } else { jwt_and_udp(secret_file) };
+    let secure = if features::is_enabled() {
+        "upstream: discovered\n    http3: true"
+    } else {
+        "routes: [{ respond: { body: secure } }]"
+    };
     format!(
         "rules:
   - name: web
@@ -51,7 +56,7 @@ pub(super) fn render(version: u32, acme: &str, overrides_file: &str, secret_file
     listen: 0.0.0.0:443
     protocol: http
     tls: {{ {acme} }}
-    routes: [{{ respond: {{ body: secure }} }}]
+    {secure}
   - name: limited
     listen: 0.0.0.0:{LIMITED_PORT}
     backends: ['{BACKEND_NAME}:{ECHO_PORT}']

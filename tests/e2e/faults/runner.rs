@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::check::recovery::{self, Progress};
 use super::check::{self, Violation, floating_ip};
+use super::features::clients::prober;
 use super::history::{Key, Span};
 use super::inject::with_fault;
 use super::observe::observe;
@@ -95,6 +96,9 @@ fn start_traffic<'a>(scope: &'a Scope<'a, '_>, bed: &'a Testbed) -> Vec<Sender<(
         let flow = machine.host.run_inside(clients::open_flow);
         tasks.push(repeat(&machine.host, TICK * 4, Box::new(move || observe(bed, node, &flow))));
         tasks.push(repeat(&machine.host, TICK, Box::new(clients::connection_pool(bed, node))));
+        if let Some(features) = &bed.features {
+            tasks.push(repeat(&machine.host, TICK * 4, Box::new(prober(bed, features, node))));
+        }
     }
     tasks
 }
@@ -144,6 +148,12 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
     thread::scope(|scope| {
         for step in &round.steps {
             scope.spawn(move || run_step(bed, number, *step));
+        }
+        if let Some(features) = &bed.features {
+            scope.spawn(move || {
+                thread::sleep(ROUND / 4);
+                features.move_instance();
+            });
         }
         for node in (0..bed.machines.len()).filter(|_| !is_control) {
             scope.spawn(move || clients::use_quotas(bed, node, number));

@@ -44,9 +44,9 @@ pub(super) enum Fault {
     /// The switch port on the floating IP's network stops forwarding, but keeps its carrier.
     DeadPort,
     NoBackend,
-    /// Affects all nodes and the CA.
+    /// Affects all nodes and the CA. Consul is unreachable too.
     DnsOutage,
-    /// Affects all nodes.
+    /// Affects all nodes. The mirror and the collector are unreachable too.
     CaOutage,
 }
 

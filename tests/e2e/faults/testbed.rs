@@ -11,6 +11,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use super::features::{self, Features};
 use super::history::{History, Span, State};
 use super::machine::{Machine, mount_tmpfs};
 use super::origin::Origin;
@@ -29,6 +30,7 @@ pub(super) struct Testbed {
     pub(super) site: Site,
     pub(super) ca: Ca,
     pub(super) origin: Origin,
+    pub(super) features: Option<Features>,
     pub(super) history: Mutex<History>,
     pub(super) token_file: String,
     pub(super) secret_file: String,
@@ -58,6 +60,7 @@ impl Testbed {
         shell(&Host::local(), "ip link set br1 address 02:00:00:00:01:fe");
         shell(&Host::local(), "ip address add 10.0.1.254/24 dev br1");
         let switch = Path::new("/proc").join(std::fs::read_link("/proc/thread-self").unwrap());
+        let features = features::is_enabled().then(|| Features::start(&backend, schedule.size));
         let add_machine = |node| {
             let (host, number, switch) = (site.host(node), node + 1, switch.display());
             let setup = format!(
@@ -68,7 +71,9 @@ impl Testbed {
             );
             shell(&host, &setup);
             shell(&Host::local(), &format!("ip link set gossip{number} master br1 up"));
-            Machine::new(host, dir.join(format!("n{node}")), &config(schedule, node, &token_file))
+            let mut config = config(schedule, node, &token_file);
+            config.extend(features.as_ref().map(|features| features.node_settings(node)));
+            Machine::new(host, dir.join(format!("n{node}")), &config)
         };
         let machines: Vec<_> = (0..schedule.size).map(add_machine).collect();
         machines.iter().for_each(Machine::start);
@@ -82,9 +87,11 @@ impl Testbed {
             history: Mutex::new(History {
                 size: schedule.size,
                 skips_jwt_and_udp: skips_jwt_and_udp(),
+                has_all_features: features.is_some(),
                 initial,
                 ..History::default()
             }),
+            features,
             token_file,
             secret_file,
             round_count: schedule.rounds.len(),
@@ -93,6 +100,14 @@ impl Testbed {
             started_at: SystemTime::now(),
             started: Instant::now(),
         }
+    }
+
+    /// A `tidegate` command for the node in whose namespace it is started.
+    pub(super) fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).env("TIDEGATE_TOKEN_FILE", &self.token_file);
+        command.env("TIDEGATE_ADMIN", format!("http://127.0.0.1:{ADMIN_PORT}"));
+        command
     }
 
     pub(super) fn now(&self) -> f64 {

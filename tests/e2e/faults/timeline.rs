@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::features::record::FeatureSample;
 use super::history::{History, Key, Observation};
 use super::schedule::Schedule;
 
@@ -20,6 +21,8 @@ pub(super) fn render(history: &History, started_at: SystemTime) -> String {
     for node in 0..history.size {
         let samples = history.observations_of(node).map(|seen| (seen.span.start, describe(seen)));
         add_changes(samples.collect());
+        let samples = history.feature_samples.iter().filter(|sample| sample.node == node);
+        add_changes(samples.map(|sample| (sample.at, describe_features(sample))).collect());
     }
     let probes = history.probes.iter();
     add_changes(
@@ -66,6 +69,13 @@ pub(super) fn render_schedule(schedule: &Schedule) -> String {
 fn admitted(history: &History, key: Key, node: usize, until: f64) -> usize {
     let requests = history.requests.iter().filter(|request| request.at < until);
     requests.filter(|r| (r.key, r.node, r.is_admitted) == (key, node, Some(true))).count()
+}
+
+fn describe_features(sample: &FeatureSample) -> String {
+    let FeatureSample { node, registered_port, status, port, http3_status, .. } = sample;
+    format!(
+        "n{node} upstream={status:?} port={port:?} consul={registered_port} h3={http3_status:?}"
+    )
 }
 
 fn describe(seen: &Observation) -> String {

@@ -234,6 +234,14 @@ rules:
         });
     }
 
+    for url in [format!("{web}/"), format!("{web}/api"), format!("{cached}/max-age/600")] {
+        api.post("explain", &json!({ "url": url }), 200);
+    }
+    api.post("explain", &json!({ "url": "a.test", "rule": "unknown" }), 400);
+
+    api.post("tail", &json!({ "filter": { "status": "5xx" } }), 200);
+    api.post("tail", &json!({ "filter": { "status": "6xx" } }), 400);
+
     for operation in ["limits/show", "limits/reset"] {
         api.post(operation, &json!({ "key": "127.0.0.1", "rule": "web" }), 200);
         api.post(operation, &json!({ "key": "not an address" }), 404);

@@ -2,6 +2,7 @@
 
 mod failures;
 mod guards;
+mod http3;
 mod jwt_keys;
 mod measurements;
 mod model;

@@ -1,7 +1,7 @@
 //! HTTP/3 clients during upgrades.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::process::Command;
 use std::thread;
 
@@ -11,7 +11,7 @@ use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{Requirement, acquire_permit, paced, run, signal, wait_until};
-use crate::http3::{IP, NGTCP2, download, site_config};
+use crate::http3::{IP, NGTCP2, download, site_config, start_response};
 use crate::namespace::isolated;
 
 /// Larger than the initial congestion window, so that the sender needs acknowledgements.
@@ -136,17 +136,6 @@ fn chromium_switches_through_alt_svc_and_keeps_loading_pages() {
         );
         wait_for_http3();
     });
-}
-
-/// Accepts a request, and sends the headers of a response with `length` bytes.
-fn start_response(backend: &TcpListener, length: usize) -> TcpStream {
-    backend.set_nonblocking(true).unwrap();
-    let ((mut stream, _), _) = wait_until("the request arrives", TIMEOUT, || backend.accept().ok());
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
-    assert!(BufReader::new(&stream).lines().any(|line| line.unwrap().is_empty()));
-    write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").unwrap();
-    stream
 }
 
 /// Starts a browser that trusts the server's key.

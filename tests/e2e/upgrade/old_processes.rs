@@ -3,11 +3,15 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use serde_json::json;
+use tidegate_test_support::tail::TailCommand;
+
 use super::{HttpConnection, TIMEOUT, UpgradableNode, wait_for_exit};
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{acquire_permit, signal, wait_until};
+use crate::otlp::{self, Collector, OTLP};
 
 /// Starts a node with one TCP rule. `top` has top-level settings, and `rule` has rule settings.
 fn start_node(backend: &Backend, top: &str, rule: &str) -> (UpgradableNode, SocketAddr) {
@@ -170,4 +174,41 @@ fn stop_closes_the_idle_http_connections_of_an_old_process() {
     let (old, current) = (node.upgrade(), node.pid());
     node.command("leave").unwrap();
     [old, current].into_iter().for_each(wait_for_exit);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn tail_resumes_after_an_upgrade_and_shows_the_last_connection_of_the_old_process() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let backend = Backend::echo("b");
+    let (node, web) = start_node(&backend, "", "");
+    let held = EchoConnection::open(web).unwrap();
+    let tail = TailCommand::start(super::binary(), node.admin, "");
+    tail.expect("following 1 node");
+    let old = node.upgrade();
+    tail.expect("the tail was interrupted");
+    for connection in [held, EchoConnection::open(web).unwrap()] {
+        drop(connection);
+        tail.expect(&format!("TCP {web}"));
+    }
+    wait_for_exit(old);
+}
+
+#[test]
+#[ignore = "needs opentelemetry-proto: run with cargo test --test e2e -- --ignored"]
+fn old_process_exports_its_last_spans() {
+    let Some(_permit) = acquire_permit(&[OTLP]) else { return };
+    let (collector, backend) = (Collector::start("http", None), Backend::http("b"));
+    let web = free_loopback_addr();
+    let rule = otlp::rule(web, &format!("backends: ['{}']", backend.address()));
+    let node =
+        UpgradableNode::start("n", &format!("{rule}tracing: {{ endpoint: '{}' }}", collector.url));
+    let mut held = HttpConnection::open(web).unwrap();
+    held.get("/first").unwrap();
+    let old = node.upgrade();
+    held.get("/last").unwrap();
+    drop(held);
+    wait_for_exit(old);
+    collector.span(json!({ "url.path": "/last" }));
+    node.wait_for_metric("tidegate_spans_exported_total", &[], 4.0);
 }

@@ -28,7 +28,10 @@ fn metrics_page_documents_every_request_reason() {
     let page = include_str!("../../../docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
     let documented: BTreeSet<_> = rows.flat_map(|names| names.split(['`', ',', ' '])).collect();
-    let missing: Vec<_> = in_code.difference(&documented).collect();
+    // The names and error types of spans look like reasons, but never reach the access log.
+    let span_labels = ["cache_fill", "cache_peer", "peer_failed", "per_try_timeout"];
+    let missing: Vec<_> =
+        in_code.difference(&documented).filter(|name| !span_labels.contains(name)).collect();
     assert!(missing.is_empty(), "not in docs/reference/metrics.md: {missing:?}");
 }
 

@@ -87,8 +87,9 @@ fn add_pages(folder: &Path, pages: &mut Vec<PathBuf>) {
 
 #[test]
 fn all_links_point_to_existing_files_and_headings() {
-    let mut pages =
-        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|page| root().join(page)).to_vec();
+    let mut pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
+        .map(|page| root().join(page))
+        .to_vec();
     for folder in ["docs", "deploy"] {
         add_pages(&root().join(folder), &mut pages);
     }

@@ -67,6 +67,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "replication" => shared_config::replication(),
         "state" => saved_states(),
         "stream" => push_pulls(),
+        "trace_context" => crate::fuzzed::targets::trace_context::seeds(),
         "usage" => usage_files(),
         "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),
@@ -330,7 +331,9 @@ fn operator_inputs() -> Vec<Vec<u8>> {
                  http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0";
     let commands = [
         r#"{"client":"203.0.113.0/24","for":"1h 30m","cut":true,"wide":false}"#,
+        r#"{"filter":{"status":"429,5xx","slower_than":"1s"},"after":{"session":1,"batch":2}}"#,
         r#"{"backend":"app.internal:80","rule":"web","weight":3}"#,
+        r#"{"url":"https://a.test:8443/b?c#d","method":"PUT","headers":["Host: e"]}"#,
     ];
     words.split(' ').chain(commands).map(|word| word.as_bytes().to_vec()).collect()
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tidegate::admin::api_types::Backends;
 use tidegate::admin::tables::render_backends;
 use tidegate::node::ReloadOutcome;
+use tidegate_test_support::udp::{FlowClient, PathReporter};
 use tidegate_test_support::wait::{wait_until, wait_until_async};
 
 use crate::node::raw_http::http_backend;
@@ -219,5 +220,44 @@ async fn empty_service_can_be_added_but_cannot_replace_backends() {
     let added = config.replace("{ consul: web }", "{ consul: web }, { consul: typo }");
     for next in [&added, &moved, &renamed] {
         assert_eq!(node.reload(next).await, ReloadOutcome::Applied, "{next}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_event_of_a_batch_applies_whether_or_not_the_watch_ends() {
+    let event = |count: u16| {
+        let ips = (0..count).map(|index| format!("127.0.{}.{}", index / 200, 1 + index % 200));
+        let endpoints: Value = ips.map(|ip| json!({ "addresses": [ip] })).collect();
+        let metadata = json!({ "resourceVersion": "2" });
+        let slice =
+            json!({ "metadata": metadata, "ports": [{ "port": 1 }], "endpoints": endpoints });
+        let line = format!("{}\n", json!({ "type": "MODIFIED", "object": slice }));
+        format!("{:x}\r\n{line}\r\n", line.len())
+    };
+    for end in ["", "0\r\n\r\n"] {
+        let (api, host) = (Api::start().await, unique_host());
+        api.respond("", 200, &json!({ "metadata": { "resourceVersion": "1" } }));
+        let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        api.responses
+            .lock()
+            .push(("watch=true", format!("{head}{}{}{end}", event(1000), event(3))));
+        let keys = format!("kubernetes: {{ server: 'http://{}' }}", api.server.address);
+        let rule = web_rule(host, "health_check: { type: none }, backends: [{ kubernetes: a/b }]");
+        let node = TestNode::start(host, &format!("discovery: {{ {keys} }}\n{rule}")).await;
+        wait_until_async("the last list", async || view(&node).await.backends.len() == 3).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_rule_follows_a_service() {
+    let (api, host) = (Api::start().await, unique_host());
+    let config = api.consul_config(host, "0s").replace(CONSUL, &format!("protocol: udp, {CONSUL}"));
+    let node = TestNode::start(host, &config).await;
+    for backend in &["127.0.0.1"; 2].map(PathReporter::start) {
+        api.register(&[backend.address()]);
+        wait_for_text(&node, &backend.address().to_string()).await;
+        let query = || FlowClient::new(node.address(8001)).query();
+        wait_until("a response", || query().is_ok_and(|path| path.backend == backend.address()))
+            .await;
     }
 }

@@ -27,7 +27,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
     let rule = format!(
         "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [{{ name: a, address: \"{to}\" }}], {limit} }}\n  \
          - {{ name: tls, listen: \"{host}:8002\", protocol: http, http3: true, backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
-         - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, \
+         - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, mirror: {{ backends: [\"{to}\"] }}, \
          rate_limit: {{ limit: 9, window: 1s, charge: {{ header: X-Cost, reserve: 1 }} }}, \
          routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, upstream: app }}] }}] }}\n\
          \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\" }} }} }}\n\
@@ -36,6 +36,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
          \x20 - {{ name: udp, listen: \"{host}:8001\", protocol: udp, backends: [\"{to}\"] }}\n\
          cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
          discovery: {{ consul: {{ address: \"http://{to}\" }} }}\n\
+         tracing: {{ endpoint: \"http://{to}\", sample: 0% }}\n\
          upstreams: [{{ name: app, backends: [\"{to}\"] }}]\n\
          floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
         path_of("a.crt"),

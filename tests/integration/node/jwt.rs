@@ -96,7 +96,7 @@ fn token(issuer: &str, mut changes: Value) -> String {
     format!("{message}.{}", encode(hmac::sign(&key, message.as_bytes()).as_ref()))
 }
 
-fn bearer(issuer: &str, changes: Value) -> String {
+pub(super) fn bearer(issuer: &str, changes: Value) -> String {
     format!("Authorization: Bearer {}", token(issuer, changes))
 }
 

@@ -15,13 +15,15 @@ use tokio::net::TcpStream;
 
 use crate::node::world::{EchoClient, TestNode, is_served, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
+use crate::support::http3::H3Client;
+use crate::support::tls::{TLS13, TestCa};
 use tidegate_test_support::grpc::GrpcClient;
 
 const MIB: u64 = 1024 * 1024;
 
 /// Reports whatever the test stores in it, in MiB.
 #[derive(Clone, Default)]
-struct FakeUsage(Arc<AtomicU64>);
+pub(super) struct FakeUsage(pub(super) Arc<AtomicU64>);
 
 impl MemorySource for FakeUsage {
     fn sample(&mut self, _: Instant) -> MemorySample {
@@ -292,4 +294,29 @@ async fn cache_fill_keeps_a_small_window_under_pressure() {
         let _ = body.flow_control().release_capacity(data.unwrap().len());
     }
     assert!((1..=MIB / 4).contains(&max_window.load(SeqCst)), "{max_window:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http3_streams_and_handshakes_count_toward_the_limit() {
+    let (fixture, ca) = (Fixture::start().await, TestCa::new());
+    let cert = ca.issue(&["localhost"]);
+    let files = format!("cert: {:?}, key: {:?}", cert.cert_file(), cert.key_file());
+    let keys = format!("http3: true, tls: {{ {files}, handshake_timeout: 20s }}");
+    let config =
+        format!("max_memory: 100MiB\n{}", fixture.rules.replace("compression: true", &keys));
+    assert_eq!(fixture.node.reload(&config).await, ReloadOutcome::Applied);
+    let connect =
+        || H3Client::try_connect(fixture.node.address(8001), ca.client_config(TLS13, None));
+    let (mut client, mut streams) = (connect().await.unwrap(), Vec::new());
+    for _ in 0..50 {
+        let request = Request::get("https://localhost/endless").body(()).unwrap();
+        let mut stream = client.start_request(request).await.unwrap();
+        stream.finish().await.unwrap();
+        stream.recv_response().await.unwrap();
+        streams.push(stream);
+    }
+    fixture.usage.0.store(96, SeqCst);
+    fixture.wait_for_step("reject_requests", true).await;
+    assert!(connect().await.is_err());
+    wait_until("the cut", async || fixture.metric("closed_connections_total").await == 1).await;
 }

@@ -8,7 +8,7 @@ use quinn::{ConnectionError, TransportConfig, TransportErrorCode};
 use tidegate::node::{DrainOutcome, ReloadOutcome};
 use tokio::time::timeout;
 
-use self::site::{HTTP3, NetworkPath, OK_URL, Site};
+use self::site::{HTTP3, NetworkPath, OK_URL, SMALL_URL, Site};
 use crate::node::world::wait_until;
 use crate::support::TEST_TIMEOUT;
 use crate::support::http3::{H3Client, connect_quic};
@@ -244,6 +244,49 @@ async fn rejected_client_hello_is_logged_with_its_server_name() {
     assert!(endpoint.connect_with(config, site.address(), "localhost").unwrap().await.is_err());
     wait_until("the name is logged", async || {
         std::fs::read_to_string(&log).unwrap_or_default().contains(r#""server_name":"localhost""#)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_response_that_flow_control_holds_back_is_not_logged_as_ok() {
+    for keys in [HTTP3, "http3: true, cache: true"] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let settings = format!("access_log: {{ output: {:?}, format: json }}\n", log.path());
+        let site = Site::with_settings(keys, &settings).await;
+        assert_eq!(site.connect().await.get(SMALL_URL).await.head.status(), 200);
+        let mut transport = TransportConfig::default();
+        transport.stream_receive_window(500_u32.into());
+        let mut client =
+            H3Client::with_transport(site.address(), site.tls(), transport).await.unwrap();
+        let request = http::Request::get(SMALL_URL).body(()).unwrap();
+        let mut stream = client.start_request(request).await.unwrap();
+        stream.finish().await.unwrap();
+        timeout(TEST_TIMEOUT, stream.recv_response()).await.unwrap().unwrap();
+        client.connection.close(0_u32.into(), b"");
+        let is_failure = |line: &str| line.contains("/small") && line.contains("client_gone");
+        wait_until(keys, async || std::fs::read_to_string(&log).unwrap().lines().any(is_failure))
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_resumes_on_another_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = dir.path().join("keys");
+    tidegate::cli::keys::generate(&keys).unwrap();
+    let cluster = |peers: &str| {
+        let identity = "node_name: n-HOST, bind_addr: 'HOST:9090'";
+        format!("cluster: {{ {identity}, keys_file: {keys:?}, peers: [{peers}] }}")
+    };
+    let first = Site::with_settings(HTTP3, &cluster("")).await;
+    let seed = format!("'{}'", first.node.address(9090));
+    let second = Site::with_settings(HTTP3, &cluster(&seed)).await;
+    // The client does not trust the second node's CA, so only a resumed session succeeds.
+    assert!(second.try_request(first.tls()).await.is_none());
+    wait_until("the session resumes", async || {
+        let tls = first.tls();
+        first.try_request(tls.clone()).await.is_some() && second.try_request(tls).await.is_some()
     })
     .await;
 }

@@ -16,6 +16,11 @@ pub(crate) async fn send(node: &TestNode, client: u8, request: &str, headers: &[
     let headers: String = headers.iter().flat_map(|header| [*header, "\r\n"]).collect();
     let text =
         format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Connection: close\r\n\r\n");
+    send_text(node, client, &text).await
+}
+
+/// Like [`send`], for the complete `text` of a request.
+pub(crate) async fn send_text(node: &TestNode, client: u8, text: &str) -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from(([127, 0, 0, client], 0))).unwrap();
     let mut response = String::new();

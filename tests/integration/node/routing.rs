@@ -2,6 +2,8 @@
 
 mod legacy_responses;
 mod matchers;
+mod mirror;
 mod request_buffer;
 mod rewrites;
 mod site;
+mod trace_context;

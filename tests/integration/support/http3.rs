@@ -39,7 +39,15 @@ impl H3Client {
         address: SocketAddr,
         tls: rustls::ClientConfig,
     ) -> Result<H3Client, ConnectError> {
-        let (endpoint, connection) = connect_quic(address, tls, Default::default()).await?;
+        H3Client::with_transport(address, tls, Default::default()).await
+    }
+
+    pub(crate) async fn with_transport(
+        address: SocketAddr,
+        tls: rustls::ClientConfig,
+        transport: quinn::TransportConfig,
+    ) -> Result<H3Client, ConnectError> {
+        let (endpoint, connection) = connect_quic(address, tls, transport).await?;
         let (mut driver, sender) =
             h3::client::new(h3_quinn::Connection::new(connection.clone())).await?;
         tokio::spawn(async move { driver.wait_idle().await });

@@ -5,6 +5,7 @@ pub mod grpc;
 pub mod ocsp;
 pub mod pages;
 pub mod ports;
+pub mod tail;
 pub mod udp;
 pub mod wait;
 

@@ -16,6 +16,10 @@ const MAX_TURNS_PER_BACKEND: u64 = 16;
 /// its weight, and it is never more than one turn ahead of its share. Backends with weight 0 are
 /// omitted.
 pub(super) fn build_sequence(weights: &[u32]) -> Box<[u32]> {
+    // Large services usually have equal weights, and are rebuilt many times per second.
+    if weights.iter().all(|weight| *weight > 0 && *weight == weights[0]) {
+        return (0..weights.len() as u32).collect();
+    }
     let turns = turns_per_cycle(weights);
     let total: i64 = turns.iter().sum();
     let mut by_turns: BTreeMap<i64, Vec<u32>> = BTreeMap::new();

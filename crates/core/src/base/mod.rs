@@ -22,7 +22,8 @@ pub mod memory;
 pub mod metrics;
 #[doc(hidden)]
 pub mod out_of_line;
-pub(crate) mod percent;
+#[doc(hidden)]
+pub mod percent;
 pub mod ratio;
 #[doc(hidden)]
 pub mod redact;

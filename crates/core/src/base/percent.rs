@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 /// Decodes `%XX` escapes. An invalid escape stays as it is.
-pub(crate) fn percent_decode(mut text: &[u8]) -> Cow<'_, [u8]> {
+pub fn percent_decode(mut text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'%') {
         return Cow::Borrowed(text);
     }

@@ -16,6 +16,12 @@ pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
 }
 
+/// Like [`unix_ms`], in nanoseconds.
+#[doc(hidden)]
+pub fn unix_ns() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_nanos() as u64
+}
+
 /// Formats Unix milliseconds as an HTTP date: `Sun, 06 Nov 1994 08:49:37 GMT`.
 pub fn http_date(unix_ms: u64) -> String {
     let time = Duration::from_millis(unix_ms.min(END_OF_9999_MS));

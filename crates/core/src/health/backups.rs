@@ -22,6 +22,9 @@ impl BackupPolicy {
     /// Keeps only the preferred backups in `selection`. `rank` returns the rank for an index.
     pub fn apply(self, selection: Selection, rank: impl Fn(usize) -> u32) -> Selection {
         let split_best = |tier: Vec<(usize, u32)>| -> (Vec<_>, Vec<_>) {
+            if tier.iter().all(|(index, _)| rank(*index) == 0) {
+                return (tier, Vec::new());
+            }
             let precedence = |&(index, _): &(usize, u32)| self.precedence(rank(index), index);
             let best = tier.iter().map(precedence).min();
             tier.into_iter().partition(|backend| Some(precedence(backend)) == best)

@@ -11,6 +11,7 @@ use super::message::RequestHead;
 use super::path::normalize;
 use super::route::{MatchPlan, Router, RouterError};
 use super::template::{TemplateError, Values, named_placeholders};
+use super::trace_context::{TraceId, with_trace_id_text};
 use crate::base::redact::{MASK, Syntax, redact_userinfo};
 use crate::base::secrecy::{names_scheme, names_secret};
 
@@ -67,6 +68,7 @@ enum Variable {
     Path,
     /// The limit that rejected the request. The combined format has no field for it.
     RejectedBy,
+    TraceId,
 }
 
 /// One entry of `skip`.
@@ -93,7 +95,7 @@ impl LogOptions {
             Variable::RequestHeader(used) | Variable::ResponseHeader(used) => {
                 used.eq_ignore_ascii_case(name)
             }
-            Variable::Host | Variable::Path | Variable::RejectedBy => false,
+            Variable::Host | Variable::Path | Variable::RejectedBy | Variable::TraceId => false,
         })
     }
 
@@ -104,6 +106,7 @@ impl LogOptions {
         [request, response]: [&HeaderList; 2],
         mask: LogMask<'_>,
         rejected_by: &str,
+        trace_id: Option<&TraceId>,
     ) -> AddedFields {
         let render = |(name, template): &(Arc<str>, FieldTemplate)| {
             let mut out = Vec::new();
@@ -112,6 +115,7 @@ impl LogOptions {
                 Variable::ResponseHeader(name) => mask.write_header(out, response, name),
                 Variable::Host => out.extend_from_slice(values.host.as_bytes()),
                 Variable::RejectedBy => out.extend_from_slice(rejected_by.as_bytes()),
+                Variable::TraceId => with_trace_id_text(trace_id, |id| out.extend(id.bytes())),
                 Variable::Path => out.extend_from_slice(values.path.as_bytes()),
             });
             out.truncate(MAX_FIELD_LEN);
@@ -160,6 +164,11 @@ impl LogMask<'_> {
         url.into()
     }
 
+    /// Whether the name or the value of a header marks it as a credential.
+    pub fn hides_header(self, name: &str, value: &str) -> bool {
+        is_credential(value) || self.is_secret_header(name)
+    }
+
     /// Writes the masked values of the header `name`, separated by commas.
     fn write_header(self, out: &mut Vec<u8>, headers: &HeaderList, name: &str) {
         let copies = headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
@@ -168,7 +177,7 @@ impl LogMask<'_> {
                 out.extend_from_slice(b", ");
             }
             let value = String::from_utf8_lossy(field.value);
-            if is_credential(&value) || self.is_secret_header(name) {
+            if self.hides_header(name, &value) {
                 out.extend_from_slice(MASK.as_bytes());
             } else {
                 let value = redact_userinfo(&value, Syntax::Valid);
@@ -194,6 +203,7 @@ impl FieldTemplate {
             Some(("header", name)) if name.eq_ignore_ascii_case("host") => Some(Variable::Host),
             Some(("header", name)) => Some(Variable::RequestHeader(name.to_owned())),
             Some(("response_header", name)) => Some(Variable::ResponseHeader(name.to_owned())),
+            None if word == "trace_id" => Some(Variable::TraceId),
             None if word == "rejected_by" => Some(Variable::RejectedBy),
             _ => (word == "path").then_some(Variable::Path),
         });

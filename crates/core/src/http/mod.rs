@@ -63,6 +63,7 @@ mod stats;
 pub mod status;
 pub mod sticky_cookie;
 pub mod template;
+pub mod trace_context;
 pub mod upgrade;
 pub mod websocket;
 

@@ -56,7 +56,7 @@ pub fn from_header<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
 
 /// Converts all eight digits in one word, which avoids the cache misses of a lookup table.
 #[inline]
-fn hex_digits(number: u32) -> [u8; 8] {
+pub(super) fn hex_digits(number: u32) -> [u8; 8] {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     // Move each group of four bits into a byte of its own.
     let mut values = u64::from(number);

@@ -15,6 +15,7 @@
 //! regular expressions are tried in sequence, at most [`MAX_REGEXES`] per host.
 
 mod alternatives;
+mod candidates;
 mod condition;
 mod header_readings;
 mod host;
@@ -35,6 +36,7 @@ use rank::HostRank;
 use table::{Conditions, PathTable};
 
 pub use alternatives::{Alternative, Alternatives, RoutedRequest};
+pub use candidates::unselected_routes;
 pub use condition::{ANNOUNCED, Condition, Subject, ValueRegex, ValueTest};
 pub use host::{HostPattern, HostPatternError};
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};

@@ -29,6 +29,8 @@ mod fields;
 mod file;
 mod format;
 mod record;
+#[doc(hidden)]
+pub mod tap;
 mod timestamps;
 
 #[doc(hidden)]

@@ -13,9 +13,11 @@
 //! authorization apply to all its routes, in addition to each route's own.
 
 mod cache;
+mod mirror;
 mod quotas;
 mod sticky;
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +44,7 @@ use crate::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapQueuePlan,
 use crate::upstream::PoolPlan;
 
 pub use cache::CacheSettings;
+pub use mirror::MirrorPlan;
 pub use quotas::{QuotaSettings, SharedLimit};
 pub use sticky::{CookiePlan, StickyPlan};
 
@@ -72,6 +75,8 @@ pub struct HttpPlan {
     pub shared_limits: Vec<SharedLimit>,
     /// The `max_size` of the rule's cache. `None` if no route uses it.
     pub cache_size: Option<u64>,
+    /// The mirror of each route that has one, by route name. The rule's own backends have the empty name.
+    pub mirrors: BTreeMap<String, MirrorPlan>,
 }
 
 impl HttpPlan {

@@ -23,6 +23,11 @@ pub struct MemoryHolder {
 }
 
 impl MemoryControl {
+    /// Reports the node's limit to the workers, which size the budget of mirrors by it.
+    pub fn set_limit(&self, limit: Option<u64>) {
+        self.0.iter().for_each(|worker| worker.memory.set_limit(limit));
+    }
+
     /// Tells the workers which steps apply.
     pub fn set_pressure(&self, pressure: MemoryPressure) {
         self.0.iter().for_each(|worker| worker.memory.set_pressure(pressure));

@@ -32,6 +32,8 @@ impl MemoryPressure {
 #[derive(Debug, Default)]
 pub(super) struct WorkerMemory {
     pressure: AtomicU8,
+    /// The node's limit in bytes, or 0 if it has none.
+    limit: AtomicU64,
     /// Responses that were not compressed because of the node's memory pressure.
     pub(super) uncompressed_for_node: AtomicU64,
     /// Responses that were not compressed because their connection holds too much memory.
@@ -42,6 +44,14 @@ pub(super) struct WorkerMemory {
 }
 
 impl WorkerMemory {
+    pub(super) fn set_limit(&self, limit: Option<u64>) {
+        self.limit.store(limit.unwrap_or(0), Relaxed);
+    }
+
+    pub(super) fn limit(&self) -> Option<u64> {
+        Some(self.limit.load(Relaxed)).filter(|limit| *limit > 0)
+    }
+
     pub(super) fn set_pressure(&self, pressure: MemoryPressure) {
         self.pressure.store(pressure as u8, Relaxed);
     }

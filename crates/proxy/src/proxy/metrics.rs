@@ -50,6 +50,7 @@ impl Snapshot {
                 collect_request_metrics(rule, &name, out);
                 collect_route_metrics(http, &name, out);
                 collect_cache_metrics(http, &name, out);
+                collect_mirror_metrics(rule, &name, out);
                 let mut authenticators = http.routes().flat_map(|route| &route.parts.auth);
                 if let Some(counters) = authenticators.find_map(|auth| auth.jwt_counters()) {
                     counters.collect(&name, out);
@@ -163,7 +164,7 @@ fn collect_pool_metrics(
     let is_http = rule.http.is_some();
     let labels = &[("rule", name)];
     let (mut usable, mut queued) = (0, 0.0);
-    for (index, pool) in rule.pools().enumerate() {
+    for (index, pool) in rule.serving_pools().enumerate() {
         let is_inline = pool.plan().upstream.is_none();
         let status = if is_inline { pool.snapshot() } else { pools.totals(pool) };
         if is_inline {
@@ -252,6 +253,21 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
         if limit.plan().charge.is_some() {
             limit.charge_counters().collect(limit.name(), out);
         }
+    }
+}
+
+fn collect_mirror_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
+    for route in rule.http.iter().flat_map(|http| http.routes()) {
+        if let Some(mirror) = &route.parts.mirror {
+            mirror.stats.collect(name, &route.name, out);
+        }
+    }
+    for pool in rule.pools().filter(|pool| pool.plan().is_mirror && pool.plan().upstream.is_none())
+    {
+        let key = &*pool.plan().rule.0;
+        pool.snapshot().collect(key, true, out);
+        // The alerting rules ignore pools that have weight 0.
+        out.gauge("tidegate_group_weight", GROUP_WEIGHT_HELP, &[("rule", key)], 0.0);
     }
 }
 

@@ -14,6 +14,8 @@ pub mod access_log;
 pub mod auth_plan;
 mod client_checks;
 mod connection;
+#[doc(hidden)]
+pub mod explain;
 mod flow_budget;
 #[doc(hidden)]
 pub mod http;
@@ -27,8 +29,12 @@ mod live_connection;
 mod memory_control;
 mod memory_pressure;
 mod metrics;
+mod mirror_budget;
+mod mirror_stats;
 #[doc(hidden)]
 pub mod offenses;
+#[doc(hidden)]
+pub mod otlp;
 mod outcome;
 mod pending_close;
 pub mod plan;
@@ -64,6 +70,10 @@ pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnect
 pub use memory_control::{MemoryControl, MemoryHolder};
 #[doc(hidden)]
 pub use memory_pressure::MemoryPressure;
+#[doc(hidden)]
+pub use mirror_budget::MirrorBudget;
+#[doc(hidden)]
+pub use mirror_stats::MirrorStats;
 pub use outcome::{Level, Outcome, Reason, Side};
 pub(crate) use pending_close::PendingClose;
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RuleSpec};

@@ -61,10 +61,14 @@ impl RuleSpec {
         self.http.as_ref().is_some_and(|http| http.options.http3.is_some())
     }
 
-    /// The pools of the rule and of its routes. An upstream appears once for each use.
+    /// The pools of the rule, its routes and their mirrors. An upstream appears once for each use.
     pub fn pool_uses(&self) -> impl Iterator<Item = &PoolPlan> {
         let tls_pools = self.tls_pools.iter().filter_map(Option::as_deref);
-        iter::once(&self.pool).chain(tls_pools).chain(self.http.iter().flat_map(HttpPlan::pools))
+        let mirrors = self.http.iter().flat_map(|http| http.mirrors.values());
+        iter::once(&self.pool)
+            .chain(tls_pools)
+            .chain(self.http.iter().flat_map(HttpPlan::pools))
+            .chain(mirrors.map(|mirror| &*mirror.pool))
     }
 
     /// The distinct pools of the rule and of its routes. The rule's own pool comes first.
@@ -76,13 +80,16 @@ impl RuleSpec {
     /// Applies `update` to all pools. Routes that share a plan continue to do so.
     pub fn update_pools(&mut self, mut update: impl FnMut(&mut PoolPlan)) {
         update(&mut self.pool);
-        let routes = self.http.iter_mut().flat_map(|http| &mut http.routes);
-        let groups = routes.flat_map(|route| match &mut route.action {
+        let (routes, mirrors) =
+            self.http.as_mut().map(|http| (&mut http.routes, http.mirrors.values_mut())).unzip();
+        let mirror_pools = mirrors.into_iter().flatten().map(|mirror| &mut mirror.pool);
+        let groups = routes.into_iter().flatten().flat_map(|route| match &mut route.action {
             RouteAction::Forward(groups) => &mut groups[..],
             RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
         });
         let mut updated = HashMap::new();
-        for pool in groups.map(|group| &mut group.pool).chain(self.tls_pools.iter_mut().flatten()) {
+        let route_pools = groups.map(|group| &mut group.pool).chain(mirror_pools);
+        for pool in route_pools.chain(self.tls_pools.iter_mut().flatten()) {
             let shared = updated.entry(Arc::as_ptr(pool)).or_insert_with(|| {
                 update(Arc::make_mut(pool));
                 Arc::clone(pool)

@@ -18,8 +18,10 @@ use crate::upstream::Pool;
 
 use super::access_log::AccessLog;
 use super::http::HttpRule;
+use super::otlp::Tracer;
 use super::plan::RuleSpec;
 use super::stats::RuleStats;
+use crate::http::log_options::LogOptions;
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 pub struct Rule {
@@ -58,16 +60,21 @@ impl Rule {
         distinct(self.pool_uses().map(Pool::base))
     }
 
+    /// Like [`Rule::pools`], but without mirrors, whose health does not matter to clients.
+    pub fn serving_pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        self.pools().filter(|pool| !pool.plan().is_mirror)
+    }
+
     /// The pool of the TLS route `route`, unless the route selects backends from the rule's pool.
     pub fn tls_pool(&self, route: &TlsRoute) -> Option<&Arc<Pool>> {
         let mut pools = self.tls.as_ref()?.routes.iter().zip(&self.tls_pools);
         pools.find(|(candidate, _)| std::ptr::eq(*candidate, route))?.1.as_ref()
     }
 
-    /// The pools of the rule and its routes. An upstream appears once for each use.
+    /// The pools of the rule, its routes and their mirrors. An upstream appears once for each use.
     pub fn pool_uses(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
-        let route_pools = routes.flat_map(|route| &route.parts.pools);
+        let route_pools = routes.flat_map(|route| route.parts.all_pools());
         [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
     }
 
@@ -144,8 +151,12 @@ pub struct Snapshot {
     pub tcp: TcpOptions,
     /// The access log, if it is enabled.
     pub access_log: Option<Arc<AccessLog>>,
+    /// The added fields and masked values. They apply to `tidegate tail` even if the log is disabled.
+    pub log_options: Arc<LogOptions>,
     /// Clients that are banned from all rules.
     pub bans: View<Bans>,
+    /// Set if requests are traced.
+    pub tracer: Option<Box<Tracer>>,
 }
 
 impl Snapshot {
@@ -162,7 +173,17 @@ impl Snapshot {
                 rule.plan.listen.iter().map(|addr| (ListenAddr(*addr), Arc::clone(rule)))
             })
             .partition(|(_, rule)| rule.plan.udp.is_some());
-        Snapshot { rules, by_listener, by_udp_listener, tcp, access_log, bans: View::default() }
+        let log_options =
+            access_log.as_ref().map(|log| Arc::clone(log.options())).unwrap_or_default();
+        Snapshot {
+            rules,
+            by_listener,
+            by_udp_listener,
+            tcp,
+            access_log,
+            log_options,
+            ..Snapshot::default()
+        }
     }
 
     /// The current version of `rule`, for the next request on a connection to `address`. Returns

@@ -112,7 +112,7 @@ impl SessionRecord {
     /// Reads the local address of `stream`, if the access log needs it.
     pub(super) fn record_local_address(&mut self, stream: &TcpStream) {
         if self.listener.address.0.ip().is_unspecified()
-            && self.has_access_log()
+            && self.is_observed()
             && let Ok(address) = stream.local_addr()
         {
             self.set_local_address(SocketAddr::new(address.ip().to_canonical(), address.port()));
@@ -134,14 +134,16 @@ impl SessionRecord {
 
     /// Stores the `names` of the backend, if the access log needs them.
     pub(super) fn record_backend_names(&mut self, names: impl FnOnce(&Self) -> BackendNames) {
-        let names = if self.has_access_log() { names(self) } else { return };
+        let names = if self.is_observed() { names(self) } else { return };
         if names != BackendNames::default() {
             self.log_details.get_or_insert_default().names = names;
         }
     }
 
-    fn has_access_log(&self) -> bool {
-        self.listener.worker.snapshot.load().access_log.is_some()
+    /// Whether the access log or a tail needs the details of the session.
+    fn is_observed(&self) -> bool {
+        let worker = &self.listener.worker;
+        worker.snapshot.load().access_log.is_some() || worker.active_tap().is_some()
     }
 
     /// The identity from the client certificate.
@@ -263,30 +265,47 @@ impl SessionRecord {
         if self.serves_requests && !is_protocol_error && !has_lost_response {
             return;
         }
-        if let Some(log) = &self.listener.worker.snapshot.load().access_log {
-            log.push(Record {
-                ended_ms: time::unix_ms(),
-                rule: self.rule.plan.name.clone(),
-                client: self.client,
-                listener: self.local_address(),
-                names: self.log_details.take().map(|details| details.names).unwrap_or_default(),
-                added_fields: connection_fields(log.options(), self.client, self.identity()),
-                backend: self.backend.clone(),
-                handshake,
-                wait,
-                connect,
-                total,
-                up: self.up.load(Relaxed),
-                down: self.down.load(Relaxed),
-                attempts: u32::from(self.attempts),
-                outcome,
-                tls: self.tls.take(),
-                request: None,
-                shadow_limits: self
-                    .is_shadow_rejected
-                    .load(Relaxed)
-                    .then(|| Box::from(&*self.rule.plan.name.0)),
-            });
+        if self.is_observed() {
+            self.log(outcome, total);
+        }
+    }
+
+    /// Passes the finished session to the access log and to any tail.
+    fn log(&mut self, outcome: Outcome, total: Duration) {
+        let snapshot = self.listener.worker.snapshot.load();
+        let (log, tap) = (&snapshot.access_log, self.listener.worker.active_tap());
+        let mut entry = Record {
+            ended_ms: time::unix_ms(),
+            rule: self.rule.plan.name.clone(),
+            client: self.client,
+            listener: self.local_address(),
+            names: self.log_details.take().map(|details| details.names).unwrap_or_default(),
+            added_fields: connection_fields(&snapshot.log_options, self.client, self.identity()),
+            backend: self.backend.clone(),
+            handshake: from_micros(self.handshake_us),
+            wait: from_micros(self.wait_us),
+            connect: from_micros(self.connect_us),
+            total,
+            up: self.up.load(Relaxed),
+            down: self.down.load(Relaxed),
+            attempts: u32::from(self.attempts),
+            outcome,
+            tls: self.tls.take(),
+            request: None,
+            shadow_limits: self
+                .is_shadow_rejected
+                .load(Relaxed)
+                .then(|| Box::from(&*self.rule.plan.name.0)),
+        };
+        if let Some(tap) = tap {
+            // The session may have connected before the tail started.
+            if log.is_none() && entry.backend.is_some() && entry.names == BackendNames::default() {
+                entry.names = BackendNames::find(self.rule.pools(), entry.backend.as_ref());
+            }
+            tap.offer(&entry, false);
+        }
+        if let Some(log) = log {
+            log.push(entry);
         }
     }
 
@@ -340,7 +359,7 @@ pub(super) fn connection_fields(
         request_id: "",
         captures: None,
     };
-    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "")
+    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "", None)
 }
 
 /// Converts `duration` to microseconds. Saturates at 71 minutes, which is longer than any wait.

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use crate::net::Pauses;
 
+use super::access_log::tap::Tap;
 use super::http::HttpWorker;
 use super::memory_pressure::WorkerMemory;
 use super::offenses::OffenseQueue;
@@ -30,6 +31,8 @@ pub(super) struct WorkerContext {
     pub(super) memory: WorkerMemory,
     /// Set by a node. Without one, nothing issues bans.
     pub(super) offenses: OnceLock<Arc<OffenseQueue>>,
+    /// Set by a node. See [`WorkerContext::active_tap`].
+    pub(super) tap: OnceLock<Arc<Tap>>,
     /// Only the worker itself locks this, so it is never contended.
     pub(super) http: Mutex<HttpWorker>,
     /// See [`WorkerContext::start_draining`].
@@ -62,12 +65,19 @@ impl WorkerContext {
             lingering: AtomicU32::new(0),
             memory: WorkerMemory::default(),
             offenses: OnceLock::new(),
+            tap: OnceLock::new(),
             http: Mutex::default(),
             draining: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             has_outdated_rules: AtomicBool::new(false),
             is_on_probation: AtomicBool::new(false),
         }
+    }
+
+    /// The tap, while `tidegate tail` is reading from it.
+    #[inline]
+    pub(super) fn active_tap(&self) -> Option<&Arc<Tap>> {
+        self.tap.get().filter(|tap| tap.is_active())
     }
 
     /// Makes every response close its connection from now on. Idle HTTP/1 connections stay open

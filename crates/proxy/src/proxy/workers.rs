@@ -15,6 +15,7 @@ use crate::base::{DrainWatch, ListenAddr, View, time};
 use crate::cache::Caches;
 use crate::traffic::Bans;
 
+use super::access_log::tap::Tap;
 use super::memory_control::MemoryControl;
 use super::offenses::OffenseQueue;
 use super::quic::{QuicListener, QuicRouter, QuicSockets};
@@ -264,6 +265,14 @@ impl Workers {
             .iter()
             .map(|handle| handle.worker.registry.close_clients(|client| bans.cuts(client)))
             .sum()
+    }
+
+    /// Makes the workers offer their completed requests and connections to `tap`.
+    #[doc(hidden)]
+    pub fn set_tap(&self, tap: &Arc<Tap>) {
+        for handle in &self.0 {
+            handle.worker.tap.get_or_init(|| Arc::clone(tap));
+        }
     }
 
     /// Makes the workers report the responses that count toward automatic bans to `queue`.

@@ -6,7 +6,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -243,8 +243,8 @@ pub(super) struct PoolBackend {
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections start with a PROXY header, so each belongs to one client.
     pub(super) sends_proxy_header: bool,
-    /// The latest published backend set can select this backend.
-    pub(super) in_use: AtomicBool,
+    /// The ID of the latest published backend set if that set can select this backend, or else 0.
+    pub(super) selectable_in: AtomicUsize,
     /// Set if a circuit breaker evaluates this backend's responses.
     pub(super) breaker: Option<BreakerPlan>,
     /// The limit on concurrent requests across the whole pool.
@@ -349,10 +349,15 @@ impl PoolBackend {
         active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment).is_ok()
     }
 
+    /// Whether the latest published backend set can select this backend.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.selectable_in.load(Ordering::Relaxed) != 0
+    }
+
     /// Whether connections to this backend may be kept idle and reused for other clients.
     pub(super) fn allows_reuse(&self) -> bool {
         let has_sticky_clients = || self.counters.has_sticky_clients.load(Ordering::Relaxed);
-        !self.sends_proxy_header && (self.in_use.load(Ordering::Relaxed) || has_sticky_clients())
+        !self.sends_proxy_header && (self.is_in_use() || has_sticky_clients())
     }
 
     /// Closes idle connections until active and idle connections together fit the limit. With a
@@ -418,7 +423,7 @@ impl PoolBackend {
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
             sends_proxy_header: self.sends_proxy_header,
-            in_use: AtomicBool::new(false),
+            selectable_in: AtomicUsize::new(0),
             breaker: self.breaker,
             request_cap: self.request_cap.clone(),
             probe_cap: None,
@@ -445,6 +450,10 @@ impl Lease {
     #[doc(hidden)]
     pub fn backend_name(&self) -> Option<&Arc<str>> {
         self.0.label.as_ref()
+    }
+
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.0.tls.is_some()
     }
 
     /// The name of the backend's upstream.

@@ -1,12 +1,11 @@
 //! An immutable snapshot of a pool's backends, weights and selection order. They are published
 //! together so that workers always see a consistent state.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::selection_order::SelectionOrder;
-use super::sticky::StickyBackend;
+use super::sticky::{StickyBackend, StickyIndex};
 use super::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
 use crate::balance::Policy;
 
@@ -15,8 +14,7 @@ use crate::balance::Policy;
 pub(super) struct BackendSet {
     order: SelectionOrder,
     inputs: Arc<SetInputs>,
-    /// Backend IDs by index, stored contiguously because every sticky request scans them.
-    ids: Box<[u64]>,
+    sticky_index: StickyIndex,
     subsets: SubsetCache,
     has_available_backend: bool,
 }
@@ -24,27 +22,19 @@ pub(super) struct BackendSet {
 impl BackendSet {
     pub(super) fn new(inputs: SetInputs) -> Self {
         let subsets = SubsetCache::default();
-        let ids = inputs.backends.iter().map(|backend| backend.id).collect();
         let has_available_backend = inputs.has_available_backend();
         BackendSet {
             order: inputs.order(),
             inputs: Arc::new(inputs),
-            ids,
+            sticky_index: StickyIndex::default(),
             subsets,
             has_available_backend,
         }
     }
 
-    /// The index of a sticky client's backend: the one with the same address or, if that address is
-    /// gone, the only backend with the same host name.
+    /// See [`StickyIndex::find`].
     pub(super) fn find(&self, sticky: &StickyBackend) -> Option<usize> {
-        let by_address = self.ids.iter().position(|id| *id == sticky.address_hash);
-        by_address.or_else(|| {
-            let backends = self.inputs.backends.iter().enumerate();
-            let mut by_name = backends.filter(|(_, backend)| sticky.has_same_name(backend));
-            let (index, _) = by_name.next()?;
-            by_name.next().is_none().then_some(index)
-        })
+        self.sticky_index.find(&self.inputs.backends, sticky)
     }
 
     /// See [`SetInputs::has_available_backend`].
@@ -95,9 +85,15 @@ impl BackendSet {
     /// Marks each backend of this set and of the previous one as selectable or not. Workers close
     /// their idle connections to the backends that are not.
     pub(super) fn mark_in_use(&self, previous: &BackendSet) {
-        let selectable: HashSet<_> = self.order.backends().map(Arc::as_ptr).collect();
+        // Both sets are alive, so their addresses differ.
+        let id = Arc::as_ptr(&self.inputs).addr();
+        self.order
+            .backends()
+            .for_each(|backend| backend.selectable_in.store(id, Ordering::Relaxed));
         for backend in previous.inputs.backends.iter().chain(&self.inputs.backends) {
-            backend.in_use.store(selectable.contains(&Arc::as_ptr(backend)), Ordering::Relaxed);
+            if backend.selectable_in.load(Ordering::Relaxed) != id {
+                backend.selectable_in.store(0, Ordering::Relaxed);
+            }
             // The next sticky request sets it again.
             backend.counters.has_sticky_clients.store(false, Ordering::Relaxed);
         }
@@ -106,7 +102,7 @@ impl BackendSet {
     /// Marks all backends as unused, after the pool was replaced.
     pub(super) fn mark_unused(&self) {
         for backend in &self.inputs.backends {
-            backend.in_use.store(false, Ordering::Relaxed);
+            backend.selectable_in.store(0, Ordering::Relaxed);
         }
     }
 

@@ -29,6 +29,8 @@ pub struct PoolPlan {
     /// The name of the upstream, or `None` for inline backends. The plans of one upstream differ
     /// only in `protocol`, in `send_proxy` and in whether consistent hashing replaces `policy`.
     pub upstream: Option<Arc<str>>,
+    /// Whether the pool receives only copies of requests, so that no client depends on it.
+    pub is_mirror: bool,
     /// The configured backends, in order. A host name can resolve to any number of addresses.
     pub backends: Vec<BackendPlan>,
     /// The load balancing algorithm.
@@ -90,6 +92,7 @@ impl PoolPlan {
         PoolPlan {
             rule: rule.into(),
             upstream: None,
+            is_mirror: false,
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
             prefer_zone: false,

@@ -21,6 +21,7 @@ use crate::base::{BackendSocket, ClientAddr, id};
 
 mod flows;
 mod permits;
+mod preview;
 mod probing;
 mod sticky;
 mod waiting;

@@ -69,7 +69,8 @@ pub(super) struct ListedBackend {
 pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
-    pub(super) health: BackendHealth,
+    /// Boxed, because each update of the list moves all entries.
+    pub(super) health: Box<BackendHealth>,
     /// Service discovery reports that the backend is about to stop.
     pub(super) is_draining: bool,
     /// The health check does nothing but connect to the traffic port. A client's own connect then
@@ -317,6 +318,9 @@ impl PoolState {
     /// applies to a down backend whose check is a plain TCP connect, because it may have restarted
     /// since then.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
+        if plan.check.kind.is_none() {
+            return vec![false; self.backends().count()];
+        }
         let accepts_traffic =
             |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
         let total = self.backends().filter(accepts_traffic).count();
@@ -482,7 +486,7 @@ pub(super) struct InheritedState {
 pub(super) struct InheritedBackend {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
-    pub(super) health: BackendHealth,
+    pub(super) health: Box<BackendHealth>,
 }
 
 impl PoolState {

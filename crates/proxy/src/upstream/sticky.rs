@@ -1,6 +1,6 @@
 //! The backend that a sticky cookie refers to.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use super::backend::{Lease, PoolBackend};
 use crate::base::{Endpoint, id};
@@ -15,10 +15,28 @@ pub(crate) struct StickyBackend {
     pub(crate) name_hash: u32,
 }
 
-impl StickyBackend {
-    /// Whether `backend` has the same host name, possibly at a new address.
-    pub(super) fn has_same_name(&self, backend: &PoolBackend) -> bool {
-        backend.name.literal().is_none() && name_hash(&backend.name) == self.name_hash
+/// Finds sticky backends in one list. Each table is built on first use, and has pairs of a hash and an
+/// index in sorted order.
+#[derive(Debug, Default)]
+pub(super) struct StickyIndex {
+    by_address: OnceLock<Box<[(u64, usize)]>>,
+    by_name: OnceLock<Box<[(u64, usize)]>>,
+}
+
+impl StickyIndex {
+    /// The index of the backend with the same address or, if that address is gone, of the only
+    /// backend with the same host name. `backends` must be the same in every call.
+    pub(super) fn find(
+        &self,
+        backends: &[Arc<PoolBackend>],
+        sticky: &StickyBackend,
+    ) -> Option<usize> {
+        let ids = || sorted(backends.iter().map(|backend| backend.id).zip(0..).collect());
+        indexes_of(self.by_address.get_or_init(ids), sticky.address_hash).next().or_else(|| {
+            let names = self.by_name.get_or_init(|| name_table(backends));
+            let mut indexes = indexes_of(names, sticky.name_hash.into());
+            indexes.next().filter(|_| indexes.next().is_none())
+        })
     }
 }
 
@@ -36,10 +54,33 @@ impl Lease {
 
     /// Whether the backend accepts new clients, which a draining backend does not.
     pub(crate) fn accepts_new_clients(&self) -> bool {
-        self.backend().in_use.load(Ordering::Relaxed)
+        self.backend().is_in_use()
     }
 }
 
 fn name_hash(name: &Endpoint) -> u32 {
     id::stable_hash(0, name.to_string().as_bytes()) as u32
+}
+
+fn name_table(backends: &[Arc<PoolBackend>]) -> Box<[(u64, usize)]> {
+    let (mut table, mut start) = (Vec::new(), 0);
+    for group in backends.chunk_by(|left, right| left.name == right.name) {
+        if group[0].name.literal().is_none() {
+            let hash = u64::from(name_hash(&group[0].name));
+            // Two entries show that a name is ambiguous.
+            table.extend((start..start + group.len().min(2)).map(|index| (hash, index)));
+        }
+        start += group.len();
+    }
+    sorted(table)
+}
+
+fn sorted(mut table: Vec<(u64, usize)>) -> Box<[(u64, usize)]> {
+    table.sort_unstable();
+    table.into()
+}
+
+fn indexes_of(table: &[(u64, usize)], hash: u64) -> impl Iterator<Item = usize> {
+    let rest = &table[table.partition_point(|entry| entry.0 < hash)..];
+    rest.iter().take_while(move |entry| entry.0 == hash).map(|entry| entry.1)
 }

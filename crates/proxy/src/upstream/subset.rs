@@ -60,7 +60,11 @@ impl SetInputs {
 
     /// The order of the backends whose index `allows` accepts. If none of them is usable, the
     /// last-resort backends are treated as unchecked, so that they are tried.
-    fn order_where(&self, policy: Policy, allows: impl Fn(usize) -> bool) -> SelectionOrder {
+    pub(super) fn order_where(
+        &self,
+        policy: Policy,
+        allows: impl Fn(usize) -> bool,
+    ) -> SelectionOrder {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
         let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();

@@ -14,11 +14,15 @@ pub(super) struct VerdictEntry {
     key: BackendKey,
     /// The ID of `key`, which is needed several times per second.
     pub(super) id: u64,
+    /// Whether the verdict is reported to peers.
+    pub(super) is_shared: bool,
 }
 
 impl VerdictEntry {
-    pub(super) fn new(verdicts: Arc<LocalVerdicts>, key: BackendKey) -> Self {
-        VerdictEntry { verdicts, id: key.id(), key }
+    /// An entry in the node's `shared` table, or else in a private table.
+    pub(super) fn new(shared: Option<&Arc<LocalVerdicts>>, key: BackendKey) -> Self {
+        let verdicts = shared.cloned().unwrap_or_default();
+        VerdictEntry { verdicts, is_shared: shared.is_some(), id: key.id(), key }
     }
 
     pub(super) fn key(&self) -> &BackendKey {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::admin::api_types::{Requests, Route};
+use crate::admin::api_types::{MirrorComparison, Requests, Route};
 use crate::admin::fake::FakeNode;
 use crate::admin::overview::history::TrafficCounters;
 use crate::admin::overview::history::backends::BackendReport;
@@ -169,6 +169,7 @@ fn failed_group_is_no_outage_if_another_group_serves() {
     views.backends.backends.push(down);
     let level = |views: &LocalViews| build_overview(views, &[], NOW).verdict.problems[0].level;
     let route = |weight| Route {
+        mirror: None,
         upstreams: Vec::new(),
         name: "a".into(),
         requests: Requests::default(),
@@ -180,6 +181,10 @@ fn failed_group_is_no_outage_if_another_group_serves() {
     assert_eq!(level(&views), Severity::Warn);
     views.rules.rules[0].routes = vec![route(0)];
     assert_eq!(level(&views), Severity::Bad, "the healthy group has weight 0");
+
+    let mirror = Some(Box::new(MirrorComparison { pool: name.clone(), ..Default::default() }));
+    views.rules.rules[0].routes = vec![Route { mirror, groups: BTreeMap::new(), ..route(1) }];
+    assert_eq!(level(&views), Severity::Warn, "the failed pool is a mirror");
 }
 
 #[test]

@@ -27,8 +27,11 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
     };
     let mut covered: HashMap<&str, bool> = HashMap::new();
     for route in groups {
-        let is_served =
-            any_group_available(route.iter().map(|(name, weight)| (*weight, usable_count(name))));
+        // Only mirrors form a group without any weight, and no client depends on them.
+        let is_served = route.values().all(|weight| *weight == 0)
+            || any_group_available(
+                route.iter().map(|(name, weight)| (*weight, usable_count(name))),
+            );
         for pool in route.keys() {
             *covered.entry(pool).or_insert(true) &= is_served;
         }

@@ -228,6 +228,7 @@ fn warn_unused_backend_keys(context: RuleContext<'_>, diagnostics: &mut Diagnost
         "rewrite_responses",
         "request_headers",
         "bandwidth_limit",
+        "mirror",
     ];
     for key in forwarding_keys.iter().chain(file::INHERITED) {
         let field = context.field(key);
@@ -337,7 +338,7 @@ fn inline_pool(
 }
 
 /// Reports backends that point to the rule's own listeners.
-fn check_loops(
+pub(in crate::config::validate) fn check_loops(
     rule: &file::Rule,
     backends: &Items<file::Backend>,
     list_path: &str,

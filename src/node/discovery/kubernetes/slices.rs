@@ -94,6 +94,10 @@ impl Slices {
         Ok(listing)
     }
 
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.endpoints.len()
+    }
+
     pub(super) fn version(&self) -> &str {
         &self.version
     }
@@ -143,6 +147,8 @@ impl Slices {
         self.remove(&name);
         let port = select_port(slice.ports.as_deref().unwrap_or_default(), self.port.as_deref());
         let mut summary = SliceSummary::default();
+        // Endpoints share their zone names, which makes lists faster to copy and compare.
+        let mut zones = BTreeMap::new();
         for endpoint in slice.endpoints.iter().flatten() {
             let readiness = endpoint.conditions.unwrap_or_default().readiness();
             summary.has_unhealthy |= readiness.is_none();
@@ -153,7 +159,8 @@ impl Slices {
             match (host.parse::<IpAddr>(), port) {
                 (Ok(ip), Some(port)) => {
                     let address = SocketAddr::new(ip.to_canonical(), port);
-                    let zone = endpoint.zone.as_deref().and_then(zone_name);
+                    let zone = endpoint.zone.as_deref().unwrap_or_default();
+                    let zone = zones.entry(zone).or_insert_with(|| zone_name(zone)).clone();
                     let key = (address, readiness, Arc::clone(&name));
                     if self.endpoints.insert(key, zone).is_none() {
                         summary.endpoints.push((address, readiness));

@@ -4,6 +4,7 @@ mod authentication;
 mod commands;
 mod connections;
 mod examples;
+mod features;
 pub(super) mod floating_ip;
 mod flows;
 mod quotas;
@@ -23,6 +24,8 @@ pub(super) enum Invariant {
     Resources,
     Authentication,
     Flows,
+    Features,
+    Isolation,
 }
 
 #[derive(Debug, PartialEq)]
@@ -43,6 +46,8 @@ pub(super) fn round(history: &History) -> Vec<Violation> {
         connections::check,
         authentication::check,
         flows::check,
+        features::check_availability,
+        features::check_isolation,
     ];
     checks.iter().filter_map(|check| check(history)).chain(quotas::check(history)).collect()
 }

@@ -1,7 +1,7 @@
 //! Invariants 2 and 5, and the deadlines of the others: the state that the cluster must reach after
 //! the faults of a round have ended. The times are those of `docs/failures.md`.
 
-use super::{Invariant, Violation, commands, connections, floating_ip};
+use super::{Invariant, Violation, commands, connections, features, floating_ip};
 use crate::faults::history::{History, Observation, Register, Resources, State};
 use crate::faults::rules::{CERTIFICATE_LIFETIME, CONNECTION_LIMIT};
 use crate::faults::step::Fault;
@@ -39,6 +39,8 @@ pub(in crate::faults) fn progress(history: &History, now: f64) -> Progress {
             continue;
         };
         states.push(latest.state);
+        let unrecovered = features::find_unrecovered(history, node, healed);
+        problems.extend(unrecovered.map(|violation| (features::DEADLINE, violation)));
         if let Some((_, violation)) = find_problem(history, latest) {
             let deadline = |seen| find_problem(history, seen).map_or(FINAL_DEADLINE, |p| p.0);
             let deadline = recent().take(CONFIRMATIONS).map(deadline).fold(0.0, f64::max);

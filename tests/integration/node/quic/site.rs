@@ -20,6 +20,9 @@ use crate::support::tls::{TLS13, TestCa, TestCert};
 
 pub(super) const HTTP3: &str = "http3: true";
 pub(super) const OK_URL: &str = "https://localhost/ok";
+pub(super) const SMALL_URL: &str = "https://localhost/small";
+const SMALL_HEAD: &str = "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\n\
+                          Connection: close\r\nContent-Length: 3000\r\n\r\n";
 const DOWNLOAD_BYTES: usize = 1 << 20;
 /// The UDP payload of an IPv6 packet of 1,280 bytes.
 const MAX_PATH_PAYLOAD: usize = 1232;
@@ -28,7 +31,7 @@ pub(super) struct Site {
     pub(super) node: TestNode,
     pub(super) ca: TestCa,
     pub(super) cert: TestCert,
-    /// Pauses each response after the first byte of its body.
+    /// Pauses each download after the first byte of its body.
     backend: Backend,
     resume: Arc<Notify>,
 }
@@ -38,15 +41,20 @@ impl Site {
         Site::with_settings(rule_keys, "").await
     }
 
-    /// Like [`Site::start`], with top-level `settings`.
+    /// Like [`Site::start`], with top-level `settings`, in which `HOST` is the node's IP address.
     pub(super) async fn with_settings(rule_keys: &str, settings: &str) -> Site {
         let (host, ca, resume) = (unique_host(), TestCa::new(), Arc::new(Notify::new()));
         let resumed = Arc::clone(&resume);
         let backend = Backend::start(move |mut stream| {
             let resumed = Arc::clone(&resumed);
             async move {
+                let mut request = [0; 4096];
                 // Health checks send nothing.
-                let Ok(1..) = stream.read(&mut [0; 4096]).await else { return };
+                let Ok(1..) = stream.read(&mut request).await else { return };
+                if request.starts_with(b"GET /small ") {
+                    let response = format!("{SMALL_HEAD}{}", "x".repeat(3000));
+                    return stream.write_all(response.as_bytes()).await.unwrap();
+                }
                 let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {DOWNLOAD_BYTES}\r\n\r\nx");
                 stream.write_all(head.as_bytes()).await.unwrap();
                 resumed.notified().await;
@@ -55,8 +63,9 @@ impl Site {
         })
         .await;
         let cert = ca.issue(&["localhost"]);
+        let settings = settings.replace("HOST", &host.to_string());
         let node =
-            TestNode::start(host, &(rule(host, &cert, &backend, rule_keys, "") + settings)).await;
+            TestNode::start(host, &(rule(host, &cert, &backend, rule_keys, "") + &settings)).await;
         Site { node, ca, cert, backend, resume }
     }
 

@@ -15,16 +15,16 @@ use crate::support::backend::Backend;
 
 const LIMIT: usize = 1 << 20;
 const BUFFERED: &str = "http: { request_buffer: 1MiB }, APP";
-const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n";
+pub(super) const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n";
 
 /// Text in which a lost, repeated or reordered part changes the result.
-fn content(length: usize) -> String {
+pub(super) fn content(length: usize) -> String {
     let mut text = String::from_iter((0..length / 8 + 1).map(|index| format!("{index:07},")));
     text.truncate(length);
     text
 }
 
-fn chunked(content: &str, trailers: &str) -> String {
+pub(super) fn chunked(content: &str, trailers: &str) -> String {
     let chunks = content.as_bytes().chunks(5000);
     let chunks = chunks.map(|data| format!("{:x}\r\n{}\r\n", data.len(), data.escape_ascii()));
     format!(
@@ -34,7 +34,7 @@ fn chunked(content: &str, trailers: &str) -> String {
 }
 
 /// Posts `content` over HTTP/2 without a length.
-async fn post_http2(site: &Site, content: &str, trailers: Option<HeaderMap>) -> Reply {
+pub(super) async fn post_http2(site: &Site, content: &str, trailers: Option<HeaderMap>) -> Reply {
     let request = Request::post("http://a/").header("trailer", "x-sum").body(()).unwrap();
     let mut client = connect_http2(site.address()).await;
     let (response, mut body) = client.send_request(request, false).unwrap();

@@ -91,6 +91,9 @@ pub struct PeerRequest {
     /// The uses of the node's own stale response.
     #[serde(default)]
     pub stale_uses: StaleUses,
+    /// The node wrote the `traceparent` in `fields`, so its sampled flag is not a client's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_traced: bool,
 }
 
 /// How a stale response can help a fetch. The default describes a node that has none.

@@ -56,6 +56,20 @@ impl Rank {
         }
     }
 
+    /// Describes why a route with this rank is selected instead of a route with the `other` rank.
+    pub(super) fn advantage_over(self, other: Rank) -> &'static str {
+        match self {
+            _ if self < other => "is used for this method",
+            _ if (self.host, self.has_port) != (other.host, other.has_port) => {
+                "has a more specific host"
+            }
+            _ if self.path != other.path => "has a more specific path",
+            _ if self.has_methods != other.has_methods => "lists the method",
+            _ if self.condition_count != other.condition_count => "has more conditions",
+            _ => "comes first in the file",
+        }
+    }
+
     pub(super) fn host(self) -> HostRank {
         self.host
     }

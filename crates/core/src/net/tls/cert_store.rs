@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use rustls::SignatureScheme;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
@@ -36,9 +37,18 @@ impl CertificateStore {
     /// takes precedence over a managed certificate. Expired certificates, files that are not valid
     /// yet, and then placeholders come just before the default.
     fn select(&self, hello: &ClientHello<'_>, local: Option<IpAddr>) -> Option<Arc<CertifiedKey>> {
+        self.select_for(hello.server_name(), hello.signature_schemes(), local)
+    }
+
+    /// Selects the certificate for a client that requests `name` and supports `schemes`.
+    pub(super) fn select_for(
+        &self,
+        name: Option<&str>,
+        schemes: &[SignatureScheme],
+        local: Option<IpAddr>,
+    ) -> Option<Arc<CertifiedKey>> {
         let index = self.0.load();
         let (files, managed) = &**index;
-        let schemes = hello.signature_schemes();
         let is_supported =
             |cert: &&Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
         let now_ms = time::unix_ms();
@@ -54,7 +64,7 @@ impl CertificateStore {
             };
             Some(Arc::clone(selected?.certified_key_at(now_ms)))
         };
-        let by_name = match hello.server_name().map(str::to_ascii_lowercase) {
+        let by_name = match name.map(str::to_ascii_lowercase) {
             None => managed.for_address(local).and_then(|slot| slot.current()),
             Some(name) => {
                 let suffix = name.find('.').map(|dot| &name[dot..]);

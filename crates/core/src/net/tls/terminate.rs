@@ -3,6 +3,7 @@
 mod quic;
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use rustls::server::{NoServerSessionStorage, ProducesTickets, UnbufferedServerCo
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
 use tokio::net::TcpStream;
 
+use super::cert_info::CertInfo;
 use super::cert_store::{CertificateStore, StoreAtAddress};
 use super::client_verifier::{self, ClientVerifier};
 use super::handshake_error::HandshakeFault;
@@ -165,6 +167,14 @@ impl Terminator {
     #[doc(hidden)]
     pub fn set_strict_sni(&self, is_strict: bool) {
         self.strict_sni.store(is_strict, Relaxed);
+    }
+
+    /// The certificate for a client that requests `name` at the address `local`, and supports all
+    /// key types.
+    #[doc(hidden)]
+    pub fn certificate_for(&self, name: Option<&str>, local: Option<IpAddr>) -> Option<CertInfo> {
+        let schemes = provider().signature_verification_algorithms.supported_schemes();
+        CertInfo::of(self.certificates.select_for(name, &schemes, local)?.cert.first()?).ok()
     }
 
     /// Whether a client that requests `server_name` may start a handshake, full or resumed.

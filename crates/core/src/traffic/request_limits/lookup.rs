@@ -1,13 +1,13 @@
-//! Finds the buckets that an operator names by a key.
+//! Finds the buckets that an operator names by a key or by a request.
 
 use std::sync::Arc;
 
-use super::RequestLimit;
+use super::{RequestKeys, RequestLimit, RequestLimits};
 use crate::base::KeyHash;
-use crate::traffic::Limiter;
 use crate::traffic::limiter::parse_client;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
+use crate::traffic::{LimitKey, LimitSubject, Limiter};
 
 const FAILED_LOGINS: &str = "failed logins";
 
@@ -31,6 +31,26 @@ pub struct KeyBucket {
 }
 
 impl KeyBucket {
+    /// The bucket in which `limiter` counts `client`.
+    #[doc(hidden)]
+    pub fn of_client(limiter: &Arc<Limiter>, client: LimitSubject<'_>) -> KeyBucket {
+        let plan = limiter.plan();
+        let (by, name) = match (plan.key, client.identity) {
+            (LimitKey::Rule, _) => ("rule", "(all clients)".to_owned()),
+            (LimitKey::Identity, Some(name)) => ("identity", name.to_owned()),
+            _ => ("address", ClientName::address(client.address, plan.ipv6_prefix).to_string()),
+        };
+        KeyBucket {
+            by: by.to_owned(),
+            name,
+            key: KeyHash(limiter.table_key(client).hash()),
+            limiter: Arc::clone(limiter),
+            override_text: None,
+            plan: None,
+            is_exempt: limiter.is_exempt(client.address),
+        }
+    }
+
     /// The buckets of `limiter` for the address or identity in `text`.
     pub fn find(limiter: &Arc<Limiter>, text: &str) -> Vec<KeyBucket> {
         let address = parse_client(text);
@@ -48,6 +68,39 @@ impl KeyBucket {
             is_exempt: address.is_some_and(|address| limiter.is_exempt(address)),
         };
         limiter.keys_named(text).into_iter().map(bucket).collect()
+    }
+}
+
+impl RequestLimits {
+    /// The bucket that each limit uses for a request with these `keys`, if it counts the request.
+    /// `value` looks up a header or the user, so that a key that is no credential can be named.
+    #[doc(hidden)]
+    pub fn buckets<'v>(
+        &self,
+        keys: &RequestKeys,
+        client: LimitSubject<'_>,
+        value: impl Fn(&str) -> Option<&'v [u8]>,
+    ) -> Vec<Option<KeyBucket>> {
+        let find = |index: usize| {
+            let (limit, key) = (self.get(index), keys.0[index]?);
+            let mut bucket = KeyBucket::of_client(limit.limiter(), client);
+            if limit.failed_login_key(TableKey::new(bucket.key.0)) == Some(key) {
+                bucket.by = FAILED_LOGINS.to_owned();
+            } else if let Some(by) =
+                limit.plan().value_name().filter(|_| bucket.key.0 != key.hash())
+            {
+                let value = value(by).filter(|value| limit.key_of_value(value) == key);
+                bucket.name = ClientName::header(by, value, key.hash()).to_string();
+                bucket.by = by.to_owned();
+            }
+            bucket.key = KeyHash(key.hash());
+            bucket.limiter = Arc::clone(limit.limiter_of(bucket.key));
+            bucket.override_text = limit.tier_of(key).map(|(_, quota)| quota.text.clone());
+            let limiter = self.limiter(keys, index, key);
+            let mut plans = limit.plan_buckets(&bucket).into_iter();
+            plans.find(|plan| std::ptr::eq(&*plan.limiter, limiter)).or(Some(bucket))
+        };
+        (0..self.limits.len()).map(find).collect()
     }
 }
 

@@ -136,6 +136,7 @@ impl RouteParts {
         internal::RouteParts {
             pools: self.pools.iter().map(|pool| Arc::clone(&pool.inner)).collect(),
             full_name: None,
+            mirror: None,
             limits: self.limits.clone(),
             caps: self.caps.clone(),
             client_pacers: self.client_pacers.clone(),

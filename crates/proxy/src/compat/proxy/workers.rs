@@ -164,7 +164,13 @@ impl ConverterState {
             by_udp_listener: HashMap::new(),
             tcp: input.tcp,
             access_log: input.access_log.clone(),
+            log_options: input
+                .access_log
+                .as_ref()
+                .map(|log| Arc::clone(log.options()))
+                .unwrap_or_default(),
             bans: input.bans.clone(),
+            tracer: None,
         });
         self.converted.publish_shared(input);
     }

@@ -10,13 +10,15 @@ use crate::base::BackendSocket;
 use crate::base::redact::{Syntax, redact_userinfo};
 use crate::http::encode;
 use crate::http::message::Version;
+use crate::http::trace_context::with_trace_id_text;
 use crate::proxy::http::RequestStrings;
 use crate::proxy::plan::AccessLogFormat;
 
 const BUILT_IN_FIELDS: &str = "time rule client listener backend wait_ms connect_ms total_ms \
     bytes_up bytes_down attempts reason side tls server_name identity denied_by fault handshake_ms \
     method host path status route request_id user_agent referer first_byte_ms protocol grpc_status \
-    encoding cache charged shadow_rejected_by rejected_by upstream backend_name datagrams_up datagrams_down";
+    encoding cache charged shadow_rejected_by rejected_by upstream backend_name datagrams_up datagrams_down \
+    trace_id";
 
 /// Whether the log has a field called `name`. Letter case is ignored, as in some log parsers.
 pub fn is_built_in_field(name: &str) -> bool {
@@ -119,6 +121,9 @@ fn write_request_fields(line: &mut FieldWriter<'_>, request: &RequestDetails) {
     if let Some(tokens) = request.charged {
         line.number("charged", tokens.into());
     }
+    if let Some(id) = &request.trace_id {
+        with_trace_id_text(Some(id), |id| line.text("trace_id", Some(id)));
+    }
 }
 
 /// Writes the combined log format of Apache and nginx.
@@ -196,7 +201,7 @@ fn write_unquoted(out: &mut Vec<u8>, text: &str) {
 }
 
 /// The `reason` label of the request or session.
-fn reason(record: &Record) -> &'static str {
+pub(super) fn reason(record: &Record) -> &'static str {
     record.request.as_ref().map_or(record.outcome.reason.label(), |request| request.reason)
 }
 

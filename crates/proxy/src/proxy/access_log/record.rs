@@ -4,6 +4,7 @@ use std::time::Duration;
 use crate::base::{BackendSocket, ClientAddr, ListenAddr, RuleName};
 use crate::http::log_options::AddedFields;
 use crate::http::message::Version;
+use crate::http::trace_context::TraceId;
 use crate::proxy::Outcome;
 use crate::proxy::http::RequestStrings;
 use crate::upstream::{Lease, Pool};
@@ -89,6 +90,8 @@ pub(crate) struct RequestDetails {
     pub(crate) rejected_by: Option<Box<str>>,
     /// The largest charge among the metered limits that admitted the request.
     pub(crate) charged: Option<u32>,
+    /// Set with `tracing`, whether or not the request is sampled.
+    pub(crate) trace_id: Option<TraceId>,
 }
 
 /// The details that plain TCP sessions lack: TLS, error text and datagram counts.

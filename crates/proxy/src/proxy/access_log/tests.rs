@@ -230,6 +230,7 @@ fn every_written_field_is_reserved() {
             cache,
             rejected_by,
             charged: Some(1),
+            trace_id: Some([1; 16]),
             ..Default::default()
         }),
         shadow_limits: Some("web".into()),

@@ -74,6 +74,7 @@ impl FieldInputs {
         };
         let response_headers = self.response_headers.lock();
         let mask = LogMask([&self.options.secrets, limit_keys]);
-        self.options.render(&values, [&self.request_headers, &response_headers], mask, rejected_by)
+        let headers = [&self.request_headers, &response_headers];
+        self.options.render(&values, headers, mask, rejected_by, details.trace_id.as_ref())
     }
 }

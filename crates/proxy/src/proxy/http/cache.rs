@@ -30,5 +30,6 @@ mod send_body;
 mod serve;
 mod sink;
 
+pub(super) use backend_head::BackendHead;
 pub(in crate::proxy) use peer_server::accept_peers;
 pub(super) use serve::serve;

@@ -9,6 +9,7 @@ use crate::base::out_of_line::out_of_line;
 use crate::base::time;
 use crate::http::message::Framing;
 use crate::http::path::has_dot_segments;
+use crate::http::template::{Template, Values};
 use crate::proxy::outcome::{Reason, Side};
 
 use super::cache;
@@ -16,6 +17,7 @@ use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
 use super::forward::forward;
+use super::mirror;
 use super::reply::Reply;
 use super::request_buffer;
 use super::respond::{OutgoingResponse, send_continue, send_response};
@@ -55,6 +57,18 @@ impl Drop for ResetUnlessFinished<'_> {
         if !self.is_finished {
             self.cx.client.reset_on_close();
         }
+        if self.cx.request.comparison.is_some() {
+            mirror::finish(&mut self.cx);
+        }
+        if self.cx.session.listener.worker.active_tap().is_some() {
+            self.cx.record.offer_to_late_tail(self.cx.request);
+        }
+        let RequestContext { request, record, rule, .. } = &mut self.cx;
+        if request.trace.is_some()
+            && let Some(result) = record.conclude()
+        {
+            request.end_trace(&rule.plan.name.0, result, record.ended_at());
+        }
     }
 }
 
@@ -86,6 +100,9 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
             {
                 out_of_line(|| request_buffer::read(cx, &route)).await?;
             }
+            if let Some(mirror) = &route.parts.mirror {
+                mirror::start(cx, &route, mirror);
+            }
             if route.cache.is_some()
                 && let Some(disposition) = out_of_line(|| cache::serve(cx, &route, groups)).await?
             {
@@ -101,14 +118,19 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         }
         Action::Respond(fixed) => Reply::Fixed(Arc::clone(fixed)),
         Action::Redirect { to: target, status } => {
-            let mut location = Vec::new();
-            target.write(&mut location, &cx.request.template_values(cx.info.identity()));
-            match target.max_group() > 0 && leaves_its_path(&location) {
-                true => ProxyError::client(400, RequestReason::BadPath).into(),
-                false => Reply::Redirect { status: *status, location: location.into() },
-            }
+            redirect(target, *status, &cx.request.template_values(cx.info.identity()))
         }
     })
+}
+
+/// The reply of a route that redirects to `target`.
+pub(super) fn redirect(target: &Template, status: u16, values: &Values<'_>) -> Reply {
+    let mut location = Vec::new();
+    target.write(&mut location, values);
+    match target.max_group() > 0 && leaves_its_path(&location) {
+        true => ProxyError::client(400, RequestReason::BadPath).into(),
+        false => Reply::Redirect { status, location: location.into() },
+    }
 }
 
 /// Whether the path of `location` has a dot segment, which a capture can form from part of a name.

@@ -20,6 +20,7 @@ mod report;
 mod retry;
 mod reuse;
 mod select;
+mod spans;
 mod state;
 mod upload;
 

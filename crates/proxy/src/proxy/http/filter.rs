@@ -13,7 +13,7 @@
 
 mod access;
 mod alt_svc;
-mod auth;
+pub(super) mod auth;
 mod auto_ban;
 mod cache;
 mod client_cert;

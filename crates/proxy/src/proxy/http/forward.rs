@@ -30,6 +30,7 @@ use super::respond::{Download, OutgoingResponse, body_rules, send_response};
 use super::response_end::{abort, deliver, finish, is_blocked};
 use super::route::{Action, Groups, Route};
 use super::stream::{BodyReader, OutgoingHead};
+use super::trace::Trace;
 
 /// Forwards the request of `cx` to one of the `groups` of `route`.
 ///
@@ -217,6 +218,9 @@ impl Caller for ProxiedRequest<'_, '_> {
         let (request, identity) = (&*self.cx.request, self.cx.info.identity());
         // Dispatching here saves a dispatch for every header.
         match out {
+            _ if request.trace.is_some() => {
+                request.write_traced_head(out, self.route, identity, keep_alive)
+            }
             OutgoingHead::Http1(text) => {
                 request.write_backend_head(&mut **text, self.route, identity, keep_alive)
             }
@@ -378,6 +382,11 @@ impl Caller for ProxiedRequest<'_, '_> {
             }
             FetchEvent::Retried(result) => self.cx.rule.stats.retries.record(result),
         }
+    }
+
+    #[inline]
+    fn trace(&self) -> Option<&Trace> {
+        self.cx.request.trace.as_ref()
     }
 
     fn client(&self) -> Option<&MessageStream> {

@@ -47,7 +47,7 @@ struct Http3<'c> {
 /// The caller closes the connection afterwards.
 pub(in crate::proxy) async fn serve_http3(
     quic: &QuicConnection,
-    info: ClientInfo,
+    info: &ClientInfo,
     session: &SessionRecord,
     http: Arc<HttpRule>,
 ) -> Outcome {
@@ -63,7 +63,7 @@ pub(in crate::proxy) async fn serve_http3(
         lifecycle: Lifecycle::new(deadline),
         timer: Timer::new(deadline),
     };
-    let mut client = MultiplexedClient::new(Version::Http3, session, &info, http);
+    let mut client = MultiplexedClient::new(Version::Http3, session, info, http);
     client.run(&mut http3).await
 }
 

@@ -38,17 +38,21 @@ pub(super) struct RequestRecord<'c> {
     pub(super) timings: BackendTimings,
     /// Set if a limit with `charge` has admitted the request.
     pub(super) meter: Option<Meter>,
-    /// `None` without an access log.
+    /// `None` without an access log or a tail.
     log_fields: Option<Box<LogFields>>,
+    /// Whether the request had `log_fields` from its start.
+    is_observed: bool,
     first_byte: Duration,
     /// 0 until a response is sent.
     status: u16,
-    is_finished: bool,
+    /// The logged status, and why and by which side the request ended. Set once it is finished.
+    result: Option<(u16, RequestReason, Side)>,
     ended_at: Instant,
 }
 
-/// The details that only the access log needs.
+/// The details that only the access log and tails need.
 struct LogFields {
+    audience: Audience,
     details: RequestDetails,
     client: ClientAddr,
     shadow_limits: Option<Box<str>>,
@@ -60,24 +64,34 @@ struct LogFields {
     down: AtomicU64,
 }
 
+/// The readers of a request's entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    LogAndTail,
+    Tail,
+    /// A tail that started after the request, whose headers and byte counts are therefore unknown.
+    LateTail,
+}
+
 impl LogFields {
-    /// Returns `None` if a reload has removed the access log.
     #[inline(never)]
-    fn new(session: &SessionRecord, rule: &Rule, request: &Request) -> Option<Box<Self>> {
+    fn new(session: &SessionRecord, rule: &Rule, request: &Request) -> Box<Self> {
         let snapshot = session.listener.worker.snapshot.load();
-        let options = snapshot.access_log.as_ref()?.options();
+        let options = &snapshot.log_options;
         let mask = LogMask([&options.secrets, secret_names(rule)]);
         let strings = RequestStrings::new(&request.head, request.host(), mask);
         let field_inputs = FieldInputs::new(options, request);
         // Allocating first lets the compiler build the value in place.
-        Some(Box::write(
+        Box::write(
             Box::new_uninit(),
             LogFields {
                 details: RequestDetails {
                     strings,
                     version: request.head.version,
+                    trace_id: request.trace.as_ref().map(|trace| trace.context.trace_id),
                     ..Default::default()
                 },
+                audience: if request.is_logged { Audience::LogAndTail } else { Audience::Tail },
                 client: request.client,
                 shadow_limits: None,
                 names: None,
@@ -85,15 +99,15 @@ impl LogFields {
                 up: AtomicU64::new(0),
                 down: AtomicU64::new(0),
             },
-        ))
+        )
     }
 }
 
 impl<'c> RequestRecord<'c> {
     #[inline]
     pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
-        let log_fields =
-            if request.is_logged { LogFields::new(session, rule, request) } else { None };
+        let is_observed = request.is_logged || session.listener.worker.active_tap().is_some();
+        let log_fields = is_observed.then(|| LogFields::new(session, rule, request));
         RequestRecord {
             session,
             rule,
@@ -103,9 +117,10 @@ impl<'c> RequestRecord<'c> {
             timings: BackendTimings::new(request.started_at),
             meter: None,
             log_fields,
+            is_observed,
             first_byte: Duration::ZERO,
             status: 0,
-            is_finished: false,
+            result: None,
             ended_at: request.started_at,
         }
     }
@@ -168,6 +183,11 @@ impl<'c> RequestRecord<'c> {
         }
     }
 
+    /// The status of the response and the time at which its head was available, once it is sent.
+    pub(super) fn response_start(&self) -> Option<(u16, Instant)> {
+        (self.status != 0).then(|| (self.status, self.started_at + self.first_byte))
+    }
+
     /// When the request was finished.
     pub(super) fn ended_at(&self) -> Instant {
         self.ended_at
@@ -202,9 +222,10 @@ impl<'c> RequestRecord<'c> {
 
     /// Counts and logs the request. Only the first call has an effect.
     pub(super) fn finish(&mut self, status: u16, reason: RequestReason, side: Side) {
-        if std::mem::replace(&mut self.is_finished, true) {
+        if self.result.is_some() {
             return;
         }
+        self.result = Some((status, reason, side));
         if self.meter.is_some() {
             self.finish_meter();
         }
@@ -239,6 +260,50 @@ impl<'c> RequestRecord<'c> {
         }
     }
 
+    /// Shows the ending `request` to a tail that started after it.
+    #[cold]
+    pub(super) fn offer_to_late_tail(&mut self, request: &Request) {
+        if self.is_observed {
+            return;
+        }
+        let fields = self.log_fields.insert(LogFields::new(self.session, self.rule, request));
+        fields.audience = Audience::LateTail;
+        // An unfinished request is logged when the record is dropped.
+        let Some((status, reason, side)) = self.result else { return };
+        let total = self.ended_at.duration_since(self.started_at);
+        let grpc = self.grpc.as_ref().map(|call| call.final_status(total, status, reason, side));
+        let details = &mut fields.details;
+        (details.status, details.reason, details.first_byte) =
+            (status, reason.label(), self.first_byte);
+        details.grpc_status = grpc.map(GrpcStatus::name);
+        self.log(total, side);
+    }
+
+    /// Returns the arguments of [`RequestRecord::finish`]. An unfinished request counts as cancelled.
+    #[inline]
+    pub(super) fn conclude(&mut self) -> Option<(u16, RequestReason, Side)> {
+        if self.result.is_none() {
+            self.finish_cancelled();
+        }
+        self.result
+    }
+
+    /// Logs an unfinished request, with the panic or the cut that cancelled it.
+    #[cold]
+    fn finish_cancelled(&mut self) {
+        let cut_reason = || self.session.listener.worker.registry.cut_reason();
+        let reason = match std::thread::panicking() {
+            true => Reason::Panic,
+            false => cut_reason()
+                .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
+        };
+        // An operator disconnected the client, which is not a failure of this node or a backend.
+        if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
+            self.status = 499;
+        }
+        self.finish_with_sent_status(reason.into(), Side::Proxy);
+    }
+
     #[cold]
     fn finish_meter(&mut self) {
         let tokens = self.meter.take().and_then(Meter::finish);
@@ -247,15 +312,16 @@ impl<'c> RequestRecord<'c> {
         }
     }
 
-    /// Queues the access log line of a request that took `total`.
+    /// Passes a request that took `total` to the access log and to any tail.
     #[inline(never)]
     fn log(&mut self, total: Duration, side: Side) {
         let snapshot = self.session.listener.worker.snapshot.load();
-        let (Some(mut fields), Some(log)) = (self.log_fields.take(), &snapshot.access_log) else {
-            return;
-        };
+        let Some(mut fields) = self.log_fields.take() else { return };
+        let log = snapshot.access_log.as_ref().filter(|_| fields.audience == Audience::LogAndTail);
+        let tap = self.session.listener.worker.active_tap();
         // The combined format has no route, and no TLS details other than the identity.
-        let has_all_fields = log.plan().format != AccessLogFormat::Combined;
+        let has_all_fields =
+            tap.is_some() || log.is_some_and(|log| log.plan().format != AccessLogFormat::Combined);
         let route = self.route.as_ref().filter(|_| has_all_fields);
         fields.details.route = route.map(|route| Arc::clone(&route.name));
         let tls = self.session.tls.as_ref().filter(|tls| has_all_fields || tls.identity.is_some());
@@ -267,7 +333,7 @@ impl<'c> RequestRecord<'c> {
             let identity = fields.details.user.as_deref().or(self.session.identity());
             inputs.render(&fields.details, fields.client.ip(), identity, secret_names(self.rule))
         });
-        log.push(Record {
+        let entry = Record {
             ended_ms: time::unix_ms(),
             rule: self.rule.plan.name.clone(),
             client: fields.client,
@@ -286,7 +352,13 @@ impl<'c> RequestRecord<'c> {
             shadow_limits: fields.shadow_limits,
             names,
             added_fields: added_fields.unwrap_or_default(),
-        });
+        };
+        if let Some(tap) = tap {
+            tap.offer(&entry, fields.audience == Audience::LateTail);
+        }
+        if let Some(log) = log {
+            log.push(entry);
+        }
     }
 }
 
@@ -312,22 +384,8 @@ impl ByteCounter for RequestRecord<'_> {
 }
 
 impl Drop for RequestRecord<'_> {
-    /// Logs an unfinished request, with the panic or the cut that cancelled it.
     fn drop(&mut self) {
-        if self.is_finished {
-            return;
-        }
-        let cut_reason = || self.session.listener.worker.registry.cut_reason();
-        let reason = match std::thread::panicking() {
-            true => Reason::Panic,
-            false => cut_reason()
-                .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
-        };
-        // An operator disconnected the client, which is not a failure of this node or a backend.
-        if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
-            self.status = 499;
-        }
-        self.finish_with_sent_status(reason.into(), Side::Proxy);
+        self.conclude();
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod backend_head;
 mod reader;
+mod server_span;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -22,6 +23,7 @@ use crate::http::retry::is_idempotent;
 use crate::http::template::Values;
 use crate::http::upgrade::UpgradeOffer;
 use crate::net::h2::ClientKey;
+use crate::proxy::mirror_stats::Comparison;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::request_limits::RequestKeys;
 use crate::upstream::PrivateConnections;
@@ -32,6 +34,7 @@ use super::grpc_call::GrpcCall;
 use super::route::Route;
 use super::sticky::Binding;
 use super::stream::RequestBody;
+use super::trace::Trace;
 pub(super) use reader::{ReadOutcome, RequestReader};
 
 /// A request with a larger head gets an HTTP/2 backend connection of its own. nginx closes the whole
@@ -90,6 +93,10 @@ pub(super) struct Request {
     pub(super) auth: Option<Box<AuthState>>,
     /// Set if the request has reached the cache.
     pub(super) cache_status: Option<CacheStatus>,
+    /// Set if the request is mirrored.
+    pub(super) comparison: Option<Arc<Comparison>>,
+    /// Set with `tracing`.
+    pub(super) trace: Option<Trace>,
 }
 
 /// Changes to one request for its backend, in addition to the route's `request_headers`.
@@ -155,6 +162,8 @@ impl Request {
             coding: None,
             auth: None,
             cache_status: None,
+            comparison: None,
+            trace: None,
         })
     }
 

@@ -73,6 +73,10 @@ impl RequestStrings {
         self.part(7)
     }
 
+    pub(crate) fn total_bytes(&self) -> usize {
+        self.text.len()
+    }
+
     fn part(&self, index: usize) -> &str {
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
         &self.text[start as usize..self.ends[index] as usize]

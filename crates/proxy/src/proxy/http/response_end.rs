@@ -1,5 +1,7 @@
 //! Ends a request whose response head was sent, and decides what happens to its connection.
 
+use std::future::poll_fn;
+
 use crate::http::forward::ClientFraming;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::{Framing, Version};
@@ -63,10 +65,11 @@ pub(super) fn is_blocked(cx: &RequestContext<'_>) -> bool {
     cx.request.head.version == Version::Http3 && !cx.client.close_signals_end()
 }
 
-/// Waits for a [blocked](is_blocked) response, so that the request's log line can show a timeout.
+/// Waits for a [blocked](is_blocked) response, so that the request's log line can show a failure.
 pub(super) async fn deliver(cx: &mut RequestContext<'_>) -> Result<(), ProxyError> {
-    match flush_stream(cx.client, cx.timer, delivery_timeout(cx.rule)).await {
-        true => Ok(()),
-        false => Err(ProxyError::proxy(504, Reason::IdleTimeout)),
+    if !flush_stream(cx.client, cx.timer, delivery_timeout(cx.rule)).await {
+        return Err(ProxyError::proxy(504, Reason::IdleTimeout));
     }
+    // The wait also ends if the client cancels the stream.
+    poll_fn(|task| cx.client.poll_flush(task)).await.map_err(|_| ProxyError::CLIENT_GONE)
 }

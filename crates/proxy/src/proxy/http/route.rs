@@ -29,7 +29,7 @@ pub use cache::{RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;
 pub(super) use inherited::InheritedLimits;
-pub use parts::RouteParts;
+pub use parts::{RouteMirror, RouteParts};
 pub use protection::Protections;
 
 /// One route of an HTTP rule.

@@ -19,7 +19,7 @@ mod writer;
 
 pub(super) use outgoing_head::OutgoingHead;
 pub(super) use pump::{FILTER_COST, Pump, YIELD_BUDGET_BYTES};
-pub(super) use reader::{BodyError, BodyReader, BodyRules, BodyStart};
+pub(super) use reader::{BodyError, BodyObserver, BodyReader, BodyRules, BodyStart};
 pub(super) use request_body::RequestBody;
 pub(super) use response::{HandledHead, PolledHead, poll_response};
 pub(super) use writer::BodyWriter;

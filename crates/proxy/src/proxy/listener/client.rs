@@ -27,7 +27,7 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::{CloseMode, PendingClose};
 use crate::proxy::session_record::SessionRecord;
 
-mod backend_access;
+pub(in crate::proxy) mod backend_access;
 
 /// A newly accepted connection. It holds a handshake slot until relaying starts.
 pub(in crate::proxy) struct Accepted {

@@ -109,7 +109,8 @@ impl Acceptor {
     ) -> Option<Transmit> {
         let (endpoint, peer) = (&self.endpoint, incoming.remote_address());
         let terminator = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref());
-        let crypto = terminator.and_then(|tls| TlsConfig::new(tls.quic_config(local.ip())));
+        let initial = Arc::clone(&endpoint.base_config.crypto);
+        let crypto = terminator.map(|tls| TlsConfig::new(tls.quic_config(local.ip()), initial));
         let (Some(crypto), Some(http)) = (crypto, rule.http.clone()) else {
             // A reload has replaced the rule, and is about to close this listener.
             return Some(endpoint.quic.lock().refuse(incoming, buffer));

@@ -29,38 +29,41 @@ const H3_EXCESSIVE_LOAD: VarInt = VarInt::from_u32(0x107);
 const NO_KERNEL_BUFFERS: RawFd = RawFd::MAX;
 
 /// Serves one connection, and logs it.
-pub(super) async fn serve(
+pub(super) fn serve(
     mut driver: Driver,
     mut record: SessionRecord,
     slot: HandshakeSlot,
     http: Arc<HttpRule>,
-) {
-    let registry = &record.listener.worker.registry;
-    let mut handle = registry.register_socket(record.client.ip(), NO_KERNEL_BUFFERS);
-    record.registry_index = handle.index();
+) -> impl Future<Output = ()> {
     let router = Arc::clone(&driver.endpoint.router);
-    let outcome = {
-        let (connection, memory) = (driver.connection.clone(), record.memory().clone());
-        let steps = pin!(run(&connection, &mut record, slot, driver.local, http));
-        let mut driven = pin!(driver.run(steps, memory));
-        let abortable = pin!(poll_fn(|cx| match router.is_aborted() {
-            true => Poll::Ready(Ok(Outcome::from(CloseReason::Shutdown))),
-            false => driven.as_mut().poll(cx),
-        }));
-        match handle.run_until_closed(abortable).await {
-            Ok(Ok(outcome) | Err(outcome)) => outcome,
-            Err(reason) => Outcome::from(reason),
+    // An `async fn` would store its arguments twice.
+    async move {
+        let registry = &record.listener.worker.registry;
+        let mut handle = registry.register_socket(record.client.ip(), NO_KERNEL_BUFFERS);
+        record.registry_index = handle.index();
+        let outcome = {
+            let (connection, memory) = (driver.connection.clone(), record.memory().clone());
+            let steps = pin!(run(&connection, &mut record, slot, driver.local, http));
+            let mut driven = pin!(driver.run(steps, memory));
+            let abortable = pin!(poll_fn(|cx| match router.is_aborted() {
+                true => Poll::Ready(Ok(Outcome::from(CloseReason::Shutdown))),
+                false => driven.as_mut().poll(cx),
+            }));
+            match handle.run_until_closed(abortable).await {
+                Ok(Ok(outcome) | Err(outcome)) => outcome,
+                Err(reason) => Outcome::from(reason),
+            }
+        };
+        // The process may exit as soon as the record is dropped, so the client is notified first.
+        driver.close(match outcome.reason {
+            Reason::ClientCap | Reason::RuleCap | Reason::MemoryCut => H3_EXCESSIVE_LOAD,
+            _ => H3_NO_ERROR,
+        });
+        record.finish(outcome);
+        drop((handle, record));
+        if !router.is_aborted() {
+            Box::pin(driver.linger()).await;
         }
-    };
-    // The process may exit as soon as the record is dropped, so the client is notified first.
-    driver.close(match outcome.reason {
-        Reason::ClientCap | Reason::RuleCap | Reason::MemoryCut => H3_EXCESSIVE_LOAD,
-        _ => H3_NO_ERROR,
-    });
-    record.finish(outcome);
-    drop((handle, record));
-    if !router.is_aborted() {
-        Box::pin(driver.linger()).await;
     }
 }
 
@@ -72,7 +75,7 @@ async fn run(
     local: SocketAddr,
     http: Arc<HttpRule>,
 ) -> Result<Outcome, Outcome> {
-    let info = handshake::complete(connection, record, &slot, local).await?;
+    let info = Box::pin(handshake::complete(connection, record, &slot, local)).await?;
     let permit = admit(record, record.client.ip()).await?;
     drop(slot);
     record.serves_requests = true;
@@ -80,7 +83,7 @@ async fn run(
     tokio::select! {
         biased;
         outcome = follow_migrations(connection, record, permit) => Err(outcome),
-        outcome = serve_http3(connection, info, record, http) => Ok(outcome),
+        outcome = serve_http3(connection, &info, record, http) => Ok(outcome),
         never = poll_fn(|_| report_current_address(connection, record)) => match never {},
     }
 }
@@ -134,7 +137,7 @@ async fn follow_migrations(
         record.listener.worker.registry.set_client(record.registry_index, admitted);
         // Both addresses count toward the rule's limit, so the old permit is released first.
         drop(permit);
-        permit = match admit(record, admitted).await {
+        permit = match Box::pin(admit(record, admitted)).await {
             Ok(permit) => permit,
             Err(outcome) => return outcome,
         };

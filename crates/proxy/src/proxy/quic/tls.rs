@@ -4,7 +4,8 @@
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
-use quinn_proto::crypto::rustls::{HandshakeData, QuicServerConfig};
+use parking_lot::Mutex;
+use quinn_proto::crypto::rustls::HandshakeData;
 use quinn_proto::crypto::{
     ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig, Session,
     UnsupportedVersion,
@@ -19,9 +20,10 @@ use super::endpoint::QUIC_VERSION_1;
 
 /// The TLS settings of one connection.
 pub(super) struct TlsConfig {
-    handshake: Arc<rustls::ServerConfig>,
+    /// The session takes these settings, so that they are freed with its handshake.
+    handshake: Mutex<Option<Arc<rustls::ServerConfig>>>,
     /// Protects Initial and Retry packets.
-    initial: QuicServerConfig,
+    initial: Arc<dyn ServerConfig>,
     /// The server name of a failed handshake. quinn drops the session if its first packet fails.
     pub(super) rejected_name: OnceLock<Option<Box<str>>>,
 }
@@ -40,11 +42,9 @@ struct TlsSession {
 }
 
 impl TlsConfig {
-    /// Returns `None` if `config` lacks the cipher suite of Initial packets.
-    pub(super) fn new(config: rustls::ServerConfig) -> Option<Self> {
-        let handshake = Arc::new(config);
-        let initial = QuicServerConfig::try_from(Arc::clone(&handshake)).ok()?;
-        Some(TlsConfig { handshake, initial, rejected_name: OnceLock::new() })
+    pub(super) fn new(config: rustls::ServerConfig, initial: Arc<dyn ServerConfig>) -> Self {
+        let handshake = Mutex::new(Some(Arc::new(config)));
+        TlsConfig { handshake, initial, rejected_name: OnceLock::new() }
     }
 }
 
@@ -60,10 +60,12 @@ impl ServerConfig for TlsConfig {
     fn start_session(self: Arc<Self>, _: u32, local: &TransportParameters) -> Box<dyn Session> {
         let mut encoded: Vec<u8> = Vec::new();
         local.write(&mut encoded);
-        let handshake = ServerConnection::new(Arc::clone(&self.handshake), Version::V1, encoded);
+        let settings = self.handshake.lock().take();
+        let handshake = settings
+            .and_then(|settings| ServerConnection::new(settings, Version::V1, encoded).ok());
         Box::new(TlsSession {
             config: self,
-            handshake: handshake.ok().map(Box::new),
+            handshake: handshake.map(Box::new),
             is_established: false,
             next_secrets: None,
             server_name: None,

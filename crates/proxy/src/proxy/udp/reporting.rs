@@ -38,13 +38,15 @@ impl FlowLog {
         context.stats().record_close(outcome.reason);
         let backend = record.last_backend.as_ref();
         warn_of_failure(context, record, backend, outcome, error);
-        let Some(log) = &context.snapshot.access_log else { return };
         let may_be_flood = record.up.datagrams == 0 || outcome.reason == Reason::CrowdedOut;
-        if may_be_flood && !self.admit_flood_line(&context.clock) {
+        let log = context.snapshot.access_log.as_ref();
+        let log = log.filter(|_| !may_be_flood || self.admit_flood_line(&context.clock));
+        let tap = context.worker.active_tap();
+        if log.is_none() && tap.is_none() {
             return;
         }
         let datagrams = Some((record.up.datagrams, record.down.datagrams));
-        log.push(Record {
+        let entry = Record {
             ended_ms: time::unix_ms(),
             rule: rule.plan.name.clone(),
             client: record.client(),
@@ -69,8 +71,14 @@ impl FlowLog {
                 upstream: rule.pool.plan().upstream.clone(),
                 backend: backend.and_then(FlowBackend::name),
             },
-            added_fields: connection_fields(log.options(), record.client(), None),
-        });
+            added_fields: connection_fields(&context.snapshot.log_options, record.client(), None),
+        };
+        if let Some(tap) = tap {
+            tap.offer(&entry, false);
+        }
+        if let Some(log) = log {
+            log.push(entry);
+        }
     }
 
     fn admit_flood_line(&mut self, clock: &Clock) -> bool {

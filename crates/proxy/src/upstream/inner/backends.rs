@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
+use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use super::previous_entries::PreviousEntries;
@@ -131,15 +132,18 @@ impl PoolInner {
         state.listed.reserve_exact(merged.len());
         for (plan, targets) in merged {
             let mut entries = Vec::with_capacity(targets.len());
+            // The targets of a service all have the same previous plan, which is compared once.
+            let mut equal_plan = None;
             for target in targets {
                 let Target { ref address, weight, rank, ref zone, is_draining } = target;
                 state.positions.push((address.clone(), (state.listed.len(), entries.len())));
                 let previous = match current.remove(address) {
                     Some((old_plan, mut entry))
-                        if *old_plan == plan
+                        if (equal_plan == Some(ptr::from_ref(old_plan)) || *old_plan == plan)
                             && entry.backend.zone == *zone
                             && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
                     {
+                        equal_plan = Some(ptr::from_ref(old_plan));
                         entry.is_draining = is_draining;
                         entries.push(entry);
                         continue;
@@ -236,7 +240,7 @@ impl PoolInner {
             measures_latency: self.plan.policy == Policy::PeakEwma,
             shared_cap,
             sends_proxy_header: self.plan.send_proxy.is_some(),
-            in_use: AtomicBool::new(false),
+            selectable_in: AtomicUsize::new(0),
             tls: configured
                 .tls
                 .as_ref()
@@ -259,9 +263,14 @@ impl PoolInner {
             ),
         });
         let checks_disabled = self.plan.check.kind.is_none();
+        // Shared verdicts decide whether this node is impaired, and thus whether it is ready.
+        let shares_verdict = is_shared && !self.plan.is_mirror;
         let (previous_verdict, health) = match previous {
             // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
-            Some(previous) if previous.verdict.key().rule != self.plan.rule => {
+            Some(previous)
+                if previous.verdict.key().rule != self.plan.rule
+                    || previous.verdict.is_shared != shares_verdict =>
+            {
                 if previous.health.circuit_open {
                     let open = previous.backend.counters.circuit().with(|circuit| circuit.clone());
                     backend.counters.circuit().with(|circuit| *circuit = open);
@@ -276,13 +285,13 @@ impl PoolInner {
                 if added_at_runtime && checks_disabled {
                     health.slow_start.begin(now);
                 }
-                (None, health)
+                (None, Box::new(health))
             }
         };
         // Without checks, an inherited verdict would never be corrected.
         let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
             let key = BackendKey { rule: self.plan.rule.clone(), address: address.to_wire() };
-            let table = if is_shared { Arc::clone(&self.deps.verdicts) } else { Arc::default() };
+            let table = shares_verdict.then_some(&self.deps.verdicts);
             Arc::new(VerdictEntry::new(table, key))
         });
         if !checks_disabled {

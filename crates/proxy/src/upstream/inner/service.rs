@@ -37,8 +37,8 @@ async fn run(pool: Arc<PoolInner>, name: Endpoint, mut updates: watch::Receiver<
         pool.update_service(&name, latest);
         let batch_interval = pool.state.lock().batch_interval();
         if let Some(interval) = batch_interval {
-            // With 5,000 instances, this leaves time to apply every change within 100 ms.
-            sleep(interval * 3 / 4).await;
+            // Shorter than the batches of a Kubernetes watch, so that the delays do not add up.
+            sleep(interval / 2).await;
         }
     }
 }

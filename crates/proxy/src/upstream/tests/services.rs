@@ -134,3 +134,22 @@ async fn large_service_applies_its_last_change_and_keeps_other_backends() {
     wait_until("the last list", || selected_ports(&pool, 1000) == expected).await;
     assert!(Arc::ptr_eq(&kept, &pool.view().load().inputs().backends[480]));
 }
+
+#[tokio::test]
+async fn sticky_lookup_uses_the_name_only_if_one_instance_is_left() {
+    let registry = Registry::pending();
+    registry.list((1..=100).map(instance));
+    let pool = Pool::start(service_plan(), registry.deps(), None, 1);
+    let find = |sticky: &StickyBackend| pool.view().load().find(sticky);
+    let leases: Vec<_> = (0..100).map(|_| pool.try_lease(client(), None).unwrap()).collect();
+    for lease in &leases {
+        let index = usize::from(lease.address().tcp().unwrap().port()) - 1;
+        assert_eq!(find(&lease.sticky_backend()), Some(index));
+    }
+    let sticky = leases[0].sticky_backend();
+    registry.list([instance(101), instance(102)]);
+    wait_until("the name is ambiguous", || find(&sticky).is_none()).await;
+    assert!(!leases[0].accepts_new_clients());
+    registry.list([instance(102)]);
+    wait_until("the name is unique", || find(&sticky) == Some(0)).await;
+}

@@ -166,3 +166,24 @@ async fn stream_is_reset_when_its_window_never_opens() {
     client.send_request(1, END_STREAM, &[]).await;
     assert_eq!(client.wait_for_frame(&[DATA, RST_STREAM]).await.kind, RST_STREAM);
 }
+
+#[tokio::test]
+async fn finished_grpc_call_frees_its_stream_slot() {
+    let mut plan = http_plan(&[]);
+    plan.http.as_mut().unwrap().options.max_streams = 1;
+    let proxy = Proxy::start(plan).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    let call = header_block(&[
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "a"),
+        (":path", "/a.B/C"),
+        ("content-type", "application/grpc"),
+    ]);
+    client.send(&frame(HEADERS, END_HEADERS, 1, &call)).await;
+    client.read_response().await;
+    client.send_request(3, END_STREAM, &[]).await;
+    let reset = client.wait_for_frame(&[HEADERS, RST_STREAM]).await;
+    assert_eq!((reset.kind, reset.stream, reset.error_code()), (RST_STREAM, 1, 0));
+    assert_eq!(client.read_response().await.0.stream, 3);
+}

@@ -9,6 +9,7 @@ use tokio::time::timeout_at;
 
 use crate::base::timer::Timer;
 use crate::http::body::Frame;
+use crate::http::edits::Edits;
 use crate::http::forward::{copy_fields, has_conditional_headers};
 use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
@@ -27,6 +28,7 @@ use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::stream::{BodyError, BodyReader, BodyRules, OutgoingHead};
 use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::trace::{Purpose, Trace};
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, PrivateScope, SelectionParams};
@@ -80,6 +82,7 @@ impl<'a> AuthRequest<'a> {
             private_scope,
             is_unconditional: false,
             decision: None,
+            trace: self.request.trace.as_ref().map(|trace| trace.fork(Purpose::Auth)),
         };
         let result = timeout_at(deadline.into(), subrequest.decide(pool)).await;
         let result = result.unwrap_or(Err(RequestReason::AuthTimeout));
@@ -105,6 +108,7 @@ struct Subrequest<'a> {
     private_scope: Option<Box<PrivateScope>>,
     is_unconditional: bool,
     decision: Option<Decision>,
+    trace: Option<Trace>,
 }
 
 /// The rest of the auth service's response.
@@ -223,7 +227,16 @@ impl Caller for Subrequest<'_> {
     }
 
     fn write_head(&self, out: &mut OutgoingHead) {
-        self.auth.write_head(out, self.is_unconditional);
+        match &self.trace {
+            Some(trace) => {
+                self.auth.write_head(&mut trace.propagate(out, Edits::NONE), self.is_unconditional)
+            }
+            None => self.auth.write_head(out, self.is_unconditional),
+        }
+    }
+
+    fn trace(&self) -> Option<&Trace> {
+        self.trace.as_ref()
     }
 
     fn client_key(&self) -> ClientKey {

@@ -178,23 +178,30 @@ impl JwtAuth {
         pending: &PendingToken,
         client: IpAddr,
     ) -> Result<Arc<AcceptedToken>, TokenError> {
+        let result = self.check_signature(pending);
+        if let Ok(accepted) = &result {
+            self.cache.insert(Arc::clone(&accepted.token));
+        } else if matches!(result, Err(TokenError::BadSignature)) {
+            self.throttle.lock().record_failure(client, time::now());
+        }
+        result
+    }
+
+    /// Verifies the signature with the current keys, and changes no state.
+    pub(in crate::proxy::http) fn check_signature(
+        &self,
+        pending: &PendingToken,
+    ) -> Result<Arc<AcceptedToken>, TokenError> {
         let mut error = TokenError::UnknownKey;
         for &issuer in &pending.issuers {
             let result = self.keys[issuer].with_keys(|keys| pending.token.verify(keys));
             match result.unwrap_or(Err(TokenError::KeysUnavailable)) {
-                Ok(token) => {
-                    let token = Arc::new(token);
-                    self.cache.insert(Arc::clone(&token));
-                    return Ok(self.accept(token, issuer));
-                }
+                Ok(token) => return Ok(self.accept(Arc::new(token), issuer)),
                 Err(TokenError::UnknownKey) => {}
                 // A failed signature check must count against the client, which a 503 would not.
                 Err(_) if error == TokenError::BadSignature => {}
                 Err(other) => error = other,
             }
-        }
-        if error == TokenError::BadSignature {
-            self.throttle.lock().record_failure(client, time::now());
         }
         Err(error)
     }

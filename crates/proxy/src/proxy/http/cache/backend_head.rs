@@ -1,4 +1,4 @@
-//! A GET request as its backend receives it.
+//! A request as its backend receives it.
 
 use crate::http::header_list::HeaderList;
 use crate::http::message::Field;
@@ -7,14 +7,14 @@ use crate::http::sink::{FieldSink, HeadSink};
 /// The head after the route's edits. `Vary` is matched against it rather than against the client's
 /// head, because the backend chose its response by these headers.
 #[derive(Debug, Default)]
-pub(super) struct BackendHead {
-    pub(super) path: String,
-    pub(super) query: Option<String>,
-    pub(super) fields: HeaderList,
+pub(in crate::proxy::http) struct BackendHead {
+    pub(in crate::proxy::http) path: String,
+    pub(in crate::proxy::http) query: Option<String>,
+    pub(in crate::proxy::http) fields: HeaderList,
 }
 
 impl BackendHead {
-    /// Writes the request with the headers for which `keep` is true, followed by `added`.
+    /// Writes a GET request with the headers for which `keep` is true, followed by `added`.
     pub(super) fn write<'f>(
         &self,
         out: &mut impl HeadSink,

@@ -8,6 +8,7 @@ use crate::net::HeaderVersion;
 use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Route, RouteCache};
+use crate::proxy::http::trace::Purpose;
 
 use super::backend_head::BackendHead;
 use super::fill_request::{ClientConnection, FillRequest};
@@ -84,5 +85,6 @@ pub(super) fn fill_request(
         hash_key: request.hash_key,
         client_key: request.client_key(&cx.info.private_connections),
         connection: Some(connection),
+        trace: request.trace.as_ref().map(|trace| trace.fork(Purpose::CacheFill)),
     })
 }

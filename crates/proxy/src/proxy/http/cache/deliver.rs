@@ -23,7 +23,7 @@ use crate::proxy::http::fetch::FetchOutcome;
 use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::respond::{EncodedHead, encode_cached_head};
-use crate::proxy::http::response_end::{abort, finish};
+use crate::proxy::http::response_end::{abort, finish, is_blocked};
 use crate::proxy::http::route::{Route, RouteCache};
 
 use super::client_request::{backend_head, cache_key, fill_request, requester};
@@ -49,7 +49,7 @@ pub(super) async fn deliver(
         None => Poll::Pending,
     })
     .await;
-    if result.is_ok() && !sender.is_done(cx) {
+    if result.is_ok() && (!sender.is_done(cx) || is_blocked(cx)) {
         let new_request = |cx: &RequestContext<'_>| {
             let requester = Requester { no_store: true, ..requester(route, cache, headers) };
             let key = cache_key(cx.request, route, cache);

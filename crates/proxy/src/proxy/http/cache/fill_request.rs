@@ -22,6 +22,7 @@ use crate::proxy::http::filter::Filter;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::sticky::Binding;
 use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::trace::Trace;
 use crate::proxy::http_plan::CacheSettings;
 use crate::proxy::rule::Rule;
 use crate::proxy::worker_context::WorkerContext;
@@ -47,6 +48,8 @@ pub(super) struct FillRequest {
     pub(super) client_key: ClientKey,
     /// `None` if another node sent the request.
     pub(super) connection: Option<ClientConnection>,
+    /// Each fetch forks it, and replaces the trace headers in `head`.
+    pub(super) trace: Option<Trace>,
 }
 
 /// The properties of a request that came directly from a client.

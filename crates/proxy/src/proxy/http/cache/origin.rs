@@ -26,6 +26,7 @@ use crate::proxy::http::route::{Action, Groups};
 use crate::proxy::http::sticky::Binding;
 use crate::proxy::http::stream::{BodyReader, BodyRules, OutgoingHead, YIELD_BUDGET_BYTES};
 use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::trace::{Purpose, Trace};
 use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
@@ -47,6 +48,7 @@ pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
         private_connections: PrivateConnections::default(),
         timeouts: request.timeouts(now),
         sent_at: now,
+        trace: request.trace.as_ref().map(|trace| trace.fork(Purpose::CacheFill)),
     };
     // A second round follows a 304 that does not match the stale response, which is then dropped.
     while !caller.sink.is_published() {
@@ -77,6 +79,7 @@ struct FillCaller<'a> {
     timeouts: Timeouts,
     /// When the last attempt connected.
     sent_at: Instant,
+    trace: Option<Trace>,
 }
 
 impl<'a> FillCaller<'a> {
@@ -143,7 +146,15 @@ impl Caller for FillCaller<'_> {
 
     fn write_head(&self, out: &mut OutgoingHead) {
         let keep = |name: &str| self.sink.plan.is_passthrough || !is_condition_or_range(name);
-        self.request.head.write(out, keep, self.validators());
+        let (head, edits) = (&self.request.head, &self.request.route.request_edits.edits);
+        match &self.trace {
+            Some(trace) => head.write(&mut trace.propagate(out, edits), keep, self.validators()),
+            None => head.write(out, keep, self.validators()),
+        }
+    }
+
+    fn trace(&self) -> Option<&Trace> {
+        self.trace.as_ref()
     }
 
     fn client_key(&self) -> ClientKey {

@@ -11,13 +11,15 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::auth::PeerKeys;
-use crate::base::time;
+use crate::base::{BackendSocket, time};
 use crate::cache::peer::message::{Message, PeerRequest};
 use crate::cache::peer::{CacheNode, PeerResult, PeerStream, PeerTimeouts};
 use crate::net;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::BodyEnd;
+use crate::proxy::http::trace::{Purpose, Trace};
 
+use super::backend_head::BackendHead;
 use super::fill_request::FillRequest;
 use super::lease;
 use super::peer_receiver::{Delivery, buffer_body, receive_head, skip_heartbeats, stream_body};
@@ -47,7 +49,12 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
         peers.fetches[PeerResult::Skipped as usize].fetch_add(1, Relaxed);
         return false;
     };
-    let message = Message::Fetch(Box::new(peer_request(sink, cache.digest)));
+    let trace = request.trace.as_ref().map(|trace| trace.fork(Purpose::CachePeer));
+    let recording = trace.as_ref().and_then(|trace| trace.recording.as_deref());
+    if let Some(recording) = recording {
+        recording.start_attempt("GET", BackendSocket::Tcp(address), true, sent_at);
+    }
+    let message = Message::Fetch(Box::new(peer_request(sink, cache.digest, trace.as_ref())));
     let timeouts = **peers.timeouts.load();
     let exchange = async {
         let (stream, reply) =
@@ -74,12 +81,21 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
             PeerResult::Failed
         }
     };
+    if let Some(recording) = recording {
+        recording.end_attempt((result == PeerResult::Failed).then_some("peer_failed"), time::now());
+    }
     peers.fetches[result as usize].fetch_add(1, Relaxed);
     sink.is_published()
 }
 
-fn peer_request(sink: &FillSink, route_digest: u64) -> PeerRequest {
+fn peer_request(sink: &FillSink, route_digest: u64, trace: Option<&Trace>) -> PeerRequest {
     let request = &sink.request;
+    let edits = &request.route.request_edits.edits;
+    let traced_fields = trace.filter(|_| !edits.replaces("traceparent")).map(|trace| {
+        let mut head = BackendHead::default();
+        request.head.write(&mut trace.propagate(&mut head, edits), |_| true, std::iter::empty());
+        head.fields
+    });
     PeerRequest {
         rule: request.rule.plan.name.to_string(),
         route_digest,
@@ -90,7 +106,8 @@ fn peer_request(sink: &FillSink, route_digest: u64) -> PeerRequest {
         hash_key: request.hash_key,
         path: request.head.path.clone(),
         query: request.head.query.clone(),
-        fields: request.head.fields.clone(),
+        is_traced: traced_fields.is_some(),
+        fields: traced_fields.unwrap_or_else(|| request.head.fields.clone()),
         accepts_lease: true,
         stale_uses: lease::stale_uses(&sink.plan),
     }

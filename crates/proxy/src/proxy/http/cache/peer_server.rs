@@ -20,6 +20,7 @@ use crate::cache::peer::message::{Message, PeerRequest, StaleUses};
 use crate::cache::{CacheKey, Caches, KeyPrefix};
 use crate::net::h2::ClientKey;
 use crate::net::{self, PauseCause};
+use crate::proxy::http::trace::{Purpose, Trace};
 use crate::proxy::worker_context::WorkerContext;
 
 use super::backend_head::BackendHead;
@@ -90,7 +91,11 @@ async fn serve_connection(
         let holder = fetch.accepts_lease.then_some(fetch.stale_uses);
         let timeouts = **caches.peers.timeouts.load();
         match fill_request(*fetch, worker, connection) {
-            Some(request) => respond(&mut stream, &request, holder, timeouts).await?,
+            Some(request) => {
+                let result = respond(&mut stream, &request, holder, timeouts).await;
+                end_span(&request, result.is_err());
+                result?;
+            }
             None => timeout(IDLE_TIMEOUT, Message::Declined.write(&mut stream)).await??,
         }
     }
@@ -116,6 +121,10 @@ fn fill_request(
     if key.rewrites_responses && !cache.rewrites_responses {
         return None;
     }
+    let started_at = time::now();
+    let tracer = snapshot.tracer.as_deref().filter(|_| fetch.is_traced);
+    let trace = tracer
+        .map(|tracer| Trace::start((tracer, worker.index), fetch.fields.iter(), true, started_at));
     Some(Arc::new(FillRequest {
         worker: Arc::clone(worker),
         rule: Arc::clone(rule),
@@ -126,12 +135,22 @@ fn fill_request(
         requester: fetch.requester,
         head: BackendHead { path: fetch.path, query: fetch.query, fields: fetch.fields },
         profile: OnceLock::new(),
-        started_at: time::now(),
+        started_at,
         client: ClientAddr(fetch.client),
         hash_key: fetch.hash_key,
         client_key: ClientKey { connection, address: fetch.client.ip() },
         connection: None,
+        trace,
     }))
+}
+
+/// Queues the server span of a sampled fetch.
+fn end_span(request: &FillRequest, has_failed: bool) {
+    let Some(Trace { recording: Some(recording), .. }) = &request.trace else { return };
+    let name = ["GET", Purpose::CachePeer.label()];
+    recording.end(name, has_failed.then_some("peer_failed"), time::now(), |out| {
+        out.text("tidegate.rule", &request.rule.plan.name.0);
+    });
 }
 
 /// Replies to one fetch. `holder` is set if the requesting node accepts a lease.

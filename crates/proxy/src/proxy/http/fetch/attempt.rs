@@ -186,10 +186,13 @@ impl<C: Caller> Fetch<'_, C> {
         cx: &mut Context<'_>,
         attempt: &mut Attempt<'_>,
     ) -> Result<bool, UploadError> {
-        let CallerIo { client: Some(client), body: Some(body), .. } = self.caller.io() else {
+        let CallerIo { client, body: Some(body), .. } = self.caller.io() else {
             return Ok(false);
         };
-        let result = attempt.upload.poll(cx, client, attempt.backend, body);
+        let result = match client {
+            Some(client) => attempt.upload.poll(cx, client, attempt.backend, body),
+            None => attempt.upload.poll_body(cx, None, attempt.backend, body),
+        };
         let progress = attempt.upload.take_progress(body);
         self.caller.observe(FetchEvent::Uploaded(progress));
         result
@@ -353,6 +356,9 @@ impl<C: Caller> Fetch<'_, C> {
         if head.status < 200 && head.status != 101 {
             self.caller.on_interim(cx, head);
             return HandledHead::Consumed(None);
+        }
+        if let Some(recording) = self.recording() {
+            recording.set_attempt_response(head);
         }
         if let Some(error) = self.retryable_status(head, progress) {
             return HandledHead::Unread(Some(Err(error)));

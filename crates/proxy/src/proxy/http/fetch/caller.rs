@@ -17,6 +17,7 @@ use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::grpc_call::GrpcCall;
 use crate::proxy::http::stream::{BodyStart, OutgoingHead, RequestBody};
 use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::trace::Trace;
 use crate::proxy::retry_counts::RetryResult;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::{Authorization, Destination, Pacer, Permission};
@@ -73,6 +74,11 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
 
     /// Reports progress, for logs and metrics.
     fn observe(&mut self, _: FetchEvent<'_>) {}
+
+    /// The trace that receives a span for each attempt.
+    fn trace(&self) -> Option<&Trace> {
+        None
+    }
 
     /// The client, whose disconnection cancels the request.
     fn client(&self) -> Option<&MessageStream> {
@@ -269,12 +275,12 @@ pub(in crate::proxy::http) struct BackendPolicy<'a> {
 }
 
 impl BackendPolicy<'_> {
-    pub(super) fn is_restrictive(&self) -> bool {
+    pub(in crate::proxy::http) fn is_restrictive(&self) -> bool {
         self.authorizations.iter().any(Option::is_some)
     }
 
     /// Whether the rule's and the route's policies both let the client's identity use this backend.
-    pub(super) fn allows(&self, name: &Endpoint, address: &BackendSocket) -> bool {
+    pub(in crate::proxy::http) fn allows(&self, name: &Endpoint, address: &BackendSocket) -> bool {
         let destination =
             Destination { name, address: address.tcp_or_unspecified(), route: self.route };
         self.authorizations.iter().flatten().all(|authorization| {

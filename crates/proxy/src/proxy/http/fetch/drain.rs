@@ -48,7 +48,8 @@ impl Attempt<'_> {
         .await;
     }
 
-    fn poll_discard(
+    /// Discards the body of `reader`. Ready when it has ended or failed.
+    pub(in crate::proxy::http) fn poll_discard(
         &mut self,
         task: &mut Context<'_>,
         reader: &mut BodyReader,

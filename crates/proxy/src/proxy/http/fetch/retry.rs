@@ -41,6 +41,15 @@ impl<C: Caller> Fetch<'_, C> {
             connect_time: connect,
             ..
         } = acquired;
+        let started_at = match connect {
+            Duration::ZERO => connected_at,
+            _ => connected_at.checked_sub(connect).unwrap_or(connected_at),
+        };
+        if let Some(recording) = self.recording() {
+            cold_path();
+            let method = self.caller.method();
+            recording.start_attempt(method, lease.address(), lease.uses_tls(), started_at);
+        }
         BackendConnection {
             backend: stream,
             lease,
@@ -49,10 +58,7 @@ impl<C: Caller> Fetch<'_, C> {
             has_response: false,
             must_close: false,
             measures_latency: false,
-            started_at: match connect {
-                Duration::ZERO => connected_at,
-                _ => connected_at.checked_sub(connect).unwrap_or(connected_at),
-            },
+            started_at,
             connected_at,
             upload: UploadState::default(),
         }
@@ -114,6 +120,7 @@ impl<C: Caller> Fetch<'_, C> {
         error: AttemptError,
         mut connection: BackendConnection,
     ) -> Step {
+        self.trace_failure(error);
         if let (AttemptError::Body(error), false) = (error, self.is_internal()) {
             return Step::Fail(error);
         }

@@ -46,6 +46,9 @@ impl<C: Caller> Fetch<'_, C> {
         connection: BackendConnection,
         completed: CompletedAttempt,
     ) -> FetchOutcome {
+        if let Some(recording) = self.recording() {
+            recording.end_attempt(self.grpc_error(), completed.completed_at);
+        }
         let is_request_sent = connection.upload.is_complete;
         if let Some(reuse) = completed.reuse {
             self.release_connection(connection, reuse, completed.completed_at);

@@ -152,6 +152,9 @@ impl<C: Caller> Fetch<'_, C> {
                 return Err(AttemptError::Backend(error));
             }
         };
+        if !failed_backends.is_empty() {
+            self.trace_unreachable(&failed_backends, &result);
+        }
         self.tried.append(&mut failed_backends);
         match result {
             Ok(acquired) => self.check_connection(reloaded_pool.as_ref().unwrap_or(pool), acquired),

@@ -158,7 +158,7 @@ impl<'a> Upload<'a> {
         backend: &mut MessageStream,
         body: &mut RequestBody,
     ) -> Result<bool, UploadError> {
-        let is_active = self.poll_body(cx, client, backend, body)?;
+        let is_active = self.poll_body(cx, Some(&mut *client), backend, body)?;
         let is_blocked = !self.is_complete() && !self.awaits_client();
         if is_blocked && !client.is_multiplexed() && self.poll_client_reset(cx, client).is_ready() {
             return Err(UploadError::ClientGone);
@@ -180,11 +180,11 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Sends the backlog, and then the rest of the body.
-    fn poll_body(
+    /// Sends the backlog, and then the rest of the body. A complete body needs no `client`.
+    pub(in crate::proxy::http) fn poll_body(
         &mut self,
         cx: &mut Context<'_>,
-        client: &mut MessageStream,
+        client: Option<&mut MessageStream>,
         backend: &mut MessageStream,
         body: &mut RequestBody,
     ) -> Result<bool, UploadError> {
@@ -216,11 +216,11 @@ impl<'a> Upload<'a> {
     fn poll_client(
         &mut self,
         cx: &mut Context<'_>,
-        client: &mut MessageStream,
+        client: Option<&mut MessageStream>,
         backend: &mut MessageStream,
         body: &mut RequestBody,
     ) -> Result<bool, UploadError> {
-        let (Some(pump), state) = (&mut self.pump, &mut *self.state) else {
+        let (Some(pump), Some(client), state) = (&mut self.pump, client, &mut *self.state) else {
             // The end of the body may still wait for the backend's flow control window.
             let unsent = backend.unsent_len();
             if unsent > 0 {

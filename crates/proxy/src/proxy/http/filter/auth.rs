@@ -1,9 +1,9 @@
 //! Authenticates requests with a password file, an auth service or a JWT. Any failure rejects the
 //! request.
 
-mod bearer;
-mod principal;
-mod user_limits;
+pub(in crate::proxy::http) mod bearer;
+pub(in crate::proxy::http) mod principal;
+pub(in crate::proxy::http) mod user_limits;
 
 use std::sync::Arc;
 

@@ -26,7 +26,7 @@ use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
 
 pub(in crate::proxy::http) struct RateLimitFilter {
-    pub(super) limits: RequestLimits,
+    pub(in crate::proxy::http) limits: RequestLimits,
     /// A limit has `key: user`, so the auth filter enforces all limits.
     pub(super) is_enforced_by_auth: bool,
 }
@@ -82,7 +82,12 @@ impl RateLimitFilter {
 
     /// Admits or rejects the request. Redirects and fixed responses count toward the limits too.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-        match cx.request.has_second_limit_keys.then(|| self.second_keys(cx)).flatten() {
+        match cx
+            .request
+            .has_second_limit_keys
+            .then(|| self.second_keys(cx.request, cx.http, cx.info.identity()))
+            .flatten()
+        {
             None => self.admit(cx).await,
             Some(second) => out_of_line(|| self.admit_both(cx, second)).await,
         }
@@ -163,13 +168,18 @@ impl RateLimitFilter {
     }
 
     #[cold]
-    fn second_keys(&self, cx: &RequestContext<'_>) -> Option<RequestKeys> {
-        let origin = cx.request.origin();
-        let client = LimitSubject { address: origin.client, identity: cx.info.identity() };
-        let keys = cx.request.head.with_head(|head| {
-            self.limits.keys(client, |name| select(key_values(cx.http, &origin, head, name), 1))
+    pub(in crate::proxy::http) fn second_keys(
+        &self,
+        request: &Request,
+        http: &HttpRule,
+        identity: Option<&str>,
+    ) -> Option<RequestKeys> {
+        let origin = request.origin();
+        let client = LimitSubject { address: origin.client, identity };
+        let keys = request.head.with_head(|head| {
+            self.limits.keys(client, |name| select(key_values(http, &origin, head, name), 1))
         });
-        keys.difference(cx.request.limit_keys.as_ref()?)
+        keys.difference(request.limit_keys.as_ref()?)
     }
 
     /// Reports the remaining quotas in `RateLimit` headers: all limits if the request was rate

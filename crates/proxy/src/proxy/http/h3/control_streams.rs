@@ -46,8 +46,9 @@ impl ControlStreams {
             let _ = quic.lock().send_stream(id).set_priority(1);
             Some(id)
         });
-        if let Some(id) = self.local {
-            self.output.flush(quic, id);
+        if self.local.is_some_and(|id| self.output.flush(quic, id)) && self.output.is_empty() {
+            // Frees the queue, which is next used at shutdown.
+            self.output = SendQueue::default();
         }
     }
 

@@ -29,6 +29,8 @@ pub(super) struct RequestStream {
     output: SendQueue,
     /// The last frame of the response was queued.
     is_response_complete: bool,
+    /// A reset has discarded frames that flow control was holding back.
+    pub(super) has_lost_output: bool,
     failure: Option<ErrorCode>,
     waker: Option<Waker>,
     /// The request keeps its head after it has left the parser.
@@ -69,6 +71,7 @@ impl RequestStream {
             input: Input::Parsing,
             output: SendQueue::default(),
             is_response_complete: false,
+            has_lost_output: false,
             failure: None,
             waker: None,
             head_memory: 0,
@@ -175,6 +178,7 @@ impl RequestStream {
 
     /// Drops all output that the client has not acknowledged.
     pub(super) fn reset_output(&mut self, code: ErrorCode) {
+        self.has_lost_output |= !self.is_flushed();
         (self.output, self.is_response_complete) = (SendQueue::default(), false);
         // An error means that this direction has already ended.
         let _ = self.quic.lock().send_stream(self.id).reset(to_varint(code));

@@ -215,6 +215,9 @@ impl RelayIo for ServerStream {
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();
+        if state.has_lost_output {
+            return Poll::Ready(Err(reset_error()));
+        }
         let is_flushed = state.is_flushed();
         state.ready_if(cx, is_flushed).map(Ok)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::base::time;
 use crate::base::timer::Timer;
+use crate::http::message::Framing;
 use crate::net::{InboundStream, MessageStream};
 use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::graceful_close::flush_stream;
@@ -29,6 +30,11 @@ pub(super) async fn finish(
         Disposition::Reset(outcome) => abort(stream, request, outcome),
         _ if flush_stream(stream, timer, timeout).await => {}
         _ => return,
+    }
+    // A gRPC client reads while it sends, and may never end its side of a finished call. Only generic
+    // HTTP clients declare a length.
+    if request.grpc.is_some() && request.head.body == Framing::Chunked {
+        return;
     }
     if let Some(stream) = stream.inbound() {
         linger(stream, timer).await;

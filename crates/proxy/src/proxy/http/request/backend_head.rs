@@ -38,6 +38,24 @@ impl Request {
         self.write_head(out, route, cert_identity, keep_alive, &target);
     }
 
+    /// Like [`Request::write_backend_head`], with new trace headers if the request is traced.
+    #[inline(never)]
+    pub(in crate::proxy::http) fn write_traced_head(
+        &self,
+        out: &mut impl HeadSink,
+        route: &Route,
+        cert_identity: Option<&str>,
+        keep_alive: bool,
+    ) {
+        match &self.trace {
+            Some(trace) => {
+                let mut out = trace.propagate(out, &route.request_edits.edits);
+                self.write_backend_head(&mut out, route, cert_identity, keep_alive);
+            }
+            None => self.write_backend_head(out, route, cert_identity, keep_alive),
+        }
+    }
+
     /// Writes the head for a request that fills the cache. It lacks the parameters and cookies that
     /// the cache ignores, even in templates, because other clients receive the response.
     pub(in crate::proxy::http) fn write_fill_head(

@@ -136,6 +136,9 @@ impl RequestReader<'_> {
             self.snapshot.access_log.as_ref().is_some_and(|log| !log.options().skips(head));
         let mut request = Request::new(head, &origin, id, client, is_logged);
         request.rejection = self.route(head, &origin, &mut request).err();
+        if let Some(tracer) = &self.snapshot.tracer {
+            request.start_trace((tracer, self.worker.index), head, &self.http.secret_names);
+        }
         if matches!(body, BodyStart::Http2(_)) || request.head.body != Framing::None {
             self.start_body(cx, &mut request, body);
         }
@@ -230,7 +233,10 @@ impl RequestReader<'_> {
 
     /// The `fields` that routes may match on if the peer is not a trusted proxy.
     #[inline(never)]
-    fn fields_from_untrusted_peer<'b>(&self, fields: &[Field<'b>]) -> Vec<Field<'b>> {
+    pub(in crate::proxy::http) fn fields_from_untrusted_peer<'b>(
+        &self,
+        fields: &[Field<'b>],
+    ) -> Vec<Field<'b>> {
         // Unverified copies of this header have been removed already.
         let verified = self.http.options.client_ip_header.as_ref();
         let requires_trusted_proxy = |field: &Field<'_>| {
@@ -251,8 +257,9 @@ impl RequestReader<'_> {
             meter: None,
             edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
             // Most backends use HTTP/1, and which one gets the request is not known yet. A
-            // buffered body is sent without its chunk framing.
-            keeps_chunks: route.is_none_or(|route| route.request_buffer == 0),
+            // buffered or mirrored body is stored without its chunk framing.
+            keeps_chunks: route
+                .is_none_or(|route| route.request_buffer == 0 && route.parts.mirror.is_none()),
         };
         let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
         let mut body = RequestBody::new(reader);

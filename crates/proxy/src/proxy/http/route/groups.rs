@@ -18,6 +18,12 @@ impl Groups {
         self.weighted.iter().map(|(_, pool)| pool)
     }
 
+    /// The weight of `pool`, which is 0 if it receives no requests.
+    pub(in crate::proxy::http) fn weight_of(&self, pool: &Arc<Pool>) -> u32 {
+        let group = self.weighted.iter().find(|(_, other)| Arc::ptr_eq(other, pool));
+        group.map_or(0, |(weight, _)| *weight)
+    }
+
     /// Picks the pool for one request, or `None` if there is no group. The share of a group whose
     /// backends are all down goes to the others by weight. `random_below` returns a number below its
     /// argument, and is called only if there is a choice.

@@ -6,6 +6,9 @@ use crate::base::RuleName;
 use crate::http::RequestStats;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::proxy::http::auth::Authenticator;
+use crate::proxy::http_plan::MirrorPlan;
+use crate::proxy::mirror_budget::MirrorBudget;
+use crate::proxy::mirror_stats::MirrorStats;
 use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{ClientPacers, ConnectionCaps};
 use crate::upstream::Pool;
@@ -30,4 +33,25 @@ pub struct RouteParts {
     pub stats: Arc<RequestStats>,
     /// The keys for sticky cookies.
     pub cookie_keys: Arc<CookieKeys>,
+    /// The mirror, if the route has one.
+    pub mirror: Option<Arc<RouteMirror>>,
+}
+
+/// The running state of a route's `mirror`.
+pub struct RouteMirror {
+    /// The settings.
+    pub plan: MirrorPlan,
+    /// The backends that receive the copies.
+    pub pool: Arc<Pool>,
+    /// The counters. They persist across reloads as long as the route keeps its name and a mirror.
+    pub stats: Arc<MirrorStats>,
+    /// The limits that all mirrors of the node share.
+    pub budget: Arc<MirrorBudget>,
+}
+
+impl RouteParts {
+    /// The pools of the groups, followed by the mirror's pool.
+    pub(in crate::proxy) fn all_pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        self.pools.iter().chain(self.mirror.iter().map(|mirror| &mirror.pool))
+    }
 }

@@ -56,7 +56,7 @@ impl<'a> Pump<'a> {
         (destination, writer): (&mut MessageStream, &mut BodyWriter),
     ) -> Poll<Result<(), BodyError>> {
         let is_metered = reader.meter().is_some();
-        if reader.is_plain() && writer.is_plain() && !is_metered {
+        if reader.is_plain() && writer.is_plain() && !is_metered && reader.observer.is_none() {
             return self.poll_copy(cx, source, reader, destination);
         }
         let cost = if writer.filtered_length().is_some() || is_metered { FILTER_COST } else { 1 };

@@ -1,5 +1,6 @@
 //! Decodes a body into frames.
 
+use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -73,6 +74,14 @@ pub(in crate::proxy::http) struct BodyRules {
     pub(in crate::proxy::http) meter: Option<Meter>,
 }
 
+/// Receives each frame of a body as it is read. It can neither delay nor change the body.
+pub(in crate::proxy::http) trait BodyObserver:
+    fmt::Debug + Send + Sync
+{
+    /// The end of the body may be reported more than once.
+    fn on_frame(&mut self, frame: Frame<'_>);
+}
+
 /// The decoding state of one body.
 #[derive(Debug)]
 pub(in crate::proxy::http) struct BodyReader {
@@ -83,6 +92,7 @@ pub(in crate::proxy::http) struct BodyReader {
     /// Bytes of content so far, without chunk framing.
     length: u64,
     trailers: Option<Box<HeaderList>>,
+    pub(super) observer: Option<Box<dyn BodyObserver>>,
     has_ended: bool,
 }
 
@@ -120,7 +130,28 @@ impl BodyReader {
             Framing::Length(length) => Some(length),
             Framing::Chunked | Framing::UntilClose => None,
         };
-        Some(BodyReader { source, rules, remaining, length: 0, trailers: None, has_ended: false })
+        Some(BodyReader {
+            source,
+            rules,
+            remaining,
+            length: 0,
+            trailers: None,
+            observer: None,
+            has_ended: false,
+        })
+    }
+
+    /// A reader that has already read `length` bytes and the end of its body.
+    pub(super) fn ended(length: u64, trailers: Option<HeaderList>) -> Self {
+        BodyReader {
+            source: Source::Plain,
+            rules: BodyRules::default(),
+            remaining: Some(0),
+            length,
+            trailers: trailers.map(Box::new),
+            observer: None,
+            has_ended: true,
+        }
     }
 
     /// Whether the last frame was read.
@@ -246,6 +277,8 @@ impl BodyReader {
         {
             *awaits_trailers = false;
             self.has_ended |= self.remaining == Some(0);
+            // An observer would otherwise miss the end.
+            self.emit(&[]);
         }
     }
 
@@ -271,9 +304,17 @@ impl BodyReader {
         Frame { data, trailers: self.trailers(), end: self.has_ended }
     }
 
-    /// Like [`BodyReader::frame`] for data that was just read, which is also passed to the meter.
+    /// Like [`BodyReader::frame`] for data that was just read, which is also passed to the meter
+    /// and the observer.
     #[inline]
-    fn emit<'a>(&'a self, data: &'a [u8]) -> Frame<'a> {
+    fn emit<'a>(&'a mut self, data: &'a [u8]) -> Frame<'a> {
+        if let Some(observer) = &mut self.observer {
+            observer.on_frame(Frame {
+                data,
+                trailers: self.trailers.as_deref(),
+                end: self.has_ended,
+            });
+        }
         if let Some(meter) = self.meter() {
             meter.on_frame(self.frame(data));
         }

@@ -4,8 +4,9 @@ use std::task::Context;
 
 use crate::base::memory::{MemoryAccount, MemoryCharge};
 use crate::http::body::Frame;
+use crate::http::header_list::HeaderList;
 
-use super::reader::{BodyError, BodyReader, BodyStart};
+use super::reader::{BodyError, BodyObserver, BodyReader, BodyStart};
 
 /// A request body. It belongs to the request rather than to an attempt, so it can be resent.
 #[derive(Debug)]
@@ -20,6 +21,18 @@ pub(in crate::proxy::http) struct RequestBody {
 impl RequestBody {
     pub(in crate::proxy::http) fn new(reader: BodyReader) -> Self {
         RequestBody { reader, buffer: Vec::new(), charge: None }
+    }
+
+    /// A body that is completely in memory. The caller accounts for that memory.
+    pub(in crate::proxy::http) fn complete(buffer: Vec<u8>, trailers: Option<HeaderList>) -> Self {
+        let reader = BodyReader::ended(buffer.len() as u64, trailers);
+        RequestBody { reader, buffer, charge: Some(MemoryAccount::default().charge(0)) }
+    }
+
+    /// Passes the buffered data and all later frames to `observer`. Call this before the first attempt.
+    pub(in crate::proxy::http) fn add_observer(&mut self, mut observer: Box<dyn BodyObserver>) {
+        observer.on_frame(self.replay(&mut 0));
+        self.reader.observer = Some(observer);
     }
 
     /// Buffers the part that arrived with the head.

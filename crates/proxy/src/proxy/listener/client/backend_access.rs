@@ -10,6 +10,7 @@ use crate::proxy::listener::handshake;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
 use crate::proxy::plan::RuleSpec;
+use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::{Destination, Permission};
 use crate::upstream::Pool;
@@ -53,13 +54,7 @@ impl Authenticated {
         name: &Endpoint,
         address: &BackendSocket,
     ) -> bool {
-        if !routes_to_backend(route, &record.rule.plan, name) {
-            return false;
-        }
-        let Some(authorization) = &record.rule.authorization else { return true };
-        let destination =
-            Destination { name, address: address.tcp_or_unspecified(), route: route_name(route) };
-        authorization.judge(self.identity(), destination).permission == Permission::Allow
+        is_usable_backend(&record.rule, route, self.identity(), name, address)
     }
 
     /// Builds the PROXY header for a backend. `alpn_override` replaces the protocol negotiated with
@@ -141,6 +136,23 @@ impl Authenticated {
     }
 }
 
+/// Whether a client with this TLS `route` and `identity` may use a backend of `rule`.
+pub(in crate::proxy) fn is_usable_backend(
+    rule: &Rule,
+    route: Option<&TlsRoute>,
+    identity: Option<&Identity>,
+    name: &Endpoint,
+    address: &BackendSocket,
+) -> bool {
+    if !routes_to_backend(route, &rule.plan, name) {
+        return false;
+    }
+    let Some(authorization) = &rule.authorization else { return true };
+    let destination =
+        Destination { name, address: address.tcp_or_unspecified(), route: route_name(route) };
+    authorization.judge(identity, destination).permission == Permission::Allow
+}
+
 /// The name by which authorization entries refer to a route.
 fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
     route?.server_name.as_deref()
@@ -148,7 +160,11 @@ fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
 
 /// Whether the TLS `route` leads to the backend configured as `name`. Without a route, every backend
 /// qualifies except those that are reserved for routes.
-fn routes_to_backend(route: Option<&TlsRoute>, plan: &RuleSpec, name: &Endpoint) -> bool {
+pub(in crate::proxy) fn routes_to_backend(
+    route: Option<&TlsRoute>,
+    plan: &RuleSpec,
+    name: &Endpoint,
+) -> bool {
     match route {
         // A route to an upstream lists no backends, and uses its whole pool.
         Some(route) if route.backends.is_empty() => !plan.tls_pools.is_empty(),

@@ -78,11 +78,16 @@ fn is_exempt(cx: &RequestContext<'_>) -> bool {
 #[cold]
 fn reject(jwt: &JwtAuth, error: TokenError) -> Reply {
     jwt.counters.count_rejection(error);
+    token_error(error).into()
+}
+
+/// The status and reason for a rejected token.
+pub(in crate::proxy::http) fn token_error(error: TokenError) -> ProxyError {
     let reason = RequestReason::Token(error);
-    Reply::Error(match error {
+    match error {
         TokenError::Missing => ProxyError::client(401, RequestReason::AuthRequired),
         TokenError::InsufficientClaims => ProxyError::client(403, reason),
         TokenError::KeysUnavailable => ProxyError::upstream(503, reason),
         _ => ProxyError::client(401, reason),
-    })
+    }
 }

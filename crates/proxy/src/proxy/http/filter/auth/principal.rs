@@ -6,10 +6,10 @@ use crate::proxy::http::request::Request;
 use crate::traffic::request_limits::{PlanSource, Principal};
 
 /// A request that has passed authentication.
-pub(super) struct Authenticated<'a> {
-    pub(super) request: &'a Request,
+pub(in crate::proxy::http) struct Authenticated<'a> {
+    pub(in crate::proxy::http) request: &'a Request,
     /// The user that the auth service named.
-    pub(super) forwarded_user: Option<&'a str>,
+    pub(in crate::proxy::http) forwarded_user: Option<&'a str>,
 }
 
 impl Principal for Authenticated<'_> {

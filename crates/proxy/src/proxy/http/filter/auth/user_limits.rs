@@ -78,7 +78,7 @@ impl AuthFilter {
 }
 
 /// Selects the keys that count a failed login. `denial` is `None` before the attempt.
-fn failed_login_keys(
+pub(in crate::proxy::http) fn failed_login_keys(
     limits: &RequestLimits,
     anonymous: &RequestKeys,
     method: &AuthMethod,

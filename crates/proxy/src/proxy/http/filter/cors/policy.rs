@@ -47,7 +47,7 @@ pub enum AllowedNames {
 
 impl CorsPolicy {
     /// Writes the headers of a response to any request other than a preflight.
-    pub(super) fn write_response<'f>(
+    pub(in crate::proxy::http) fn write_response<'f>(
         &self,
         request: impl Iterator<Item = Field<'f>>,
         out: &mut impl FieldSink,
@@ -60,7 +60,7 @@ impl CorsPolicy {
     /// Writes the headers of a response to a preflight. They name only the requested method and
     /// headers, because browsers cache each name for the URL, and a request with another name may
     /// belong to a route with another policy.
-    pub(super) fn write_preflight<'f>(
+    pub(in crate::proxy::http) fn write_preflight<'f>(
         &self,
         request: impl Iterator<Item = Field<'f>> + Clone,
         out: &mut impl FieldSink,

@@ -48,6 +48,10 @@ impl Connection {
         if !self.streams.values().any(|stream| stream.is_receiving()) {
             self.quic.clear_unread();
         }
+        if self.streams.is_empty() {
+            // Empty collections keep their memory, which adds up over many idle connections.
+            (self.streams, self.incomplete, self.waiting) = Default::default();
+        }
         std::mem::take(&mut self.rejections)
     }
 

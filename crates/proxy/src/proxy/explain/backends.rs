@@ -1,0 +1,73 @@
+//! Describes the backend groups that could serve a client.
+
+use super::report::{BackendGroup, DryRun, Explanation, GroupMember};
+use crate::base::BackendSocket;
+use crate::proxy::outcome::{Outcome, Reason};
+use crate::upstream::{BackendStatus, DialError, Pool, SelectionParams};
+
+/// Adds each pool with its weight to `out`. `preferred` is the pool of a sticky session.
+///
+/// # Errors
+/// No group with a weight has a usable backend for the client.
+pub(in crate::proxy) fn add_groups<'p>(
+    pools: impl IntoIterator<Item = (u32, &'p Pool)>,
+    preferred: Option<&Pool>,
+    params: SelectionParams<'_>,
+    run: &DryRun,
+    out: &mut Explanation,
+) -> Result<(), Reason> {
+    let (mut failure, mut pinned, mut is_unresolved) = (None, None, false);
+    for (weight, pool) in pools {
+        let statuses = pool.snapshot().backends;
+        let has_names = !run.is_live && statuses.iter().any(|status| status.address.is_none());
+        is_unresolved |= has_names;
+        let selection = match pool.preview(params) {
+            Err(DialError::NotAllowed) => Err(Reason::NotAuthorized),
+            _ if has_names => Ok(None),
+            result => result.map_err(|error| Outcome::from(&error).reason),
+        };
+        match selection {
+            Err(reason) if weight > 0 => failure = failure.or(Some(reason)),
+            Ok(_) if preferred.is_some_and(|other| std::ptr::eq(other, pool)) => {
+                pinned = Some(out.groups.len());
+            }
+            _ => {}
+        }
+        out.groups.push(BackendGroup {
+            name: pool.plan().rule.to_string(),
+            share: if selection.is_ok() { weight.into() } else { 0.0 },
+            selected: selection.ok().flatten().map(|address| address.to_string()),
+            backends: statuses.iter().filter_map(|status| member(status, params, run)).collect(),
+        });
+    }
+    if is_unresolved {
+        out.note("host names and services are not resolved without a node");
+    }
+    let total: f64 = out.groups.iter().map(|group| group.share).sum();
+    for (index, group) in out.groups.iter_mut().enumerate() {
+        group.share = match pinned.filter(|_| !is_unresolved) {
+            Some(pinned) => u8::from(index == pinned).into(),
+            None => group.share / total.max(1.0),
+        };
+        if group.share == 0.0 {
+            group.selected = None;
+        }
+    }
+    if total > 0.0 { Ok(()) } else { Err(failure.unwrap_or(Reason::NoBackend)) }
+}
+
+/// Describes a backend, unless the client may not use it.
+fn member(
+    status: &BackendStatus,
+    params: SelectionParams<'_>,
+    run: &DryRun,
+) -> Option<GroupMember> {
+    let (name, address) = (&status.name, status.address.as_ref());
+    let unresolved = BackendSocket::Tcp(([0, 0, 0, 0], name.port).into());
+    let is_allowed =
+        params.filter.is_none_or(|allows| allows(name, address.unwrap_or(&unresolved)));
+    is_allowed.then(|| GroupMember {
+        address: address.map_or_else(|| name.to_string(), ToString::to_string),
+        state: run.is_live.then(|| status.state.label().to_owned()),
+    })
+}

@@ -1,0 +1,55 @@
+//! Reads the state of limits without taking tokens.
+
+use std::time::Duration;
+
+use super::report::{DryRun, Explanation, LimitUse};
+use crate::base::time;
+use crate::traffic::request_limits::KeyBucket;
+use crate::traffic::{Action, Algorithm, CapsPlan, LimitScope};
+
+/// Absorbs rounding, because usage travels between nodes as 32-bit floats.
+const MARGIN: f64 = 1e-3;
+
+/// Completes `row` from the request's `bucket`, and adds it to `out`. If the limit would reject the
+/// request, returns the time until it has enough tokens.
+pub(in crate::proxy) fn add_rate_limit(
+    mut row: LimitUse,
+    bucket: Option<KeyBucket>,
+    run: &DryRun,
+    out: &mut Explanation,
+) -> Option<Duration> {
+    let Some(KeyBucket { by, name, key, limiter, override_text, plan, .. }) = bucket else {
+        out.limits.push(row);
+        return None;
+    };
+    row.rate_text = override_text.or(plan.map(|(_, text)| text)).unwrap_or(row.rate_text);
+    let (plan, now) = (limiter.plan(), time::now());
+    (row.key, row.shadow) = (Some(format!("{by} {name}")), plan.shadow);
+    row.cluster_key = (plan.scope == LimitScope::Cluster).then_some((plan.id, key));
+    let elsewhere = run.cluster_usage.get(&(plan.id, key)).copied().unwrap_or_default();
+    let used = limiter.tokens_used(key, now).max(elsewhere);
+    let (quota, reset) = limiter.quota_and_reset(used, now);
+    let remaining = ((quota - used + MARGIN) as u64).min(row.remaining.unwrap_or(u64::MAX));
+    row.remaining = run.is_live.then_some(remaining);
+    let wait = match plan.algorithm {
+        Algorithm::TokenBucket(bucket) => {
+            let missing = f64::from(row.cost) + used - quota;
+            Duration::try_from_secs_f64(missing / bucket.rate).unwrap_or_default()
+        }
+        Algorithm::FixedWindow { .. } => reset,
+    };
+    let is_exceeded = remaining < row.cost.into() && !plan.shadow;
+    let can_wait = matches!(plan.action, Action::Delay { max, .. } if wait <= max);
+    if is_exceeded && can_wait {
+        out.note(&format!("the limit {} delays the request by {wait:.1?}", row.limit));
+    }
+    out.limits.push(row);
+    (is_exceeded && !can_wait).then_some(wait)
+}
+
+/// Lists the limits on concurrent `units`, such as "requests".
+pub(in crate::proxy) fn add_concurrency(plan: CapsPlan, units: &str, out: &mut Explanation) {
+    for (max, scope) in [(plan.per_client, "per client"), (plan.total, "in total")] {
+        out.concurrency.extend(max.map(|max| format!("{max} {units} {scope}")));
+    }
+}

@@ -1,0 +1,122 @@
+//! Explains an HTTP request. The real request reader routes and filters it, on a worker context that
+//! serves no traffic.
+
+mod admission;
+mod forwarding;
+mod routing;
+
+use std::task::{Context, Waker};
+
+use super::client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
+use super::error::{ProxyError, RequestReason};
+use super::reply::Reply;
+use super::request::{ReadOutcome, Request, RequestReader};
+use super::route::Action;
+use super::rule::HttpRule;
+use super::{connection_access, exchange};
+use crate::base::{ClientAddr, View};
+use crate::http::client::{Connection, Scheme};
+use crate::proxy::explain::report::{DryRun, Explanation, Verdict};
+use crate::proxy::outcome::Reason;
+use crate::proxy::rule::{Rule, Snapshot};
+use crate::proxy::worker_context::WorkerContext;
+use crate::upstream::PrivateConnections;
+
+/// Adds the handling of the request in `run` to `out`. Its connection has been admitted.
+pub(in crate::proxy) fn explain_request(
+    snapshot: &Snapshot,
+    rule: &Rule,
+    http: &HttpRule,
+    run: &DryRun,
+    out: &mut Explanation,
+) {
+    // Without the tracer, the request cannot export a span.
+    let snapshot = &Snapshot { bans: snapshot.bans.clone(), ..Snapshot::empty() };
+    let (info, worker) = (client_info(run), WorkerContext::new(0, View::<Snapshot>::default()));
+    let reader = RequestReader {
+        connection: info.connection,
+        client: ClientAddr((run.peer, 0).into()),
+        identity: info.identity(),
+        rule,
+        http,
+        worker: &worker,
+        snapshot,
+        accepts_http2: false,
+    };
+    let (mut task, mut head) = (Context::from_waker(Waker::noop()), run.head.clone().into_bytes());
+    let ReadOutcome::Request(mut request) = reader.read_http1(&mut task, &mut head, &mut 0).1
+    else {
+        return out.conclude(Verdict::Reject, Some(408), RequestReason::HeaderTimeout.label());
+    };
+    connection_access::enforce(&mut request, &info, rule, snapshot, &worker);
+    routing::describe(&reader, &request, out);
+    if let Err(reply) = dispatch(&reader, &mut request, run, out) {
+        describe_reply(&reply, out);
+    }
+    // A real request gets another random ID.
+    let id = request.head.request_id();
+    if !run.head.contains(id) {
+        let values = out.backend_headers.iter_mut().map(|(_, value)| value);
+        for value in values.chain(&mut out.location) {
+            *value = value.replace(id, "{request_id}");
+        }
+    }
+}
+
+fn client_info(run: &DryRun) -> ClientInfo {
+    let scheme = if run.uses_tls { Scheme::Https } else { Scheme::Http };
+    let certificate = run.identity.clone().map(|identity| ClientCertificate::new(identity, None));
+    ClientInfo {
+        connection: Connection { peer: run.peer, scheme, port: run.port },
+        certificate: certificate.map(Box::new),
+        _permit: None,
+        proxy: ProxyProtocolInfo::new(None, None),
+        private_connections: PrivateConnections::default(),
+    }
+}
+
+/// The read-only counterpart of `exchange::dispatch`. The error is the local reply.
+fn dispatch(
+    reader: &RequestReader<'_>,
+    request: &mut Request,
+    run: &DryRun,
+    out: &mut Explanation,
+) -> Result<(), Reply> {
+    request.rejection.map_or(Ok(()), Err)?;
+    let route = request.route.clone().ok_or_else(|| Reply::AcmeChallenge(Box::default()))?;
+    admission::admit(reader, &route, request, run, out)?;
+    match &route.action {
+        Action::Forward(groups) => {
+            Ok(forwarding::describe(reader, (&route, groups), request, run, out)?)
+        }
+        Action::Respond(fixed) => Err(Reply::Fixed(fixed.clone())),
+        Action::Redirect { to, status } => {
+            Err(exchange::redirect(to, *status, &request.template_values(reader.identity)))
+        }
+    }
+}
+
+fn describe_reply(reply: &Reply, out: &mut Explanation) {
+    let (status, reason, _) = reply.outcome();
+    let action = match reply {
+        Reply::Redirect { location, .. } => {
+            out.location = Some(String::from_utf8_lossy(location).into_owned());
+            Verdict::Redirect
+        }
+        Reply::Error(_) if status >= 400 => Verdict::Reject,
+        _ => Verdict::Respond,
+    };
+    let is_dropped = matches!(reply, Reply::Error(ProxyError::DROPPED));
+    out.conclude(action, (!is_dropped).then_some(status), reason.label());
+    out.note(match reason {
+        RequestReason::AmbiguousPath => {
+            "a backend could read this request as belonging to a more protected route, or to none"
+        }
+        RequestReason::AmbiguousKey => "the request has conflicting values for a rate limit key",
+        RequestReason::BadPath => "the path cannot be normalized or rewritten safely",
+        RequestReason::Connection(Reason::NotAuthorized) => {
+            "`authorization` allows this identity no backend of the route"
+        }
+        _ => return,
+    });
+}

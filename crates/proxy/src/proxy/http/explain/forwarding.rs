@@ -1,0 +1,82 @@
+//! Describes the request that a backend would receive, and the backends that could receive it.
+
+use crate::base::{BackendSocket, Endpoint};
+use crate::proxy::explain::backends::add_groups;
+use crate::proxy::explain::report::{DryRun, Explanation};
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::fetch::BackendPolicy;
+use crate::proxy::http::filter::sticky_pool;
+use crate::proxy::http::request::{Request, RequestReader};
+use crate::proxy::http::route::{Groups, Route};
+use crate::proxy::http_plan::{MirrorPlan, StickyPlan};
+use crate::proxy::outcome::Reason;
+use crate::upstream::SelectionParams;
+
+/// # Errors
+/// No backend is available to the client.
+pub(super) fn describe(
+    reader: &RequestReader<'_>,
+    (route, groups): (&Route, &Groups),
+    request: &Request,
+    run: &DryRun,
+    out: &mut Explanation,
+) -> Result<(), ProxyError> {
+    describe_head(route, request, reader.identity, out);
+    out.mirror = route.parts.mirror.as_ref().map(|mirror| describe_mirror(&mirror.plan, request));
+    out.sticky = route.options.sticky.as_ref().map(|plan| describe_sticky(plan, request, run));
+    let policy = BackendPolicy {
+        authorizations: [reader.rule.authorization.as_deref(), route.authorization.as_ref()],
+        identity: run.identity.as_ref(),
+        route: Some(&*route.name).filter(|name| !name.is_empty()),
+    };
+    let is_allowed = |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
+    let mut params = SelectionParams::for_client(request.client);
+    params.hash_key = request.hash_key.map_or(params.hash_key, u64::from);
+    if policy.is_restrictive() {
+        params.filter = Some(&is_allowed);
+    }
+    let binding = request.binding.as_ref();
+    let params = binding.map_or(params, |binding| binding.apply(params));
+    let preferred = binding.and_then(|binding| sticky_pool(binding, route, groups));
+    let pools = route.parts.pools.iter().map(|pool| (groups.weight_of(pool), &**pool));
+    add_groups(pools, preferred.map(|pool| &**pool), params, run, out).map_err(
+        |reason| match reason {
+            Reason::NotAuthorized => ProxyError::client(403, reason),
+            _ => ProxyError::upstream(503, reason),
+        },
+    )
+}
+
+fn describe_head(route: &Route, request: &Request, identity: Option<&str>, out: &mut Explanation) {
+    let mut head = Vec::new();
+    if route.cache.is_some() && matches!(request.head.method(), "GET" | "HEAD") {
+        out.note("the route has a cache, so a usable stored response is served without a backend");
+        request.write_fill_head(&mut head, route, identity);
+    } else {
+        request.write_backend_head(&mut head, route, identity, route.keeps_connections);
+    }
+    let head = String::from_utf8_lossy(&head);
+    out.backend_target = head.split(' ').nth(1).map(str::to_owned);
+    let fields = head.lines().skip(1).filter_map(|line| line.split_once(':'));
+    out.backend_headers = fields.map(|(name, value)| (name.into(), value.trim().into())).collect();
+}
+
+fn describe_mirror(plan: &MirrorPlan, request: &Request) -> String {
+    let (target, percent) = (&plan.pool.rule, (plan.sample.fraction() * 1e6).round() / 1e4);
+    if !request.head.with_head(|head| plan.is_eligible(head)) {
+        return format!("not copied to {target}, because of its method or protocol upgrade");
+    }
+    let credentials = if plan.withheld.is_some() { "without" } else { "with" };
+    format!("{percent}% of such requests are copied to {target}, {credentials} credentials")
+}
+
+fn describe_sticky(plan: &StickyPlan, request: &Request, run: &DryRun) -> String {
+    let has_cookie = request.binding.as_ref().is_some_and(|binding| binding.placement().is_some());
+    match plan {
+        StickyPlan::Client => "by client address".to_owned(),
+        StickyPlan::Header(name) => format!("by the header {name}, or else by client address"),
+        StickyPlan::Cookie(_) if has_cookie => "by cookie; the cookie names a backend".to_owned(),
+        StickyPlan::Cookie(_) if run.is_live => "by cookie; there is no valid cookie".to_owned(),
+        StickyPlan::Cookie(_) => "by cookie; only a node can decrypt the cookie".to_owned(),
+    }
+}

@@ -1,0 +1,59 @@
+//! Records the failed attempts of a sampled request as client spans.
+
+use crate::base::{BackendSocket, time};
+use crate::http::grpc::GrpcStatus;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::trace::Recording;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::upstream::{AcquiredConnection, WaitingDialError};
+
+use super::caller::Caller;
+use super::state::{AttemptError, Fetch};
+
+impl<C: Caller> Fetch<'_, C> {
+    #[inline(always)]
+    pub(super) fn recording(&self) -> Option<&Recording> {
+        self.caller.trace()?.recording.as_deref()
+    }
+
+    /// Records a span for each backend that accepted no connection. The pool reports only the total
+    /// time, so each span covers all of it.
+    #[cold]
+    pub(super) fn trace_unreachable(
+        &self,
+        backends: &[BackendSocket],
+        result: &Result<AcquiredConnection, WaitingDialError>,
+    ) {
+        let Some(recording) = self.recording() else { return };
+        let (elapsed, reason) = match result {
+            Ok(acquired) => (acquired.connect_time, Reason::ConnectFailed),
+            Err(WaitingDialError::Failed(error)) => {
+                (error.connect_time(), Outcome::from(error).reason)
+            }
+            Err(_) => return,
+        };
+        let now = time::now();
+        let started_at = now.checked_sub(elapsed).unwrap_or(now);
+        for backend in backends {
+            recording.start_attempt(self.caller.method(), backend.clone(), false, started_at);
+            recording.end_attempt(Some(reason.label()), now);
+        }
+    }
+
+    /// Ends the span of an attempt. A cancellation by the client is not an error.
+    pub(super) fn trace_failure(&self, error: AttemptError) {
+        let Some(recording) = self.recording() else { return };
+        let label = match (error, ProxyError::from(error)) {
+            (AttemptError::RetryableStatus { grpc, .. }, _) => grpc.map(GrpcStatus::name),
+            (AttemptError::PerTryTimeout, _) => Some("per_try_timeout"),
+            (_, error) => (error.side != Side::Client).then(|| error.reason.label()),
+        };
+        recording.end_attempt(label, time::now());
+    }
+
+    /// The gRPC status of a complete response, unless it is OK.
+    pub(super) fn grpc_error(&self) -> Option<&'static str> {
+        let status = self.caller.request().grpc?.status()?;
+        (status != GrpcStatus::Ok).then(|| status.name())
+    }
+}

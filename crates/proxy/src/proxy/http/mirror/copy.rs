@@ -1,0 +1,108 @@
+//! A copy of a request, which is independent of the client's connection.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use crate::base::ClientAddr;
+use crate::http::body::Frame;
+use crate::http::header_list::HeaderList;
+use crate::http::message::Framing;
+use crate::http::sink::FieldSink as _;
+use crate::net::h2::ClientKey;
+use crate::proxy::http::cache::BackendHead;
+use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::route::{Route, RouteMirror};
+use crate::proxy::mirror_budget::CopyPermit;
+use crate::proxy::mirror_stats::{Comparison, DropReason};
+use crate::proxy::rule::Rule;
+use crate::proxy::worker_context::WorkerContext;
+
+/// Marks a copy. Without it, a mirror that leads back to this proxy would copy a request endlessly.
+const MARKER_HEADER: &str = "X-Tidegate-Mirror";
+/// The estimated memory of a copy's task and backend connection.
+const OVERHEAD_BYTES: usize = 16 * 1024;
+
+/// The request as the primary backend receives it.
+pub(super) struct RequestCopy {
+    pub(super) worker: Arc<WorkerContext>,
+    pub(super) rule: Arc<Rule>,
+    pub(super) route: Arc<Route>,
+    pub(super) mirror: Arc<RouteMirror>,
+    pub(super) method: Box<str>,
+    pub(super) head: BackendHead,
+    pub(super) framing: Framing,
+    pub(super) body: Vec<u8>,
+    pub(super) trailers: Option<HeaderList>,
+    pub(super) is_grpc: bool,
+    pub(super) client: ClientAddr,
+    pub(super) client_key: ClientKey,
+    pub(super) hash_key: Option<NonZeroU64>,
+    /// Empty if the rule sends no PROXY header.
+    pub(super) proxy_header: Vec<u8>,
+    permit: CopyPermit,
+    pub(super) comparison: Arc<Comparison>,
+}
+
+impl RequestCopy {
+    /// Copies the head of the request of `cx`.
+    pub(super) fn new(
+        cx: &RequestContext<'_>,
+        route: &Arc<Route>,
+        mirror: &Arc<RouteMirror>,
+    ) -> Result<Self, DropReason> {
+        let (request, worker, plan) = (&*cx.request, &cx.session.listener.worker, &mirror.plan);
+        if request.head.fields().value_of(MARKER_HEADER).is_some() {
+            return Err(DropReason::Loop);
+        }
+        if matches!(request.head.body, Framing::Length(length) if length > plan.max_body as u64) {
+            return Err(DropReason::BodyTooLarge);
+        }
+        let mut permit = mirror.budget.admit(&mirror.stats, plan.max_in_flight)?;
+        let mut head = BackendHead::default();
+        request.write_traced_head(&mut head, route, cx.info.identity(), route.keeps_connections);
+        head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
+        head.fields.add(MARKER_HEADER, b"1");
+        let target_bytes = head.path.len() + head.query.as_ref().map_or(0, String::len);
+        permit.reserve(OVERHEAD_BYTES + target_bytes + head.fields.allocated(), &worker.memory)?;
+        let proxy_header = plan.pool.send_proxy.map(|version| cx.info.proxy_header(version));
+        Ok(RequestCopy {
+            worker: Arc::clone(worker),
+            rule: Arc::clone(cx.rule),
+            route: Arc::clone(route),
+            mirror: Arc::clone(mirror),
+            method: request.head.method().into(),
+            head,
+            framing: request.head.body,
+            body: Vec::new(),
+            trailers: None,
+            is_grpc: request.grpc.is_some(),
+            client: request.client,
+            client_key: request.client_key(&cx.info.private_connections),
+            hash_key: request.hash_key,
+            proxy_header: proxy_header.unwrap_or_default(),
+            permit,
+            comparison: Arc::new(Comparison::new(Arc::clone(&mirror.stats), worker.index)),
+        })
+    }
+
+    /// Appends a frame of the body. Memory is reserved as data arrives, so that declaring a length
+    /// does not use up the budget.
+    pub(super) fn append(&mut self, frame: Frame<'_>) -> Result<(), DropReason> {
+        let max_length = match self.framing {
+            Framing::Length(length) => length as usize,
+            _ => self.mirror.plan.max_body,
+        };
+        let length = self.body.len() + frame.data.len();
+        if length > max_length {
+            return Err(DropReason::BodyTooLarge);
+        }
+        let capacity = length.next_power_of_two().min(max_length);
+        let growth = capacity.saturating_sub(self.body.capacity());
+        let trailer_bytes = frame.trailers.map_or(0, HeaderList::allocated);
+        self.permit.reserve(growth + trailer_bytes, &self.worker.memory)?;
+        self.body.reserve_exact(capacity - self.body.len());
+        self.body.extend_from_slice(frame.data);
+        self.trailers = frame.trailers.cloned();
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! The trace of a request. An unsampled request only propagates its context, and allocates nothing.
+//!
+//! ```text
+//!   server span ─┬─ client span for each attempt: auth, proxy or cache_fill
+//!                └─ client span for the cache owner ─ its server span ─ its attempts
+//! ```
+
+mod conventions;
+mod propagation;
+mod recording;
+
+use std::time::Instant;
+
+use crate::http::edits::Edits;
+use crate::http::message::Field;
+use crate::http::trace_context::{SpanContext, has_valid_state, state_members};
+use crate::proxy::otlp::Tracer;
+
+pub(super) use conventions::{Method, protocol_version};
+use propagation::TracedHead;
+pub(super) use recording::{Purpose, Recording};
+
+/// The position of a request in its trace.
+pub(super) struct Trace {
+    /// The context of the server span.
+    pub(super) context: SpanContext,
+    /// The request has a valid `tracestate` that belongs to this trace.
+    has_state: bool,
+    /// Set if the request is sampled.
+    pub(super) recording: Option<Box<Recording>>,
+}
+
+impl Trace {
+    /// Continues the trace in `fields`, or starts a new one. `is_trusted` describes their sender.
+    pub(super) fn start<'f>(
+        (tracer, worker_index): (&Tracer, usize),
+        fields: impl Iterator<Item = Field<'f>> + Clone,
+        is_trusted: bool,
+        started_at: Instant,
+    ) -> Self {
+        let parent = SpanContext::from_fields(fields.clone());
+        let context = tracer.sampler.start(parent, is_trusted, &mut rand::rng());
+        let has_state = parent.is_some() && has_valid_state(fields.clone());
+        let recording = context.is_sampled().then(|| {
+            let state = has_state.then(|| Vec::from_iter(state_members(fields)).join(&b','));
+            let state = state.and_then(|state| String::from_utf8(state).ok()).unwrap_or_default();
+            let parent = parent.map(|parent| parent.span_id);
+            Box::new(Recording::new(tracer.queue(worker_index), context, parent, state, started_at))
+        });
+        Trace { context, has_state, recording }
+    }
+
+    /// Returns a trace for a separate series of attempts, which may outlast the request.
+    pub(super) fn fork(&self, purpose: Purpose) -> Self {
+        let recording = self.recording.as_ref().map(|recording| Box::new(recording.fork(purpose)));
+        Trace { recording, ..*self }
+    }
+
+    /// Wraps `out`, so that the request names the attempt in flight as its parent, or else the server
+    /// span. A trace header that `edits` set or remove is left alone.
+    pub(super) fn propagate<'a, S>(&'a self, out: &'a mut S, edits: &Edits) -> TracedHead<'a, S> {
+        let recording = self.recording.as_deref();
+        let parent = recording.and_then(Recording::attempt_context).unwrap_or(self.context);
+        TracedHead {
+            inner: out,
+            parent: (!edits.replaces("traceparent")).then_some(parent),
+            keeps_state: self.has_state || edits.replaces("tracestate"),
+            recording,
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Records the spans of a sampled request.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::conventions::{Method, protocol_version};
+use crate::base::{BackendSocket, time};
+use crate::http::encode;
+use crate::http::message::{ResponseHead, Version};
+use crate::http::trace_context::{SpanContext, SpanId};
+use crate::proxy::otlp::{Attributes, Span, SpanKind, SpanQueue};
+
+/// A server span, and one series of attempts below it. Dropping it ends the attempt in flight.
+pub(in crate::proxy::http) struct Recording {
+    server: ServerSpan,
+    /// The encoded attributes of the server span that are known at its start.
+    pub(in crate::proxy::http) request_attributes: Vec<u8>,
+    purpose: Purpose,
+    /// Locked, because a request is sent through a shared reference.
+    attempts: Mutex<Attempts>,
+}
+
+/// Why a request is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::proxy::http) enum Purpose {
+    Proxy,
+    Auth,
+    CacheFill,
+    /// A cache fill through the node that owns the URL.
+    CachePeer,
+}
+
+#[derive(Clone)]
+struct ServerSpan {
+    queue: Arc<SpanQueue>,
+    context: SpanContext,
+    parent: Option<SpanId>,
+    state: String,
+    started_at: Instant,
+    /// Later times are derived from this one, so that a clock change cannot distort a duration.
+    started_unix_ns: u64,
+}
+
+#[derive(Default)]
+struct Attempts {
+    in_flight: Option<ClientSpan>,
+    count: u16,
+}
+
+struct ClientSpan {
+    context: SpanContext,
+    started_at: Instant,
+    method: Method,
+    server: BackendSocket,
+    is_tls: bool,
+    resend_count: u16,
+    /// Empty until the request is sent.
+    path: String,
+    response: Option<(u16, Version)>,
+}
+
+impl Purpose {
+    pub(in crate::proxy::http) fn label(self) -> &'static str {
+        match self {
+            Purpose::Proxy => "proxy",
+            Purpose::Auth => "auth",
+            Purpose::CacheFill => "cache_fill",
+            Purpose::CachePeer => "cache_peer",
+        }
+    }
+}
+
+impl Recording {
+    pub(super) fn new(
+        queue: Arc<SpanQueue>,
+        context: SpanContext,
+        parent: Option<SpanId>,
+        state: String,
+        started_at: Instant,
+    ) -> Self {
+        let started_unix_ns = time::unix_ns();
+        let server = ServerSpan { queue, context, parent, state, started_at, started_unix_ns };
+        Recording::below(server, Purpose::Proxy)
+    }
+
+    pub(super) fn fork(&self, purpose: Purpose) -> Self {
+        Recording::below(self.server.clone(), purpose)
+    }
+
+    fn below(server: ServerSpan, purpose: Purpose) -> Self {
+        Recording { server, request_attributes: Vec::new(), purpose, attempts: Mutex::default() }
+    }
+
+    /// Starts a client span. The previous attempt must have ended.
+    pub(in crate::proxy::http) fn start_attempt(
+        &self,
+        method: &str,
+        server: BackendSocket,
+        is_tls: bool,
+        started_at: Instant,
+    ) {
+        let mut attempts = self.attempts.lock();
+        attempts.in_flight = Some(ClientSpan {
+            context: self.server.context.child(&mut rand::rng()),
+            started_at,
+            method: Method::new(method),
+            server,
+            is_tls,
+            resend_count: attempts.count,
+            path: String::new(),
+            response: None,
+        });
+        attempts.count = attempts.count.saturating_add(1);
+    }
+
+    pub(super) fn attempt_context(&self) -> Option<SpanContext> {
+        self.attempts.lock().in_flight.as_ref().map(|attempt| attempt.context)
+    }
+
+    /// Omits any query, because a rewrite or an auth URL can contain secrets of the configuration.
+    pub(super) fn set_attempt_path(&self, target: &str) {
+        if let Some(attempt) = &mut self.attempts.lock().in_flight {
+            attempt.path = target.split(['?', '#']).next().unwrap_or_default().to_owned();
+        }
+    }
+
+    pub(in crate::proxy::http) fn set_attempt_response(&self, head: &ResponseHead<'_>) {
+        if let Some(attempt) = &mut self.attempts.lock().in_flight {
+            attempt.response = Some((head.status, head.version));
+        }
+    }
+
+    /// Queues the client span in flight, if any. Without an `error`, its status decides if it failed.
+    pub(in crate::proxy::http) fn end_attempt(&self, error: Option<&str>, ended_at: Instant) {
+        let Some(attempt) = self.attempts.lock().in_flight.take() else { return };
+        let (server, mut digits) = (&self.server, itoa::Buffer::new());
+        let error_response = attempt.response.filter(|(status, _)| *status >= 400);
+        let target = if self.purpose == Purpose::Proxy { "" } else { self.purpose.label() };
+        let span = Span {
+            context: attempt.context,
+            parent: Some(server.context.span_id),
+            state: &server.state,
+            name: [attempt.method.span_name(), target],
+            kind: SpanKind::Client,
+            times: [attempt.started_at, ended_at].map(|at| server.unix_ns(at)),
+            error: error.or(error_response.map(|(status, _)| digits.format(status))),
+        };
+        server.queue.push(&span, |out| attempt.describe(out));
+    }
+
+    /// Queues the server span.
+    pub(in crate::proxy::http) fn end(
+        &self,
+        name: [&str; 2],
+        error: Option<&str>,
+        ended_at: Instant,
+        attributes: impl FnOnce(&mut Attributes<'_>),
+    ) {
+        let ServerSpan { queue, context, parent, state, started_unix_ns, .. } = &self.server;
+        let (kind, times) = (SpanKind::Server, [*started_unix_ns, self.server.unix_ns(ended_at)]);
+        let span = Span { context: *context, parent: *parent, state, name, kind, times, error };
+        queue.push(&span, |out| {
+            out.0.extend_from_slice(&self.request_attributes);
+            attributes(out);
+        });
+    }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        if self.attempts.get_mut().in_flight.is_some() {
+            self.end_attempt(Some("cancelled"), time::now());
+        }
+    }
+}
+
+impl ServerSpan {
+    fn unix_ns(&self, at: Instant) -> u64 {
+        let elapsed = at.saturating_duration_since(self.started_at);
+        self.started_unix_ns.saturating_add(elapsed.as_nanos() as u64)
+    }
+}
+
+impl ClientSpan {
+    fn describe(&self, out: &mut Attributes<'_>) {
+        out.text("http.request.method", self.method.attribute());
+        match &self.server {
+            BackendSocket::Tcp(address) => {
+                out.address("server.address", address.ip());
+                out.number("server.port", address.port());
+            }
+            BackendSocket::Unix(path) => out.text("server.address", path),
+        }
+        if self.path.starts_with('/') {
+            out.text_with("url.full", |out| self.write_url(out));
+        }
+        if self.resend_count > 0 {
+            out.number("http.request.resend_count", self.resend_count);
+        }
+        if let Some((status, version)) = self.response {
+            out.number("http.response.status_code", status);
+            out.text("network.protocol.version", protocol_version(version));
+        }
+    }
+
+    fn write_url(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(if self.is_tls { b"https://" } else { b"http://" });
+        match self.server.tcp() {
+            // `Display` is several times as slow.
+            Some(address @ SocketAddr::V4(_)) => {
+                encode::address(out, address.ip());
+                out.push(b':');
+                encode::number(out, address.port().into());
+            }
+            Some(address) => _ = write!(out, "{address}"),
+            None => out.extend_from_slice(b"localhost"),
+        }
+        out.extend_from_slice(self.path.as_bytes());
+    }
+}

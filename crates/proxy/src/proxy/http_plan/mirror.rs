@@ -1,0 +1,47 @@
+//! The `mirror:` configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::{Ratio, RuleName};
+use crate::http::log_options::SecretNames;
+use crate::http::message::RequestHead;
+use crate::http::overrides;
+use crate::upstream::PoolPlan;
+
+/// Which requests of a route are copied, and to which backends.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MirrorPlan {
+    /// The mirror's backends.
+    pub pool: Arc<PoolPlan>,
+    /// The share of the eligible requests that is copied.
+    pub sample: Ratio,
+    /// The methods that are copied.
+    pub methods: Arc<[String]>,
+    /// Credentials to withhold in addition to the rule's. `None` keeps all credentials.
+    pub withheld: Option<Arc<SecretNames>>,
+    /// Maximum size of a copied body, in bytes.
+    pub max_body: usize,
+    /// Maximum concurrent copies of the route on one node.
+    pub max_in_flight: usize,
+    /// Timeout for sending a copy and reading its response.
+    pub timeout: Duration,
+}
+
+impl MirrorPlan {
+    /// The key of a mirror's inline backends. `route` is empty if the rule lists them.
+    pub fn pool_key(rule: &RuleName, route: &str) -> RuleName {
+        RuleName::from(format!("{rule}/{route}#mirror").as_str())
+    }
+
+    /// Whether a request with this `head` is copied if it is sampled.
+    pub fn is_eligible(&self, head: &RequestHead<'_>) -> bool {
+        let is_listed = |method: &[u8]| {
+            self.methods.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(method))
+        };
+        // A backend may treat a GET with `X-HTTP-Method-Override: DELETE` as a DELETE.
+        head.upgrade.is_none()
+            && is_listed(head.method.as_bytes())
+            && overrides::methods(head).all(|method| is_listed(&method))
+    }
+}

@@ -1,0 +1,22 @@
+//! Exports spans with the OpenTelemetry protocol.
+//!
+//! ```text
+//!   worker: span ─▶ queue (one open batch per worker) ─▶ exporter thread ─▶ transport ─▶ response
+//! ```
+
+mod encoding;
+mod exporter;
+mod plan;
+mod queue;
+mod response;
+mod stats;
+mod tracer;
+mod transport;
+
+pub(super) use encoding::{Attributes, Span, SpanKind};
+pub use exporter::Exporter;
+pub use plan::{ExportPlan, ExportProtocol, TracingPlan};
+pub(super) use queue::SpanQueue;
+pub use response::fuzz_response;
+pub use stats::ExportStats;
+pub use tracer::Tracer;

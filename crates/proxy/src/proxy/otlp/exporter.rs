@@ -1,0 +1,169 @@
+//! The thread that sends batches to the collector, and retries them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{io, thread};
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::plan::ExportPlan;
+use super::queue::{self, Batch, SpanQueue};
+use super::response::ExportError;
+use super::stats::ExportStats;
+use super::tracer::Tracer;
+use super::transport::Transport;
+use crate::base::time;
+use crate::http::log_options::SecretNames;
+use crate::http::trace_context::Sampler;
+use crate::net::Resolver;
+
+/// How often batches that are not full are exported.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+/// How long a batch is retried. It also limits a delay that the collector requests.
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+
+/// The handle of the exporter thread. It persists across reloads, so that they lose no spans.
+#[derive(Debug)]
+pub struct Exporter {
+    queues: Vec<Arc<SpanQueue>>,
+    plan: watch::Sender<Arc<ExportPlan>>,
+    is_stopping: watch::Sender<bool>,
+}
+
+/// The state of the thread.
+struct ExportTask {
+    transport: Transport,
+    plan: watch::Receiver<Arc<ExportPlan>>,
+    is_stopping: watch::Receiver<bool>,
+    stats: Arc<ExportStats>,
+}
+
+impl Exporter {
+    /// Starts the thread, with a queue for each of `workers`.
+    pub fn start(
+        plan: ExportPlan,
+        workers: usize,
+        resolver: Resolver,
+        stats: Arc<ExportStats>,
+    ) -> io::Result<Self> {
+        let (queues, full) = queue::channel(workers, &stats);
+        let (plan, is_stopping) = (watch::Sender::new(Arc::new(plan)), watch::Sender::new(false));
+        let task = ExportTask {
+            transport: Transport::new(resolver),
+            plan: plan.subscribe(),
+            is_stopping: is_stopping.subscribe(),
+            stats,
+        };
+        let exporter = Exporter { queues: queues.clone(), plan, is_stopping };
+        thread::Builder::new().name("tidegate-otlp".to_owned()).spawn(move || {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime.block_on(task.run(&queues, full)),
+                Err(error) => task.stats.record_failure(&error.to_string()),
+            }
+        })?;
+        Ok(exporter)
+    }
+
+    /// Applies `plan` to all further requests, including those for spans that are already queued.
+    pub fn configure(&self, plan: ExportPlan) {
+        if **self.plan.borrow() != plan {
+            self.plan.send_replace(Arc::new(plan));
+        }
+    }
+
+    /// Creates a tracer that feeds this exporter, and masks `secrets`.
+    pub fn tracer(&self, sampler: Sampler, secrets: SecretNames) -> Tracer {
+        Tracer::new(sampler, secrets, self.queues.clone())
+    }
+
+    /// Exports the queued spans and ends the thread. The caller sets the timeout.
+    pub async fn stop(&self) {
+        self.is_stopping.send_replace(true);
+        self.is_stopping.closed().await;
+    }
+}
+
+impl Drop for Exporter {
+    fn drop(&mut self) {
+        self.is_stopping.send_replace(true);
+    }
+}
+
+impl ExportTask {
+    async fn run(mut self, queues: &[Arc<SpanQueue>], mut full: mpsc::Receiver<Batch>) {
+        let mut ticks = interval(FLUSH_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !*self.is_stopping.borrow() {
+            tokio::select! {
+                Some(batch) = full.recv() => self.export(batch).await,
+                _ = ticks.tick() => self.flush(queues).await,
+                Ok(()) = self.plan.changed() => self.flush(queues).await,
+                _ = self.is_stopping.changed() => {}
+            }
+        }
+        full.close();
+        while let Some(batch) = full.recv().await {
+            self.export(batch).await;
+        }
+        self.flush(queues).await;
+    }
+
+    /// Exports the open batch of each worker.
+    async fn flush(&mut self, queues: &[Arc<SpanQueue>]) {
+        let mut queues = queues.iter();
+        while let Some(batch) = queue::take_open(&mut queues) {
+            self.export(batch).await;
+        }
+    }
+
+    /// Sends `batch` until it is accepted, rejected or too old, and counts its spans.
+    async fn export(&mut self, batch: Batch) {
+        let (started_at, mut backoff) = (time::now(), FIRST_BACKOFF);
+        let mut is_last_attempt = false;
+        let rejected = loop {
+            let plan = Arc::clone(&self.plan.borrow_and_update());
+            let Err(error) = Box::pin(self.transport.send(&plan, &batch.bytes)).await else {
+                self.stats.record_success();
+                break 0;
+            };
+            self.stats.record_failure(&error.to_string());
+            let requested_delay = match error {
+                ExportError::Rejected(_) => break batch.count,
+                ExportError::Partial(count) => break count.min(batch.count),
+                ExportError::Unavailable(_, delay) => delay.unwrap_or_default().min(RETRY_PERIOD),
+            };
+            if !is_last_attempt {
+                self.wait(requested_delay, backoff).await;
+            }
+            if is_last_attempt || time::now() - started_at > RETRY_PERIOD + requested_delay {
+                self.stats.unavailable.fetch_add(batch.count, Relaxed);
+                return;
+            }
+            is_last_attempt = *self.is_stopping.borrow();
+            backoff = MAX_BACKOFF.min(2 * backoff);
+        };
+        self.stats.rejected.fetch_add(rejected, Relaxed);
+        self.stats.exported.fetch_add(batch.count - rejected, Relaxed);
+    }
+
+    /// Waits for the longer of both delays. New settings end the wait. A shutdown ends only the
+    /// backoff, so that a dead collector does not delay it.
+    async fn wait(&mut self, requested_delay: Duration, backoff: Duration) {
+        let jittered = sleep(backoff.mul_f64(rand::random_range(0.5..1.0)));
+        let delays = async {
+            sleep(requested_delay).await;
+            tokio::select! {
+                () = jittered => {}
+                _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+            }
+        };
+        tokio::select! {
+            () = delays => {}
+            _ = self.plan.changed() => {}
+        }
+    }
+}

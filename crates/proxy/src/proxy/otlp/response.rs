@@ -1,0 +1,192 @@
+//! Interprets the collector's responses by the rules of OTLP. Errors never contain text from a
+//! response, which could echo credentials.
+
+use std::time::Duration;
+
+use base64ct::{Base64Unpadded, Encoding as _};
+use bytes::Bytes;
+use http::Response;
+use prost::Message;
+
+use crate::http::cache::date;
+use crate::http::grpc::GrpcStatus;
+
+/// The compression flag and the length that precede a gRPC message.
+const GRPC_PREFIX_LEN: usize = 5;
+
+/// Why the collector did not accept all spans of a request.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ExportError {
+    /// The request may be retried, after the delay that the collector has requested.
+    #[error("{0}")]
+    Unavailable(String, Option<Duration>),
+    /// The request must not be retried.
+    #[error("{0}")]
+    Rejected(String),
+    /// The other spans were accepted, so the request must not be retried.
+    #[error("the collector rejected {0} of the spans in a batch; see its log")]
+    Partial(u64),
+}
+
+#[derive(Message)]
+struct ExportTraceServiceResponse {
+    #[prost(message, optional, tag = "1")]
+    partial_success: Option<PartialSuccess>,
+}
+
+#[derive(Message)]
+struct PartialSuccess {
+    #[prost(int64, tag = "1")]
+    rejected_spans: i64,
+}
+
+/// `google.rpc.Status`
+#[derive(Message)]
+struct RpcStatus {
+    #[prost(message, repeated, tag = "3")]
+    details: Vec<Detail>,
+}
+
+/// `google.protobuf.Any`
+#[derive(Message)]
+struct Detail {
+    #[prost(string, tag = "1")]
+    type_url: String,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+#[derive(Message)]
+struct RetryInfo {
+    #[prost(message, optional, tag = "1")]
+    retry_delay: Option<RetryDelay>,
+}
+
+/// `google.protobuf.Duration`
+#[derive(Message)]
+struct RetryDelay {
+    #[prost(int64, tag = "1")]
+    seconds: i64,
+    #[prost(int32, tag = "2")]
+    nanos: i32,
+}
+
+/// Evaluates an OTLP/HTTP response. `unix_now` is in seconds.
+pub(super) fn evaluate_http(response: &Response<Bytes>, unix_now: u64) -> Result<(), ExportError> {
+    let message = format!("the collector returned {}", response.status());
+    let is_json = |content_type: &str| content_type.starts_with("application/json");
+    match response.status().as_u16() {
+        // Tolerate a receiver that acknowledges protobuf in OTLP's other encoding.
+        200..300 if header(response, "content-type").is_some_and(is_json) => Ok(()),
+        200..300 => evaluate_message(response.body()),
+        429 | 502..=504 => {
+            let seconds = header(response, "retry-after").and_then(|value| {
+                let until_date = || Some(date::parse(value.as_bytes())?.saturating_sub(unix_now));
+                value.parse().ok().or_else(until_date)
+            });
+            Err(ExportError::Unavailable(message, seconds.map(Duration::from_secs)))
+        }
+        _ => Err(ExportError::Rejected(message)),
+    }
+}
+
+/// Evaluates a gRPC response whose headers include its trailers.
+pub(super) fn evaluate_grpc(response: &Response<Bytes>) -> Result<(), ExportError> {
+    let status = match header(response, "grpc-status") {
+        Some(value) => GrpcStatus::parse(value.as_bytes()),
+        None if response.status().is_success() => GrpcStatus::Unknown,
+        None => GrpcStatus::from_http(response.status().as_u16()),
+    };
+    let delay = header(response, "grpc-status-details-bin").and_then(|details| {
+        retry_delay(&Base64Unpadded::decode_vec(details.trim_end_matches('=')).ok()?)
+    });
+    let message = format!("the collector returned {}", status.name());
+    match (status, delay) {
+        (GrpcStatus::Ok, _) => {
+            evaluate_message(response.body().get(GRPC_PREFIX_LEN..).unwrap_or_default())
+        }
+        (
+            GrpcStatus::Cancelled
+            | GrpcStatus::DeadlineExceeded
+            | GrpcStatus::Aborted
+            | GrpcStatus::OutOfRange
+            | GrpcStatus::Unavailable
+            | GrpcStatus::DataLoss,
+            _,
+        )
+        | (GrpcStatus::ResourceExhausted, Some(_)) => Err(ExportError::Unavailable(message, delay)),
+        _ => Err(ExportError::Rejected(message)),
+    }
+}
+
+/// Decodes `bytes` as each kind of message that a collector sends.
+pub fn fuzz_response(bytes: &[u8]) {
+    let _ = (evaluate_message(bytes), retry_delay(bytes));
+}
+
+fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+fn evaluate_message(message: &[u8]) -> Result<(), ExportError> {
+    let response = ExportTraceServiceResponse::decode(message).map_err(|_| {
+        ExportError::Rejected("the response is not OTLP; check the endpoint".to_owned())
+    })?;
+    match response.partial_success.map(|partial| partial.rejected_spans) {
+        Some(count @ 1..) => Err(ExportError::Partial(count.unsigned_abs())),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the delay in the `RetryInfo` of an encoded `google.rpc.Status`.
+fn retry_delay(status: &[u8]) -> Option<Duration> {
+    let details = RpcStatus::decode(status).ok()?.details;
+    let info = details.iter().find(|detail| detail.type_url.ends_with("/google.rpc.RetryInfo"))?;
+    let delay = RetryInfo::decode(&*info.value).ok()?.retry_delay.unwrap_or_default();
+    Some(Duration::new(delay.seconds.try_into().ok()?, delay.nanos.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(status: u16, headers: &[(&str, &str)], body: &'static [u8]) -> Response<Bytes> {
+        let head = Response::builder().status(status);
+        let head = headers.iter().fold(head, |head, (name, value)| head.header(*name, *value));
+        head.body(body.into()).unwrap()
+    }
+
+    /// The seconds to wait, or `None` if the request is not retried.
+    fn retry_after(result: Result<(), ExportError>) -> Option<u64> {
+        let ExportError::Unavailable(_, delay) = result.unwrap_err() else { return None };
+        Some(delay.unwrap_or_default().as_secs())
+    }
+
+    #[test]
+    fn only_transient_http_statuses_are_retried() {
+        for (status, value, expected) in [
+            (429, "7", Some(7)),
+            (503, "Sun, 06 Nov 1994 08:49:37 GMT", Some(77)),
+            (504, "soon", Some(0)),
+            (500, "7", None),
+            (400, "7", None),
+            (200, "7", None),
+        ] {
+            let response = response(status, &[("retry-after", value)], b"<html>");
+            assert_eq!(retry_after(evaluate_http(&response, 784_111_700)), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn resource_exhausted_is_retried_only_with_retry_info() {
+        let details = Base64Unpadded::encode_string(
+            b"\x1a\x30\x0a\x28type.googleapis.com/google.rpc.RetryInfo\x12\x04\x0a\x02\x08\x03",
+        );
+        for (status, details, expected) in
+            [("8", &*details, Some(3)), ("8", "", None), ("14", "", Some(0)), ("3", &details, None)]
+        {
+            let headers = [("grpc-status", status), ("grpc-status-details-bin", details)];
+            assert_eq!(retry_after(evaluate_grpc(&response(200, &headers, b""))), expected);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Predicts a selection without taking a slot or advancing the round-robin position.
+
+use super::{ALL_BACKENDS, SelectionParams};
+use crate::balance::{PickSeed, Policy};
+use crate::base::BackendSocket;
+use crate::health::{Condition, Eligibility};
+use crate::upstream::error::DialError;
+use crate::upstream::pool::Pool;
+
+impl Pool {
+    /// The backend that a sticky cookie or a hash selects while it has room. Returns `None` if the
+    /// choice depends on other traffic.
+    ///
+    /// # Errors
+    /// No allowed backend is usable.
+    pub(crate) fn preview(
+        &self,
+        params: SelectionParams<'_>,
+    ) -> Result<Option<BackendSocket>, DialError> {
+        let (set, policy) = (self.view().load(), self.plan().policy);
+        let filter = params.filter.unwrap_or(ALL_BACKENDS);
+        if params.filter.is_some() && !self.members().iter().any(|(name, at)| filter(name, at)) {
+            return Err(DialError::NotAllowed);
+        }
+        let backends = &set.inputs().backends;
+        let is_allowed =
+            |index: usize| filter(&backends[index].name, &backends[index].counters.address);
+        let order = set.inputs().order_where(policy, is_allowed);
+        let sticky = params.sticky.and_then(|sticky| set.find(sticky));
+        if let Some(index) = sticky.filter(|index| is_allowed(*index)) {
+            let address = &backends[index].counters.address;
+            let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
+            if !backup && condition != Condition::Out
+                || !order.last_resort && order.is_in_first_tier(address)
+            {
+                return Ok(Some(address.clone()));
+            }
+        }
+        let seed = PickSeed::new(0, 0, params.hash_key);
+        let first = order
+            .first_accepted(policy, seed, &[], |backend| Some(backend.counters.address.clone()));
+        match first.filter(|_| !order.last_resort) {
+            Some(address) => Ok((policy == Policy::ConsistentHash).then_some(address)),
+            None if self.has_open_circuit() => Err(DialError::CircuitOpen),
+            None => Err(DialError::NoBackend),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The messages of `POST /api/v1/tail`, a long poll for completed requests and connections. Nodes
+//! and their old processes exchange the same messages, so the field names are a wire format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::api_types::MissingNode;
+use super::commands::{BackendId, CommandError, parse_body, parse_client, sanitize};
+use crate::base::{BackendSocket, Endpoint, parse_duration};
+use crate::internal::proxy::access_log::tap::{BackendMatch, TapFilter};
+
+/// Starts, continues or ends a tail.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TailRequest {
+    /// Every request repeats the filter, so that a restarted node can resume the tail.
+    pub filter: TailFilter,
+    /// The `next` of the previous batch, which acknowledges that batch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Cursor>,
+    /// Ends the tail without waiting for it to expire.
+    pub close: bool,
+}
+
+/// A position in a tail. Both numbers are small enough for JavaScript.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// Identifies the tail.
+    pub session: u32,
+    /// The number of the batch.
+    pub batch: u32,
+}
+
+/// Selects the entries that match all fields that are set. A node rejects unknown fields, because
+/// ignoring one would select too many entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct TailFilter {
+    /// Select the traffic of this rule
+    #[arg(long, value_name = "NAME")]
+    pub rule: Option<String>,
+    /// Select requests that matched this route
+    #[arg(long, value_name = "NAME")]
+    pub route: Option<String>,
+    /// Select requests with these status codes or classes, for example `429,5xx`
+    #[arg(long, value_name = "CODES")]
+    pub status: Option<String>,
+    /// Select traffic from this client IP address or network
+    #[arg(long, value_name = "ADDRESS")]
+    pub client: Option<String>,
+    /// Select requests with this method
+    #[arg(long)]
+    pub method: Option<String>,
+    /// Select requests for this host, and connections with this TLS server name
+    #[arg(long)]
+    pub host: Option<String>,
+    /// Select requests whose path starts with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    pub path: Option<String>,
+    /// Select traffic to this backend, by configured name or address
+    #[arg(long, value_name = "ADDRESS")]
+    pub backend: Option<String>,
+    /// Select entries with this access log reason, for example `rate_limited`
+    #[arg(long)]
+    pub reason: Option<String>,
+    /// Select entries that took longer than this, for example 500ms
+    #[arg(long, value_name = "TIME")]
+    pub slower_than: Option<String>,
+    /// Select the traffic of this node
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+}
+
+/// The entries since the previous batch, and the current state of the nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TailBatch {
+    /// The `after` of the next request.
+    pub next: Cursor,
+    /// Objects with the fields of the JSON access log, and `node`.
+    pub entries: Vec<Box<RawValue>>,
+    /// The number of entries dropped since the previous batch, by node.
+    pub dropped: BTreeMap<String, u64>,
+    /// The nodes that have lost an unknown number of entries, for example in a restart.
+    pub interrupted: BTreeSet<String>,
+    /// The nodes whose traffic is included.
+    pub nodes: BTreeSet<String>,
+    /// The nodes whose traffic is missing, completely or in part.
+    pub missing: Vec<MissingNode>,
+}
+
+impl TailRequest {
+    /// Parses a request body.
+    ///
+    /// # Errors
+    /// The body or its filter is invalid.
+    pub fn from_body(body: &[u8]) -> Result<TailRequest, CommandError> {
+        let request: TailRequest = parse_body(body)?;
+        request.filter.validate().map(|()| request)
+    }
+}
+
+impl TailFilter {
+    /// Checks the syntax of the values.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub fn validate(&self) -> Result<(), CommandError> {
+        self.to_tap_filter(|_| Vec::new()).map(drop)
+    }
+
+    /// Parses the values. `resolve` returns the current addresses of a backend.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub fn to_tap_filter(
+        &self,
+        resolve: impl FnOnce(&Endpoint) -> Vec<BackendSocket>,
+    ) -> Result<TapFilter, CommandError> {
+        let invalid = CommandError::Invalid;
+        if self.path.as_ref().is_some_and(|path| !path.starts_with('/')) {
+            return Err(invalid("the path prefix must start with `/`".to_owned()));
+        }
+        if self.host.as_ref().is_some_and(|host| host.contains(['*', '/'])) {
+            return Err(invalid(
+                "the host must be one name, without a wildcard or scheme".to_owned(),
+            ));
+        }
+        let backend = self.backend.as_deref().map(BackendId::parse).transpose()?;
+        let statuses: Option<Result<_, _>> =
+            self.status.as_ref().map(|list| list.split(',').map(parse_status).collect());
+        let slower_than = self.slower_than.as_deref().map(parse_duration).transpose();
+        Ok(TapFilter {
+            rule: self.rule.clone(),
+            route: self.route.clone(),
+            statuses: statuses.transpose()?,
+            client: self.client.as_deref().map(parse_client).transpose()?,
+            method: self.method.clone(),
+            host: self.host.as_ref().map(|host| host.trim_end_matches('.').to_owned()),
+            path: self.path.clone(),
+            backend: backend.map(|backend| match backend {
+                BackendId::Name(name) => BackendMatch::Name(name),
+                BackendId::Address(endpoint) => BackendMatch::Addresses(resolve(&endpoint)),
+            }),
+            reason: self.reason.clone(),
+            slower_than: slower_than
+                .map_err(|error| invalid(format!("the duration {error}; {}", error.remedy())))?,
+        })
+    }
+}
+
+/// Parses a status code or class. The access log uses 0 for a request without a response.
+fn parse_status(text: &str) -> Result<RangeInclusive<u16>, CommandError> {
+    let status = text.trim().to_ascii_lowercase();
+    match (status.parse::<u16>(), status.strip_suffix("xx").map(str::parse::<u16>)) {
+        (Ok(code @ (0 | 100..=999)), _) => Ok(code..=code),
+        (_, Some(Ok(class @ 1..=5))) => Ok(class * 100..=class * 100 + 99),
+        _ => Err(CommandError::Invalid(format!(
+            "`{}` is not a status; use a code such as 404, or a class such as 5xx",
+            sanitize(text)
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_filters_are_rejected() {
+        for (name, value, expected) in [
+            ("status", "6xx", "not a status"),
+            ("status", "200,", "not a status"),
+            ("status", "42", "not a status"),
+            ("path", "api", "must start with"),
+            ("host", "*.example.com", "wildcard"),
+            ("slower_than", "soon", "the duration"),
+            ("stauts", "200", "unknown field"),
+        ] {
+            let body = format!(r#"{{"filter":{{"{name}":"{value}"}}}}"#);
+            let error = TailRequest::from_body(body.as_bytes()).unwrap_err();
+            assert!(error.message().contains(expected), "{body}: {error:?}");
+        }
+    }
+}

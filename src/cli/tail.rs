@@ -1,0 +1,141 @@
+//! `tidegate tail`: prints the requests and connections of all nodes as they complete.
+
+mod line;
+mod notices;
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use tokio::time::{sleep, timeout};
+
+use self::notices::Notices;
+use super::admin_api::{JsonArgs, NodeArgs, admin_client};
+use super::console::{CliError, block_on, failed, print, print_note};
+use super::events::is_transient;
+use super::names::NameValidator;
+use crate::admin::Client;
+use crate::admin::operations::Tail;
+use crate::admin::tail::{TailBatch, TailFilter, TailRequest};
+use crate::base::text::escape_controls;
+use crate::base::time;
+use crate::net::reader_gone;
+
+/// Time limit for one poll, which the node holds for up to 2 s.
+const POLL_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct TailArgs {
+    #[command(flatten)]
+    filter: TailFilter,
+    /// Exit after this many entries
+    #[arg(long, short = 'n', value_name = "NUMBER")]
+    count: Option<NonZeroUsize>,
+    /// Print text or one JSON object per line
+    #[arg(long, value_enum, default_value_t = LineFormat::Text, default_value_if("json", "true", "json"))]
+    format: LineFormat,
+    #[command(flatten)]
+    _json: JsonArgs,
+    #[command(flatten)]
+    admin: NodeArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LineFormat {
+    #[value(alias = "table")]
+    Text,
+    Json,
+}
+
+/// Runs `tidegate tail` until `--count` is reached or standard output is closed.
+pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
+    args.filter.validate().map_err(|error| CliError::Usage(error.message().into_owned()))?;
+    let client = admin_client(&args.admin)?.with_timeout(POLL_TIMEOUT);
+    let mut request = TailRequest { filter: args.filter.clone(), ..TailRequest::default() };
+    block_on(async {
+        check_names(&client, &args.filter).await?;
+        let result = tokio::select! {
+            result = print_entries(args, &client, &mut request) => result,
+            () = reader_gone() => Ok(()),
+        };
+        if request.after.is_some() {
+            request.close = true;
+            // If this fails, the session expires.
+            let _ = timeout(CLOSE_TIMEOUT, client.call_with::<Tail>("", &request)).await;
+        }
+        result
+    })?
+}
+
+/// Reports misspelled names, which would otherwise look like an absence of traffic.
+async fn check_names(client: &Client, filter: &TailFilter) -> Result<(), CliError> {
+    let names = NameValidator { client, local: false };
+    if let Some(rule) = &filter.rule {
+        names.check_rule(rule, false).await?;
+    }
+    if let Some(route) = &filter.route {
+        names.warn_unknown_route(route).await?;
+    }
+    if let Some(backend) = &filter.backend {
+        names.warn_unknown_backend(backend).await?;
+    }
+    Ok(())
+}
+
+async fn print_entries(
+    args: &TailArgs,
+    client: &Client,
+    request: &mut TailRequest,
+) -> Result<(), CliError> {
+    let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);
+    let mut notices = Notices::default();
+    while remaining > 0 {
+        let batch = next_batch(client, request).await?;
+        let is_first = request.after.replace(batch.next).is_none();
+        if is_first
+            && batch.nodes.is_empty()
+            && let Some(missing) = batch.missing.first()
+        {
+            return Err(failed(format_args!("cannot follow {}: it {}", missing.node, missing.why)));
+        }
+        let entries = &batch.entries[..batch.entries.len().min(remaining)];
+        remaining -= entries.len();
+        for notice in notices.update(&batch, time::now(), remaining == 0) {
+            print_note(format_args!("{notice}"));
+        }
+        let mut text = String::new();
+        for entry in entries {
+            match args.format {
+                LineFormat::Text => text += &line::render(entry.get()).map_err(failed)?,
+                LineFormat::Json => text += &escape_controls(entry.get()),
+            }
+            text.push('\n');
+        }
+        print(&text)?;
+    }
+    Ok(())
+}
+
+/// Polls the node. Once the tail has started, retries while the node restarts.
+async fn next_batch(client: &Client, request: &TailRequest) -> Result<TailBatch, CliError> {
+    let mut has_failed = false;
+    loop {
+        match Box::pin(client.call_with::<Tail>("", request)).await {
+            Ok((_, batch)) => {
+                if has_failed {
+                    print_note(format_args!("reconnected to the node"));
+                }
+                return Ok(batch);
+            }
+            Err(error) if request.after.is_none() || !is_transient(&error) => {
+                return Err(failed(error));
+            }
+            Err(_) if has_failed => {}
+            Err(_) => print_note(format_args!("the node is not responding; retrying")),
+        }
+        has_failed = true;
+        sleep(RETRY_DELAY).await;
+    }
+}

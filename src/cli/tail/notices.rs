@@ -1,0 +1,76 @@
+//! Describes the nodes that a tail covers, and the entries that it has lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::admin::api_types::MissingNode;
+use crate::admin::tail::TailBatch;
+
+/// Minimum time between two reports of dropped entries.
+const DROP_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state that has been reported, so that each change is reported once.
+#[derive(Default)]
+pub(super) struct Notices {
+    nodes: BTreeSet<String>,
+    missing: Vec<MissingNode>,
+    unreported_drops: BTreeMap<String, u64>,
+    next_drop_report: Option<Instant>,
+}
+
+impl Notices {
+    /// Returns the notices for `batch`. The last batch reports all remaining drops.
+    pub(super) fn update(&mut self, batch: &TailBatch, now: Instant, is_last: bool) -> Vec<String> {
+        let mut notices = Vec::new();
+        if batch.nodes != self.nodes {
+            notices.push(match batch.nodes.len() {
+                0 => "following no nodes".to_owned(),
+                1 => format!("following 1 node: {}", join(&batch.nodes)),
+                count => format!("following {count} nodes: {}", join(&batch.nodes)),
+            });
+        }
+        for missing in batch.missing.iter().filter(|missing| !self.missing.contains(missing)) {
+            notices.push(format!("entries from {} are missing: it {}", missing.node, missing.why));
+        }
+        (self.nodes, self.missing) = (batch.nodes.clone(), batch.missing.clone());
+        if !batch.interrupted.is_empty() {
+            let nodes = join(&batch.interrupted);
+            notices.push(format!("the tail was interrupted; entries from {nodes} may be missing"));
+        }
+        for (node, count) in &batch.dropped {
+            *self.unreported_drops.entry(node.clone()).or_default() += count;
+        }
+        if is_last || self.next_drop_report.is_none_or(|due| now >= due) {
+            for (node, count) in std::mem::take(&mut self.unreported_drops) {
+                notices
+                    .push(format!("dropped {count} of the entries from {node}; narrow the filter"));
+                self.next_drop_report = Some(now + DROP_REPORT_INTERVAL);
+            }
+        }
+        notices
+    }
+}
+
+fn join(nodes: &BTreeSet<String>) -> String {
+    Vec::from_iter(nodes.iter().map(String::as_str)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_reported_once_and_drops_are_summed() {
+        let batch = TailBatch {
+            nodes: ["a".to_owned()].into(),
+            missing: vec![MissingNode { node: "b".into(), why: "has failed".into() }],
+            dropped: [("a".to_owned(), 2)].into(),
+            ..TailBatch::default()
+        };
+        let (mut notices, now) = (Notices::default(), crate::base::time::now());
+        assert_eq!(notices.update(&batch, now, false).len(), 3);
+        assert!(notices.update(&batch, now, false).is_empty());
+        let last = notices.update(&batch, now, true);
+        assert_eq!(last, ["dropped 4 of the entries from a; narrow the filter"]);
+    }
+}

@@ -1,0 +1,220 @@
+//! Validation of `tracing:`. The `OTEL_*` variables supply the settings that the file leaves out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::cluster::host_name;
+use super::{Diagnostics, originate};
+use crate::base::percent::percent_decode;
+use crate::cluster::ClusterPlan;
+use crate::config::error::Problem;
+use crate::config::file::{BackendTls, OtlpProtocol, SamplingTrust, Tracing};
+use crate::config::url::Url;
+use crate::http::field_name::Role;
+use crate::http::trace_context::Sampler;
+use crate::internal::proxy::otlp::{ExportPlan, ExportProtocol, TracingPlan};
+
+const HTTP_PATH: &str = "/v1/traces";
+const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+
+/// Looks up environment variables. Errors never quote their values, which may be secret.
+struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
+
+/// Returns `None` if the environment disables tracing, or after reporting an error.
+pub(super) fn plan(
+    section: &Tracing,
+    cluster: Option<&ClusterPlan>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<Arc<TracingPlan>> {
+    let variables = Variables(&|name| std::env::var(name).ok());
+    for (name, value) in [("OTEL_SDK_DISABLED", "true"), ("OTEL_TRACES_EXPORTER", "none")] {
+        if variables.get(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value)) {
+            let message = format!("is disabled by `{name}={value}`");
+            diagnostics.warn("tracing", message, "unset the variable to export spans");
+            return None;
+        }
+    }
+    let mut export = export_plan(section, &variables)
+        .map_err(|problem| diagnostics.error("tracing", problem.message, problem.hint))
+        .ok()?;
+    let instance = cluster.map_or_else(host_name, |cluster| cluster.node_name.to_string());
+    export.resource.entry("service.instance.id".to_owned()).or_insert(instance);
+    let is_https = export.url.scheme_str() == Some("https");
+    if section.tls.as_ref().is_some_and(|tls| tls.enabled != is_https) {
+        let hint = "use `https://` with TLS enabled, or `http://` without `tls`";
+        diagnostics.error("tracing.tls", "conflicts with the scheme of the endpoint", hint);
+    } else if is_https {
+        let tls: BackendTls = section.tls.clone().unwrap_or_default();
+        let tls = originate::plan(&tls, "tracing.tls", diagnostics)?;
+        originate::check_setup(&tls, &export.server, "tracing.tls", diagnostics);
+        export.tls = Some(tls);
+    }
+    let trusts_all = matches!(section.trust, SamplingTrust::All);
+    Some(Arc::new(TracingPlan { sampler: Sampler { ratio: section.sample.0, trusts_all }, export }))
+}
+
+/// Builds the plan without its TLS settings.
+fn export_plan(section: &Tracing, variables: &Variables<'_>) -> Result<ExportPlan, Problem> {
+    let name = variables.exporter_name("PROTOCOL");
+    let protocol = match (&section.protocol, variables.get(&name).as_deref()) {
+        (Some(OtlpProtocol::Http), _) | (None, None | Some("http/protobuf")) => {
+            ExportProtocol::Http
+        }
+        (Some(OtlpProtocol::Grpc), _) | (None, Some("grpc")) => ExportProtocol::Grpc,
+        (None, Some(_)) => return Err(invalid(&name, "set it to `http/protobuf` or `grpc`")),
+    };
+    let url = request_url(section, protocol, variables)?;
+    let invalid_url =
+        |_| Problem::new("the endpoint is not a valid URL", "percent-encode its path");
+    Ok(ExportPlan {
+        url: http::Uri::try_from(url.origin() + &url.target).map_err(invalid_url)?,
+        server: url.endpoint,
+        protocol,
+        tls: None,
+        headers: headers(section, variables)?,
+        timeout: section.timeout.0,
+        resource: resource(section, variables)?,
+    })
+}
+
+fn request_url(
+    section: &Tracing,
+    protocol: ExportProtocol,
+    variables: &Variables<'_>,
+) -> Result<Url, Problem> {
+    let (mut url, is_base) = match &section.endpoint {
+        Some(url) => (url.0.clone(), url.0.target.split('?').next() == Some("/")),
+        None => {
+            let name = variables.exporter_name("ENDPOINT");
+            let port = if protocol == ExportProtocol::Grpc { 4317 } else { 4318 };
+            let text = variables.get(&name).unwrap_or_else(|| format!("http://localhost:{port}"));
+            let hint = "set it to an `http://` or `https://` URL without credentials";
+            (text.parse().map_err(|_| invalid(&name, hint))?, !name.contains("_TRACES_"))
+        }
+    };
+    let (path, query) = url.target.split_at(url.target.find('?').unwrap_or(url.target.len()));
+    url.target = match protocol {
+        ExportProtocol::Http if is_base => [path.trim_end_matches('/'), HTTP_PATH, query].concat(),
+        ExportProtocol::Http => return Ok(url),
+        ExportProtocol::Grpc if url.target == "/" => GRPC_PATH.to_owned(),
+        ExportProtocol::Grpc => {
+            let hint = "remove the path, or write `protocol: http`";
+            return Err(Problem::new("a gRPC endpoint cannot have a path", hint));
+        }
+    };
+    Ok(url)
+}
+
+fn headers(section: &Tracing, variables: &Variables<'_>) -> Result<HeaderMap, Problem> {
+    let variable = variables.exporter_name("HEADERS");
+    let inherited = variables.pairs(&variable)?;
+    let inherited = inherited.iter().map(|(name, value)| (&*variable, name, value));
+    let written =
+        section.headers.iter().filter_map(|(name, value)| Some(("headers", name, value.as_ref()?)));
+    let mut headers = HeaderMap::new();
+    for (source, name, value) in inherited.chain(written) {
+        let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>())
+        else {
+            return Err(invalid(source, "use valid header names, and no control characters"));
+        };
+        let role = Role::of(name.as_str());
+        if role.is_connection_specific()
+            || matches!(role, Role::Host | Role::Te)
+            || name.as_str().starts_with("content-")
+        {
+            return Err(invalid(source, &format!("remove `{name}`, which tidegate controls")));
+        }
+        value.set_sensitive(true);
+        headers.try_insert(name, value).map_err(|_| invalid(source, "use fewer headers"))?;
+    }
+    Ok(headers)
+}
+
+fn resource(
+    section: &Tracing,
+    variables: &Variables<'_>,
+) -> Result<BTreeMap<String, String>, Problem> {
+    let mut resource = variables.pairs("OTEL_RESOURCE_ATTRIBUTES")?;
+    let name = section.service_name.clone().or_else(|| variables.get("OTEL_SERVICE_NAME"));
+    resource.extend(name.map(|name| ("service.name".to_owned(), name)));
+    let defaults = [("service.name", "tidegate"), ("service.version", env!("CARGO_PKG_VERSION"))];
+    for (key, value) in defaults {
+        resource.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+    }
+    Ok(resource)
+}
+
+fn invalid(name: &str, hint: &str) -> Problem {
+    Problem::new(format!("`{name}` is invalid"), hint)
+}
+
+impl Variables<'_> {
+    /// An empty variable counts as unset.
+    fn get(&self, name: &str) -> Option<String> {
+        (self.0)(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    }
+
+    /// The name of the variable for an exporter `setting`. The form for traces takes precedence.
+    fn exporter_name(&self, setting: &str) -> String {
+        let name = format!("OTEL_EXPORTER_OTLP_TRACES_{setting}");
+        if self.get(&name).is_some() { name } else { format!("OTEL_EXPORTER_OTLP_{setting}") }
+    }
+
+    /// Reads a percent-encoded list of the form `a=1,b=2`.
+    fn pairs(&self, name: &str) -> Result<BTreeMap<String, String>, Problem> {
+        let decode = |text: &str| String::from_utf8(percent_decode(text.trim().as_bytes()).into());
+        let list = self.get(name).unwrap_or_default();
+        let pairs = list.split(',').filter(|pair| !pair.trim().is_empty()).map(|pair| {
+            let (key, value) = pair.split_once('=').filter(|(key, _)| !key.trim().is_empty())?;
+            decode(key).ok().zip(decode(value).ok())
+        });
+        let hint = "write `name=value` pairs that are separated by commas";
+        pairs.collect::<Option<_>>().ok_or_else(|| invalid(name, hint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::file::Scalar;
+
+    /// `assignments` are separated by spaces, and `*` stands for `OTEL_EXPORTER_OTLP_`.
+    fn export(endpoint: &str, assignments: &str) -> Result<ExportPlan, String> {
+        let section = Tracing { endpoint: endpoint.parse().ok().map(Scalar), ..Tracing::default() };
+        let assignments = assignments.replace('*', "OTEL_EXPORTER_OTLP_");
+        let values = BTreeMap::from_iter(assignments.split(' ').filter_map(|a| a.split_once('=')));
+        let lookup = |name: &str| values.get(name).map(|value| (*value).to_owned());
+        export_plan(&section, &Variables(&lookup)).map_err(|problem| problem.to_string())
+    }
+
+    #[test]
+    fn most_specific_endpoint_applies() {
+        for (endpoint, assignments, expected) in [
+            ("", "*ENDPOINT=", "http://localhost:4318/v1/traces"),
+            ("", "*PROTOCOL=grpc", &format!("http://localhost:4317{GRPC_PATH}")),
+            ("", "*ENDPOINT=https://a/otlp/", "https://a/otlp/v1/traces"),
+            ("", "*ENDPOINT=http://a *TRACES_ENDPOINT=http://b", "http://b/"),
+            ("http://c?k=1", "*TRACES_ENDPOINT=http://b", "http://c/v1/traces?k=1"),
+            ("http://c/spans", "", "http://c/spans"),
+        ] {
+            assert_eq!(export(endpoint, assignments).unwrap().url.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn invalid_variables_are_named_but_not_quoted() {
+        for assignment in [
+            "*ENDPOINT=hunter2",
+            "*PROTOCOL=hunter2",
+            "*HEADERS=hunter2",
+            "*HEADERS=a=hunter2%0a",
+            "*TRACES_HEADERS=Content-Length=hunter2",
+            "OTEL_RESOURCE_ATTRIBUTES=a=hunter2%ff",
+        ] {
+            let error = export("", assignment).unwrap_err();
+            assert!(error.contains("`OTEL_") && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

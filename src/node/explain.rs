@@ -1,0 +1,134 @@
+//! Explains a request against a configuration file or a running node.
+
+mod rule_choice;
+
+use std::sync::Arc;
+
+use super::build::offline;
+use super::instance::Node;
+use super::peer_calls::{BucketId, PeerQuery};
+use crate::admin::api_types::RuleExplanation;
+use crate::admin::commands::CommandError;
+use crate::admin::explain::{ExplainRequest, RequestExplanation, UrlScheme};
+use crate::admin::explain_query::ExplainQuery;
+use crate::config::effective::SecretMask;
+use crate::config::{OfflinePlan, Plan};
+use crate::internal::proxy::Snapshot;
+use crate::internal::proxy::explain::{DryRun, Explanation, explain};
+
+/// Explains `request` without a node, and without any network access.
+///
+/// # Errors
+/// The request is malformed or selects no rule, or the rules cannot be built.
+pub fn explain_offline(
+    config: &OfflinePlan,
+    request: &ExplainRequest,
+) -> Result<RequestExplanation, CommandError> {
+    let (scheme, run) = request.parse()?;
+    let run = DryRun { has_substitute_keys: config.has_substitute_keys, ..run };
+    let explained = offline::with_snapshot(&config.plan, |snapshot| {
+        evaluate((&config.plan, snapshot), request.rule.as_deref(), scheme, run)
+    });
+    let mut explanation = explained.map_err(CommandError::Conflict)??;
+    let notes =
+        config.missing.iter().map(|name| format!("{name} is unavailable, and was substituted"));
+    explanation.notes.extend(notes);
+    Ok(RequestExplanation { node: None, explanation, cache: None })
+}
+
+impl Node {
+    /// Builds the response to `POST /api/v1/explain`.
+    pub(super) async fn explain(
+        self: &Arc<Self>,
+        request: ExplainRequest,
+    ) -> Result<RequestExplanation, CommandError> {
+        let (scheme, run) = request.parse()?;
+        let mut run = DryRun { is_live: true, ..run };
+        let mut explanation = self.evaluate(request.rule.clone(), scheme, run.clone()).await?;
+        let keys: Vec<_> = explanation.limits.iter().filter_map(|row| row.cluster_key).collect();
+        // The local table knows only the keys whose requests have reached this node.
+        if self.cluster.is_some() && !keys.is_empty() {
+            let buckets = keys.iter().map(|&(limit, key)| BucketId { limit, key }).collect();
+            let query = PeerQuery::KeyUsage { buckets, reset: false, reset_id: None };
+            let responses = self.query_all::<Vec<f64>>(&query).await;
+            for (index, key) in keys.into_iter().enumerate() {
+                let used = responses.nodes.iter().filter_map(|node| node.answer.get(index));
+                run.cluster_usage.insert(key, used.copied().fold(0.0, f64::max));
+            }
+            explanation = self.evaluate(request.rule, scheme, run.clone()).await?;
+            for missing in responses.missing {
+                let note =
+                    format!("quotas may lack the usage on {}: {}", missing.node, missing.why);
+                explanation.notes.push(note);
+            }
+        }
+        let cache = self.cache_state(&explanation, &run.head);
+        Ok(RequestExplanation { node: Some(self.name.to_string()), explanation, cache })
+    }
+
+    /// Evaluates on another thread, because comparing thousands of routes would delay health checks.
+    async fn evaluate(
+        &self,
+        rule: Option<String>,
+        scheme: UrlScheme,
+        run: DryRun,
+    ) -> Result<Explanation, CommandError> {
+        let (plan, snapshot) = (self.plan(), self.snapshot.current());
+        let task = move || evaluate((&plan, &snapshot), rule.as_deref(), scheme, run);
+        let result = tokio::task::spawn_blocking(task).await;
+        result.map_err(|error| CommandError::Unavailable(error.to_string()))?
+    }
+
+    /// The result of `tidegate cache explain`, if the request with this `head` reaches a cache.
+    fn cache_state(&self, explanation: &Explanation, head: &str) -> Option<RuleExplanation> {
+        let snapshot = self.snapshot.current();
+        let rule = snapshot.rule(&explanation.rule.as_str().into())?;
+        let (http, name) = (rule.http.as_deref()?, explanation.route.as_deref()?);
+        let route = http.routes().find(|route| *route.name == *name && route.cache().is_some())?;
+        let (method, rest) = head.split_once(' ')?;
+        if explanation.backend_target.is_none() || !matches!(method, "GET" | "HEAD") {
+            return None;
+        }
+        let headers = rest.trim_end().lines().skip(1).map(str::to_owned).collect();
+        let query = ExplainQuery { url: rest.split(' ').next()?.to_owned(), rule: None, headers };
+        query.with_request(|request| self.explain_rule(rule, http, Some(route), &request)).ok()
+    }
+}
+
+/// Selects the rule, runs the data plane's decisions and masks the secrets in the result.
+fn evaluate(
+    (plan, snapshot): (&Plan, &Snapshot),
+    rule: Option<&str>,
+    scheme: UrlScheme,
+    mut run: DryRun,
+) -> Result<Explanation, CommandError> {
+    let rule = rule_choice::select(snapshot, rule, scheme, &run)?;
+    if run.uses_tls && rule.tls.is_none() && rule.http.is_some() {
+        return Err(CommandError::Invalid(format!(
+            "the rule {} does not use TLS, so the handshake would fail; use an http:// URL",
+            rule.plan.name
+        )));
+    }
+    run.uses_tls |= scheme == UrlScheme::Tcp && rule.tls.is_some();
+    let (url_port, listen) = (run.port, &rule.plan.listen);
+    let is_translated = listen.iter().all(|address| address.port() != url_port);
+    if is_translated {
+        run.port = listen[0].port();
+    }
+    let mut out = explain(snapshot, rule, run);
+    if is_translated && url_port != 0 {
+        out.notes.push(format!("assumes that port {url_port} is forwarded to {}", listen[0]));
+    }
+    if plan.tracing.is_some() && out.backend_target.is_some() {
+        out.notes.push("tracing also sets a new traceparent header".to_owned());
+    }
+    let mask = SecretMask::new(plan).map_err(CommandError::Conflict)?;
+    for (name, value) in &mut out.backend_headers {
+        *value = mask.header(name, value);
+    }
+    let reasons = out.candidates.iter_mut().map(|candidate| &mut candidate.why);
+    for text in reasons.chain(&mut out.location).chain(&mut out.backend_target) {
+        *text = mask.text(text);
+    }
+    Ok(out)
+}

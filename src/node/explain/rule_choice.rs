@@ -1,0 +1,73 @@
+//! Finds the rule that a URL reaches.
+
+use std::net::SocketAddr;
+
+use crate::admin::commands::CommandError;
+use crate::admin::explain::UrlScheme;
+use crate::base::text::printable;
+use crate::internal::proxy::explain::DryRun;
+use crate::internal::proxy::{Rule, Snapshot};
+
+/// Maximum number of rules that an error lists.
+const MAX_LISTED: usize = 20;
+
+/// Selects the rule called `name`, or else the rule on the URL's port. If there is none, the port is
+/// probably translated in front of the node, so the only rule for `scheme` is selected.
+///
+/// # Errors
+/// No rule fits, or several do.
+pub(super) fn select<'s>(
+    snapshot: &'s Snapshot,
+    name: Option<&str>,
+    scheme: UrlScheme,
+    run: &DryRun,
+) -> Result<&'s Rule, CommandError> {
+    let all: Vec<&Rule> = snapshot.rules.iter().map(|rule| &**rule).collect();
+    if let Some(name) = name {
+        let unknown = || format!("unknown rule `{}` ({})", printable(name, 64), list(&all));
+        let named = all.iter().find(|rule| *rule.plan.name.0 == *name);
+        return named.copied().ok_or_else(|| CommandError::Invalid(unknown()));
+    }
+    let listens = |rule: &Rule, accepts: &dyn Fn(&SocketAddr) -> bool| {
+        rule.plan.listen.iter().any(|address| address.port() == run.port && accepts(address))
+    };
+    let has_scheme = |rule: &Rule| match scheme {
+        UrlScheme::Http => rule.http.is_some() && rule.tls.is_none(),
+        UrlScheme::Https | UrlScheme::Tls => rule.tls.is_some(),
+        UrlScheme::Tcp | UrlScheme::Udp => true,
+    };
+    let is_wildcard = |address: &SocketAddr| {
+        let has_family = run.server_address.is_some_and(|ip| ip.is_ipv4() == address.is_ipv4());
+        has_family && address.ip().is_unspecified()
+    };
+    let preferences: [&dyn Fn(&Rule) -> bool; 4] = [
+        &|rule| listens(rule, &|address| Some(address.ip()) == run.server_address),
+        &|rule| listens(rule, &is_wildcard),
+        &|rule| listens(rule, &|_| true),
+        &has_scheme,
+    ];
+    for is_preferred in preferences {
+        let mut rules = all.clone();
+        rules.retain(|rule| rule.plan.udp.is_some() == (scheme == UrlScheme::Udp));
+        rules.retain(|rule| is_preferred(rule));
+        match rules[..] {
+            [] => {}
+            [rule] => return Ok(rule),
+            _ => {
+                let hint = format!("select one with --rule ({})", list(&rules));
+                return Err(CommandError::Invalid(format!("several rules fit the URL; {hint}")));
+            }
+        }
+    }
+    Err(CommandError::Invalid(format!("no rule has the URL's port or scheme ({})", list(&all))))
+}
+
+fn list(rules: &[&Rule]) -> String {
+    let describe = |rule: &&Rule| format!("{} on {}", rule.plan.name, rule.plan.listen[0]);
+    let listed = Vec::from_iter(rules.iter().take(MAX_LISTED).map(describe)).join(", ");
+    match rules.len() {
+        0 => "there are no rules".to_owned(),
+        1..=MAX_LISTED => format!("rules: {listed}"),
+        count => format!("rules: {listed} and {} more", count - MAX_LISTED),
+    }
+}

@@ -1,0 +1,69 @@
+//! OpenTelemetry tracing in the reload and the shutdown of a node.
+
+mod lifecycle;
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::base::metrics::Sink;
+use crate::config::Plan;
+use crate::internal::proxy::otlp::{ExportStats, Exporter, Tracer};
+use crate::net::Resolver;
+
+/// The bounds of the wait for the last export before the process exits.
+const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Owns the exporter, which starts with the first plan that has a `tracing` section.
+pub(super) struct SpanExport {
+    workers: usize,
+    resolver: Resolver,
+    exporter: OnceLock<Exporter>,
+    stats: Arc<ExportStats>,
+    is_enabled: AtomicBool,
+}
+
+impl SpanExport {
+    pub(super) fn new(plan: &Plan, resolver: Resolver) -> Self {
+        let (exporter, stats, is_enabled) = Default::default();
+        SpanExport { workers: plan.workers, resolver, exporter, stats, is_enabled }
+    }
+
+    /// Applies `plan`, and returns the tracer for its snapshot. If tracing was switched off, the
+    /// remaining spans go to the previous collector.
+    pub(super) fn configure(&self, plan: &Plan) -> Option<Box<Tracer>> {
+        self.is_enabled.store(plan.tracing.is_some(), Relaxed);
+        let settings = plan.tracing.as_ref()?;
+        let export = settings.export.clone();
+        if let Some(exporter) = self.exporter.get() {
+            exporter.configure(export);
+        } else {
+            let (resolver, stats) = (self.resolver.clone(), Arc::clone(&self.stats));
+            match Exporter::start(export, self.workers, resolver, stats) {
+                Ok(exporter) => _ = self.exporter.set(exporter),
+                Err(error) => self.stats.record_failure(&format!("cannot start a thread: {error}")),
+            }
+        }
+        let secrets = plan.access_log_options.secrets.clone();
+        Some(Box::new(self.exporter.get()?.tracer(settings.sampler, secrets)))
+    }
+
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
+        if self.exporter.get().is_some() {
+            self.stats.collect(out);
+        }
+    }
+
+    /// Exports the remaining spans of a process that should exit within `remaining_timeout`.
+    pub(super) async fn stop(&self, remaining_timeout: Duration) {
+        let limit = remaining_timeout.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
+        if let Some(exporter) = self.exporter.get()
+            && timeout(limit, exporter.stop()).await.is_err()
+        {
+            tracing::warn!("span export timed out; dropping the remaining spans");
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Span export as a service of the node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::SpanExport;
+use crate::admin::api_types::ProblemKind;
+use crate::base::metrics::Sink;
+use crate::node::instance::Node;
+use crate::node::problems::ProblemCause;
+use crate::node::services::{Drain, Hook, Service, done};
+
+impl Service for SpanExport {
+    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Idle { remaining_timeout } => Box::pin(self.stop(remaining_timeout)),
+            Drain::Announced | Drain::Closed => done(),
+        }
+    }
+
+    /// The counters are part of the traffic metrics, which include old processes.
+    fn metrics(&self, _: &mut dyn Sink) {}
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let error = self.stats.error().filter(|_| self.is_enabled.load(Relaxed));
+        vec![(ProblemKind::Other, "cannot export spans", error, "OTLP")]
+    }
+}

@@ -1,0 +1,125 @@
+//! Trace headers as backends receive them, and failures of the collector.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+
+use super::site::{Site, VERSIONS, Version, echo_backend, rule_keys};
+use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
+use crate::support::backend::Backend;
+
+const SAMPLED: &str = "00-0123456789abcdeffedcba9876543210-1a2b3c4d5e6f7089-01";
+/// The length of the version and the trace ID.
+const TRACE_LEN: usize = 35;
+const ROUTES: &str = "APP, routes: [{ match: { path: /cached }, APP, cache: true }, \
+    { match: { path: /external }, APP, request_headers: { remove: [traceparent, tracestate] } }]";
+
+#[tokio::test]
+async fn trace_is_continued_but_only_a_trusted_decision_is_honored() {
+    let collector = collector(200, b"").await;
+    for (keys, top_level, flags) in [
+        ("sample: 0%", "", "-00"),
+        ("sample: 0%, trust: all", "", "-01"),
+        ("sample: 0%", "trusted_proxies: [127.0.0.0/8]", "-01"),
+    ] {
+        let site = start(&(section(&collector, keys) + top_level)).await;
+        for (version, path) in VERSIONS.into_iter().zip(["/cached", "/"]) {
+            let [parent, state] = forwarded(&site, version, path, [SAMPLED, "a=1"]).await;
+            assert_eq!((&parent[..TRACE_LEN], &parent[52..]), (&SAMPLED[..TRACE_LEN], flags));
+            assert!(parent[..52] != SAMPLED[..52] && state == "a=1", "{parent} {state}");
+        }
+        assert_eq!(forwarded(&site, Version::Http1, "/external", [SAMPLED, "a=1"]).await, [""; 2]);
+    }
+}
+
+#[tokio::test]
+async fn invalid_headers_are_replaced_only_while_tracing_is_enabled() {
+    let collector = collector(200, b"").await;
+    let site = start(&section(&collector, "")).await;
+    let [parent, state] = forwarded(&site, Version::Http1, "/", ["junk", "a=1"]).await;
+    assert_eq!((parent.len(), &*state), (SAMPLED.len(), ""));
+    let [parent, state] = forwarded(&site, Version::Http2, "/", [SAMPLED, "junk"]).await;
+    assert_eq!((&parent[..TRACE_LEN], &*state), (&SAMPLED[..TRACE_LEN], ""));
+    reload(&site, "").await;
+    assert_eq!(forwarded(&site, Version::Http1, "/", ["junk"; 2]).await, ["junk"; 2]);
+    wait_for_metric(&site, "spans_exported_total 4").await;
+}
+
+#[tokio::test]
+async fn rejected_spans_are_counted_and_not_retried() {
+    let partial_success = b"\x0a\x02\x08\x01";
+    for collector in [collector(400, b"").await, collector(200, partial_success).await] {
+        let site = start(&section(&collector, "")).await;
+        // A local response has only one span.
+        site.request(Version::Http1, "GET /%00", "").await;
+        wait_for_metric(&site, r#"spans_dropped_total{reason="rejected"} 1"#).await;
+        wait_for_metric(&site, "span_export_failures_total 1").await;
+        wait_for_metric(&site, "spans_exported_total 0").await;
+    }
+}
+
+#[tokio::test]
+async fn stalled_collector_is_reported_and_its_spans_survive_a_reload() {
+    let stalled = Backend::start(|stream| async move {
+        let _open = stream;
+        std::future::pending::<()>().await;
+    });
+    let (stalled, healthy) = (stalled.await, collector(200, b"").await);
+    let site = start(&section(&stalled, "timeout: 100ms")).await;
+    let is_reported = || async {
+        let status: serde_json::Value = site.node.get_json("/api/v1/status").await;
+        status.to_string().contains("cannot export spans")
+    };
+    for version in VERSIONS {
+        assert_eq!(site.request(version, "GET /", "").await.status, 200);
+        wait_until("the failure is reported", is_reported).await;
+    }
+    reload(&site, &section(&healthy, "")).await;
+    wait_for_metric(&site, "spans_exported_total 4").await;
+    wait_until("the problem is cleared", || async { !is_reported().await }).await;
+}
+
+/// Returns the same response to every export.
+async fn collector(status: u16, body: &'static [u8]) -> Backend {
+    let respond = move |request: Request<Incoming>| async move {
+        let _ = request.collect().await;
+        Response::builder().status(status).body(Full::new(Bytes::from_static(body)))
+    };
+    Backend::start(move |stream| async move {
+        let _ =
+            http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(respond)).await;
+    })
+    .await
+}
+
+fn section(collector: &Backend, keys: &str) -> String {
+    format!("tracing: {{ endpoint: 'http://{}', {keys} }}\n", collector.address)
+}
+
+async fn start(top_level: &str) -> Site {
+    let (host, backend) = (unique_host(), echo_backend().await);
+    let config = web_rule(host, &rule_keys(&backend, ROUTES)) + top_level;
+    Site { node: TestNode::start(host, &config).await, backend }
+}
+
+async fn reload(site: &Site, top_level: &str) {
+    let rule = web_rule(site.node.host, &rule_keys(&site.backend, ROUTES));
+    site.node.reload(&(rule + top_level)).await;
+}
+
+/// Sends a `traceparent` and a `tracestate`, and returns the values that the backend received.
+async fn forwarded(site: &Site, version: Version, path: &str, sent: [&str; 2]) -> [String; 2] {
+    let headers = format!("traceparent: {}|tracestate: {}", sent[0], sent[1]);
+    let reply = site.request(version, &format!("GET {path}"), &headers).await;
+    assert_eq!(reply.status, 200);
+    ["got-traceparent", "got-tracestate"].map(|name| reply.header(name))
+}
+
+async fn wait_for_metric(site: &Site, sample: &str) {
+    let line = format!("tidegate_{sample}\n");
+    wait_until(&line, || async { site.node.metrics().await.contains(&line) }).await;
+}
