@@ -55,7 +55,11 @@ impl Poller {
         // SAFETY: `events` has room for `MAX_EVENTS` entries.
         let count = check(unsafe { libc::epoll_wait(fd, events.as_mut_ptr(), MAX_EVENTS as _, 0) });
         let count = count.unwrap_or(0);
-        if read(&events.map(|event| event.u64 as RawFd)[..count]) || count == MAX_EVENTS {
+        let has_unread = read(&events.map(|event| event.u64 as RawFd)[..count]);
+        // After a send has reported an error, reads succeed and do not reveal its queue entry.
+        let had_error =
+            events[..count].iter().any(|event| event.events & libc::EPOLLERR as u32 != 0);
+        if has_unread || had_error || count == MAX_EVENTS {
             return true;
         }
         readiness.clear_ready();

@@ -1,4 +1,5 @@
 use std::net::{IpAddr, UdpSocket};
+use std::task::{Context, Waker};
 
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_until};
 
@@ -117,13 +118,30 @@ async fn broadcasts_are_skipped() {
     assert_eq!(batch.addressed().count(), 0);
 }
 
-#[tokio::test]
-async fn icmp_errors_are_queued_until_cleared() {
+/// Returns a socket that receives one ICMP error, and its peer.
+fn send_refused_datagram() -> (UdpSocket, UdpSocket) {
     // A socket that is connected to itself refuses other senders.
     let server = UdpSocket::bind("127.0.0.1:0").unwrap();
     server.connect(server.local_addr().unwrap()).unwrap();
     let client = connect(server.local_addr().unwrap());
     client.send(b"refused").unwrap();
+    (client, server)
+}
+
+#[tokio::test]
+async fn poller_reports_a_socket_until_its_errors_are_cleared() {
+    let ((client, _server), poller) = (send_refused_datagram(), Poller::new().unwrap());
+    poller.add(&client).unwrap();
+    let has_more = || poller.read_or_wait(&mut Context::from_waker(Waker::noop()), |_| false);
+    wait_until("the poller reports the error", has_more).await;
+    assert!(has_more());
+    clear_errors(&client);
+    wait_until("the poller waits", || !has_more()).await;
+}
+
+#[tokio::test]
+async fn icmp_errors_are_queued_until_cleared() {
+    let (client, _server) = send_refused_datagram();
     wait_until("the error is queued", || clear_errors(&client).unreachable == 1).await;
     assert_eq!(clear_errors(&client).total, 0);
     client.send(&vec![0; 65_530]).unwrap_err();
