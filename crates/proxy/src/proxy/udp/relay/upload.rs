@@ -38,11 +38,6 @@ impl Relay {
         if self.is_importing() {
             return self.spool_requests(batch);
         }
-        if batch.count() == 1
-            && let Some((addresses, payload)) = batch.addressed().next()
-        {
-            return self.relay_from(addresses, &[payload]);
-        }
         let mut is_relayed = [false; BATCH_SIZE];
         for (first, (addresses, _)) in batch.addressed().enumerate() {
             if is_relayed[first] {
@@ -128,12 +123,7 @@ impl Relay {
         let send_proxy = self.rule_of(id).rule.plan.pool.send_proxy;
         let header = send_proxy.map(|_| write_datagram_header(peer, local));
         let (prefix, pacers) = (header.as_deref().unwrap_or_default(), flow.upload_pacers(index));
-        // A single datagram is common, and does not pay for initializing a full batch.
-        let datagrams: &mut [Transmit<'_>] = if payloads.len() == 1 {
-            &mut [Transmit::default()]
-        } else {
-            &mut [Transmit::default(); BATCH_SIZE]
-        };
+        let mut datagrams = [Transmit::default(); BATCH_SIZE];
         let mut count = 0;
         for payload in payloads {
             if attempt.is_retry || try_charge(pacers, payload.len(), context.clock.instant) {
