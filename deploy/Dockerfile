@@ -42,7 +42,7 @@ FROM scratch
 ARG VERSION=unreleased
 LABEL org.opencontainers.image.title="tidegate" \
       org.opencontainers.image.description="A load balancer that comes as a cluster" \
-      org.opencontainers.image.licenses="MIT AND MPL-2.0" \
+      org.opencontainers.image.licenses="MIT AND MPL-2.0 AND LGPL-2.1-or-later" \
       org.opencontainers.image.version="$VERSION"
 COPY --from=builder /tidegate /tidegate
 
