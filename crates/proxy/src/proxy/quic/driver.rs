@@ -139,7 +139,7 @@ impl Driver {
             if state.quic.remote_address().ip() == state.peer.ip() {
                 state.peer = state.quic.remote_address();
             }
-            settings::adapt_limits(&mut state.quic, self.max_streams);
+            settings::adapt_send_window(&mut state.quic);
         }
         state.quic.handle_timeout(now);
         state.should_close |= !self.endpoint.is_accepting();
@@ -152,6 +152,7 @@ impl Driver {
                 quic.handle_event(reply);
             }
         }
+        settings::grant_streams(quic, self.max_streams);
         let next_ping = state.keeps_alive.then(|| self.ping_if_due(quic, now));
         // A new IP address may be forged until quinn has validated it.
         let is_migrating = quic.remote_address().ip() != state.peer.ip() && !quic.is_closed();

@@ -48,12 +48,9 @@ pub(super) fn transport(
     options: &HttpOptions,
     congestion: Arc<CongestionControl>,
 ) -> TransportConfig {
-    // quinn would not announce a small increase.
-    let grows = options.max_streams > INITIAL_STREAMS * 5 / 4;
-    let streams = if grows { INITIAL_STREAMS } else { options.max_streams };
     let mut config = TransportConfig::default();
     config
-        .max_concurrent_bidi_streams(streams.into())
+        .max_concurrent_bidi_streams(options.max_streams.min(INITIAL_STREAMS).into())
         .max_concurrent_uni_streams(MAX_UNIDIRECTIONAL_STREAMS.into())
         .max_idle_timeout(options.keep_alive.saturating_add(IDLE_MARGIN).try_into().ok())
         // Only the stream windows bound the buffers. Otherwise, queued uploads could exhaust the
@@ -66,14 +63,24 @@ pub(super) fn transport(
     config
 }
 
-/// Raises the stream limit of a busy connection toward `max_streams`, and sizes its send buffer by the
-/// congestion window, so that idle and slow clients hold little memory.
-pub(super) fn adapt_limits(connection: &mut Connection, max_streams: u32) {
-    if connection.max_concurrent_streams(Dir::Bi) < u64::from(max_streams)
-        && connection.streams().remote_open_streams(Dir::Bi) > u64::from(INITIAL_STREAMS / 2)
-    {
-        connection.set_max_concurrent_streams(Dir::Bi, max_streams.into());
+/// Raises the stream limit of a busy connection to `max_streams`, and ensures that the client can use
+/// all of it. Call this before transmitting.
+pub(super) fn grant_streams(connection: &mut Connection, max_streams: u32) {
+    let open = connection.streams().remote_open_streams(Dir::Bi);
+    let initial = u64::from(INITIAL_STREAMS);
+    let is_raised = open > initial / 2 || connection.max_concurrent_streams(Dir::Bi) > initial;
+    let limit = if is_raised { max_streams } else { max_streams.min(INITIAL_STREAMS) };
+    connection.set_max_concurrent_streams(Dir::Bi, limit.into());
+    // quinn withholds MAX_STREAMS until the new credit exceeds 1/8 of the limit, which long-lived
+    // streams can prevent. With a limit of zero, it announces any new credit and revokes none.
+    if open >= u64::from(limit - limit / 8) {
+        connection.set_max_concurrent_streams(Dir::Bi, VarInt::from_u32(0));
+        connection.set_max_concurrent_streams(Dir::Bi, limit.into());
     }
+}
+
+/// Sizes the send buffer by the congestion window, so that idle and slow clients hold little memory.
+pub(super) fn adapt_send_window(connection: &mut Connection) {
     let window = connection.congestion_state().window().saturating_mul(2);
     connection.set_send_window(window.clamp(MIN_SEND_WINDOW, MAX_SEND_WINDOW));
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tidegate::http::h3::control::{MAX_REQUEST_ID, goaway};
 use tidegate::proxy::AccessLogFormat;
 
@@ -65,6 +66,34 @@ async fn ended_streams_do_not_count_toward_the_stream_limit() {
         drop(client.send(&headers(&GET, &[])).await);
         assert!(client.open(&headers(&[], &[])).await.outcome().await.is_err());
         assert_eq!(client.send(&headers(&GET, &[])).await.outcome().await, Ok(200));
+    }
+}
+
+#[tokio::test]
+async fn last_free_stream_is_reusable_while_all_others_stay_open() {
+    // A connection starts with at most 100 streams, and gets the rest on demand.
+    for max_streams in [8, 100, 101, 256] {
+        let mut plan = http_plan(&[]);
+        let options = &mut plan.http.as_mut().unwrap().options;
+        (options.max_streams, options.header_timeout) = (max_streams, Duration::from_secs(3600));
+        let site = Site::with_plan(plan).await;
+        let (client, request) = (site.raw_client().await, headers(&GET, &[]));
+        let ((start, rest), mut streams) = (request.split_at(5), Vec::new());
+        for _ in 1..max_streams {
+            streams.push(client.open(start).await);
+        }
+        for _ in 0..3 {
+            assert_eq!(client.send(&request).await.outcome().await, Ok(404));
+        }
+        streams.push(client.open(start).await);
+        assert!(client.connection.open_bi().now_or_never().is_none(), "over {max_streams} streams");
+        for stream in &mut streams {
+            stream.send.write_all(rest).await.unwrap();
+            stream.send.finish().unwrap();
+        }
+        for stream in &mut streams {
+            assert_eq!(stream.outcome().await, Ok(404));
+        }
     }
 }
 
