@@ -2,9 +2,15 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
+
+use quinn::crypto::rustls::QuicClientConfig;
+use rustls::ClientConfig;
+use tokio::runtime::Builder;
+use tokio::time::timeout;
 
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
@@ -92,6 +98,27 @@ pub(crate) fn download(server: SocketAddr, path: &str, options: &str) -> Vec<u8>
     fs::read(directory.path().join(path.rsplit('/').next().unwrap())).unwrap_or_default()
 }
 
+/// Returns the status of `GET /`, if `tls` accepts the certificate for `name` and the complete response
+/// arrives within `limit`.
+pub(crate) fn verified_status(
+    server: SocketAddr,
+    name: &str,
+    tls: &ClientConfig,
+    limit: Duration,
+) -> Option<u16> {
+    let mut tls = tls.clone();
+    tls.alpn_protocols = vec![b"h3".to_vec()];
+    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let endpoint = quinn::Endpoint::client((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
+        let connecting = endpoint.connect_with(config, server, name).unwrap();
+        let status = timeout(limit, Box::pin(request_root(connecting, name))).await;
+        // The endpoint must run until it has sent the CONNECTION_CLOSE frame.
+        let _ = timeout(limit, endpoint.wait_idle()).await;
+        status.ok().flatten()
+    })
+}
+
 /// Accepts a request, and sends the headers of a response with `length` bytes.
 pub(crate) fn start_response(backend: &TcpListener, length: usize) -> TcpStream {
     backend.set_nonblocking(true).unwrap();
@@ -101,4 +128,15 @@ pub(crate) fn start_response(backend: &TcpListener, length: usize) -> TcpStream 
     assert!(BufReader::new(&stream).lines().any(|line| line.unwrap().is_empty()));
     write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").unwrap();
     stream
+}
+
+async fn request_root(connecting: quinn::Connecting, name: &str) -> Option<u16> {
+    let connection = h3_quinn::Connection::new(connecting.await.ok()?);
+    let (_driver, mut sender) = h3::client::new(connection).await.ok()?;
+    let request = hyper::Request::get(format!("https://{name}/")).body(()).unwrap();
+    let mut stream = sender.send_request(request).await.ok()?;
+    stream.finish().await.ok()?;
+    let status = stream.recv_response().await.ok()?.status();
+    while stream.recv_data().await.ok()?.is_some() {}
+    Some(status.as_u16())
 }

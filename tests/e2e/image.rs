@@ -6,10 +6,20 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::harness::certs::Certs;
 use crate::harness::{Requirement, acquire_permit, repo_root, report, run, wait_until};
+use crate::http3::{NGTCP2, download};
 
 const IMAGE: &str = "tidegate:e2e-multistage";
 const CONTAINER: &str = "tidegate-e2e-multistage";
+const HTTP3_RULE: &str = "
+  - name: http3
+    listen: '0.0.0.0:8443'
+    protocol: http
+    tls: { cert: server.crt, key: server.key, handshake_timeout: 60s }
+    http3: true
+    routes: [{ respond: { status: 200, body: hello } }]
+";
 
 /// Removes the container and image on drop. The layers stay in the build cache.
 struct ImageGuard;
@@ -27,10 +37,14 @@ fn docker(arguments: &[&str], timeout_secs: u64) -> String {
 }
 
 #[test]
-#[ignore = "needs docker, root, debootstrap and the registry; takes minutes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "needs docker, root, debootstrap, ngtcp2 and the registry; takes minutes: run with cargo test --test e2e -- --ignored"]
 fn dockerfile_builds_small_healthy_non_root_image() {
-    let requirements =
-        [Requirement::Root, Requirement::Docker, Requirement::Tool("debootstrap", "debootstrap")];
+    let requirements = [
+        Requirement::Root,
+        Requirement::Docker,
+        Requirement::Tool("debootstrap", "debootstrap"),
+        NGTCP2,
+    ];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let _guard = ImageGuard;
     let base_images_script = repo_root().join("tests/e2e/base-images");
@@ -74,16 +88,23 @@ fn dockerfile_builds_small_healthy_non_root_image() {
         docker(&[&run_args[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
     assert!(output.contains("0 warnings"), "{output}");
 
-    // The node becomes ready even without published ports or backends.
-    let configs = format!("{}:/etc/tidegate:ro", repo_root().join("cluster-configs").display());
-    let config = "/etc/tidegate/single.yaml";
-    let detach_args =
-        ["run", "--detach", "--read-only", "--name", CONTAINER, "--volume", &configs, IMAGE];
-    docker(&[&detach_args[..], &["run", "--config", config]].concat(), 30);
+    let certs = Certs::generate();
+    for name in ["server.crt", "server.key"] {
+        let copy = dir.path().join(name);
+        std::fs::copy(certs.path(name), &copy).unwrap();
+        std::fs::set_permissions(copy, Permissions::from_mode(0o644)).unwrap();
+    }
+    let sample = std::fs::read_to_string(repo_root().join("cluster-configs/single.yaml")).unwrap();
+    std::fs::write(dir.path().join("lb.yaml"), format!("{sample}{HTTP3_RULE}")).unwrap();
+    let detach_args = ["run", "--detach", "--read-only", "--name", CONTAINER, "--volume", &volume];
+    docker(&[&detach_args[..], &["--publish", "127.0.0.1::8443/udp", IMAGE]].concat(), 30);
+    // The node becomes ready even without backends.
     wait_until("Docker reports the container healthy", Duration::from_secs(120), || {
         let state = docker(&["inspect", "--format", "{{.State.Health.Status}}", CONTAINER], 20);
         (state.trim() == "healthy").then_some(())
     });
+    let published = docker(&["port", CONTAINER, "8443/udp"], 20).trim().parse().unwrap();
+    assert_eq!(download(published, "page", ""), b"hello");
     docker(&["stop", "--time", "20", CONTAINER], 40);
     let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", CONTAINER], 20);
     assert_eq!(code.trim(), "0", "docker stop drains");

@@ -2,8 +2,9 @@
 
 use super::ca::{Ca, CaOptions};
 use super::front::{CERTIFICATE, CHALLENGE, FINALIZE};
-use super::site::{REDIRECT, Site, ip, rules, served, wait_for};
+use super::site::{REDIRECT, Site, TIMEOUT, https, ip, rules, served, wait_for};
 use super::{SLOW, scenario};
+use crate::http3::verified_status;
 
 /// Kills the node whose request to `endpoint` is being held, and points the DNS at another node.
 /// Returns the indexes of the other nodes.
@@ -24,9 +25,14 @@ fn each_name_is_ordered_once(challenge: &str) {
     let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
     let names = numbered_names(10);
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    site.start(&rules(&ca.section(&names, &format!(", challenges: [{challenge}]")), REDIRECT));
+    let config = rules(&ca.section(&names, &format!(", challenges: [{challenge}]")), REDIRECT);
+    site.start(&config.replace("name: site,", "name: site, http3: true,"));
     for name in &names {
         site.wait_for_certificate(&ca, name);
+    }
+    for (index, name) in names[..3].iter().enumerate() {
+        let status = verified_status(https(index), name, &ca.trust, TIMEOUT);
+        assert_eq!(status, Some(200), "{name} over HTTP/3");
     }
     assert_eq!(ca.counts(), [1, 10, 10]);
     assert!(ca.front().accepted(CHALLENGE).iter().any(|call| call.client != ip(0)));

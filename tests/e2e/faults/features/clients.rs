@@ -7,16 +7,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quinn::crypto::rustls::QuicClientConfig;
-use rustls::ClientConfig;
-use tokio::runtime::Builder;
-use tokio::time::timeout;
-
 use super::record::{CREDENTIAL, FeatureSample, Sink, probe_path};
 use super::{Features, RULE_PORT};
 use crate::faults::clients::{connect_locally, exchange};
 use crate::faults::rules::DOMAINS;
 use crate::faults::testbed::Testbed;
+use crate::http3::verified_status;
 
 const HTTP3_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,7 +39,8 @@ fn probe(bed: &Testbed, features: &Features, node: usize) -> FeatureSample {
     let headers = format!("Authorization: Bearer {CREDENTIAL}\r\nCookie: id={CREDENTIAL}\r\n");
     let response =
         connect_locally(RULE_PORT).and_then(|stream| exchange(stream, &request, &headers, ""));
-    let http3_status = http3_status(ClientConfig::clone(&bed.ca.trust));
+    let server = (Ipv4Addr::LOCALHOST, 443).into();
+    let http3_status = verified_status(server, DOMAINS[0], &bed.ca.trust, HTTP3_TIMEOUT);
     let mut deliveries = features.deliveries.lock();
     FeatureSample {
         at,
@@ -59,30 +56,6 @@ fn probe(bed: &Testbed, features: &Features, node: usize) -> FeatureSample {
             .collect(),
         leak: deliveries.leak.take(),
     }
-}
-
-fn http3_status(tls: ClientConfig) -> Option<u16> {
-    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let endpoint = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        let status = timeout(HTTP3_TIMEOUT, Box::pin(request_over_http3(&endpoint, tls))).await;
-        // The endpoint must run until it has sent the CONNECTION_CLOSE frame.
-        let _ = timeout(HTTP3_TIMEOUT, endpoint.wait_idle()).await;
-        status.ok().flatten()
-    })
-}
-
-async fn request_over_http3(endpoint: &quinn::Endpoint, mut tls: ClientConfig) -> Option<u16> {
-    tls.alpn_protocols = vec![b"h3".to_vec()];
-    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
-    let connecting = endpoint.connect_with(config, (Ipv4Addr::LOCALHOST, 443).into(), DOMAINS[0]);
-    let connection = h3_quinn::Connection::new(connecting.unwrap().await.ok()?);
-    let (_driver, mut sender) = h3::client::new(connection).await.ok()?;
-    let request = hyper::Request::get(format!("https://{}/", DOMAINS[0])).body(()).unwrap();
-    let mut stream = sender.send_request(request).await.ok()?;
-    stream.finish().await.ok()?;
-    let status = stream.recv_response().await.ok()?.status();
-    while stream.recv_data().await.ok()?.is_some() {}
-    Some(status.as_u16())
 }
 
 /// A running `tidegate tail`, killed on drop.
