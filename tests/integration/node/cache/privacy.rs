@@ -266,4 +266,13 @@ async fn response_that_varies_by_a_hidden_password_is_not_stored() {
 crate::support::http3_gateway::also_over_http3!(
     cookie_from_the_backend_reaches_only_its_own_client,
     hits_pass_authentication_and_limits_and_need_public,
+    request_with_credentials_neither_fills_nor_uses_nor_evicts_an_anonymous_entry,
+    headers_for_one_client_are_not_stored,
+    client_address_in_a_header_makes_responses_personal,
+    hit_does_not_repeat_another_requests_id,
+    response_to_a_range_is_not_stored_whatever_its_status,
+    default_ttl_keeps_the_responses_of_api_keys_apart,
+    required_header_protects_stored_responses_and_preflights,
+    header_rewrites_apply_once_to_each_response,
+    response_that_varies_by_a_hidden_password_is_not_stored,
 );

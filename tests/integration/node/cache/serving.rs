@@ -281,4 +281,8 @@ crate::support::http3_gateway::also_over_http3!(
     conditional_miss_stores_the_whole_response,
     range_miss_is_forwarded_and_the_whole_response_is_fetched_once,
     compressed_form_is_stored_with_the_response,
+    successful_unsafe_request_invalidates_whichever_route_it_takes,
+    reload_keeps_the_responses_of_unchanged_routes,
+    client_directives_apply_only_if_enabled,
+    redirect_after_a_login_keeps_its_target_stored,
 );

@@ -204,4 +204,11 @@ async fn soft_purge_allows_revalidation_and_stale_use() {
 crate::support::http3_gateway::also_over_http3!(
     not_modified_refreshes_the_stored_response,
     must_revalidate_passes_the_error_on,
+    not_modified_for_another_version_leads_to_a_full_fetch,
+    stale_response_is_served_during_one_background_revalidation,
+    response_that_became_private_ends_the_use_of_the_stale_one,
+    rejection_of_one_client_keeps_the_stale_response,
+    range_applies_to_a_revalidated_response_and_to_one_that_is_too_large,
+    personal_response_keeps_the_stale_one_for_an_outage,
+    soft_purge_allows_revalidation_and_stale_use,
 );

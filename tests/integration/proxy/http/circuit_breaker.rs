@@ -176,4 +176,6 @@ async fn max_requests_rejects_immediately_without_opening_circuit() {
 crate::support::http3_gateway::also_over_http3!(
     circuit_opens_on_500_but_not_on_404,
     max_requests_rejects_immediately_without_opening_circuit,
+    probes_backend_despite_pooled_connections_to_another,
+    client_disconnects_do_not_count_as_failures,
 );

@@ -115,4 +115,8 @@ async fn restarted_backend_serves_all_requests_when_all_groups_are_down() {
     }
 }
 
-crate::support::http3_gateway::also_over_http3!(failed_request_is_retried_in_another_group);
+crate::support::http3_gateway::also_over_http3!(
+    failed_request_is_retried_in_another_group,
+    unhealthy_group_share_goes_to_other_groups,
+    restarted_backend_serves_all_requests_when_all_groups_are_down,
+);

@@ -98,3 +98,8 @@ async fn idle_connection_may_send_one_request_during_drain() {
         assert!(response.contains("Connection: close\r\n"), "{response}");
     }
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    next_request_uses_reloaded_rule,
+    in_flight_request_finishes_with_old_rule,
+);

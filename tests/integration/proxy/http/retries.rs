@@ -545,4 +545,7 @@ async fn failed_attempt_is_not_logged_as_wait_time() {
 crate::support::http3_gateway::also_over_http3!(
     retries_502_503_504_but_not_500_or_404,
     retry_after_prevents_retry_on_same_backend,
+    retries_single_backend_with_backoff_during_restart,
+    retry_skips_backends_that_refused_connection,
+    retried_429_does_not_open_circuit,
 );

@@ -141,3 +141,9 @@ async fn reuse_can_be_disabled() {
     }
     assert_eq!(backend.connections(), 3);
 }
+
+crate::support::http3_gateway::also_over_http3!(
+    post_on_stale_connection_returns_502,
+    backend_connection_close_forces_new_connection,
+    reuse_can_be_disabled,
+);

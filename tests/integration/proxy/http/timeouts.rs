@@ -330,4 +330,8 @@ async fn request_timeout_during_response_is_logged() {
     assert_eq!(only_log_line(proxy, dir.path())["reason"], "request_timeout");
 }
 
-crate::support::http3_gateway::also_over_http3!(first_byte_timeout_returns_504);
+crate::support::http3_gateway::also_over_http3!(
+    first_byte_timeout_returns_504,
+    zero_disables_timeout,
+    request_timeout_returns_504,
+);
