@@ -10,7 +10,6 @@
 //! A fill runs in its own task, so that it survives the request that started it, its *leader*. An
 //! owner without a response grants a `lease`, and the fill then continues with `origin`.
 
-mod backend_head;
 mod client_request;
 mod deliver;
 mod fill;
@@ -30,6 +29,5 @@ mod send_body;
 mod serve;
 mod sink;
 
-pub(super) use backend_head::BackendHead;
 pub(in crate::proxy) use peer_server::accept_peers;
 pub(super) use serve::serve;

@@ -13,6 +13,7 @@
 
 mod added_log_fields;
 mod auth;
+mod backend_head;
 mod backend_timings;
 mod bandwidth;
 mod body_watch;

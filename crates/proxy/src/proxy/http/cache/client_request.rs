@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock};
 use crate::cache::{CacheKey, KeyPrefix, resource_url};
 use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
 use crate::net::HeaderVersion;
+use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Route, RouteCache};
 use crate::proxy::http::trace::Purpose;
 
-use super::backend_head::BackendHead;
 use super::fill_request::{ClientConnection, FillRequest};
 
 /// The key has every part of the request from which a backend can derive the URL, exactly as it was

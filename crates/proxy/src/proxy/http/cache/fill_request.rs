@@ -18,6 +18,7 @@ use crate::http::header_list::Fields;
 use crate::http::message::ResponseHead;
 use crate::net::h2::ClientKey;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::filter::Filter;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::sticky::Binding;
@@ -26,8 +27,6 @@ use crate::proxy::http::trace::Trace;
 use crate::proxy::http_plan::CacheSettings;
 use crate::proxy::rule::Rule;
 use crate::proxy::worker_context::WorkerContext;
-
-use super::backend_head::BackendHead;
 
 /// A request that the cache could not serve immediately.
 pub(super) struct FillRequest {

@@ -15,11 +15,11 @@ use crate::base::{BackendSocket, time};
 use crate::cache::peer::message::{Message, PeerRequest};
 use crate::cache::peer::{CacheNode, PeerResult, PeerStream, PeerTimeouts};
 use crate::net;
+use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::BodyEnd;
 use crate::proxy::http::trace::{Purpose, Trace};
 
-use super::backend_head::BackendHead;
 use super::fill_request::FillRequest;
 use super::lease;
 use super::peer_receiver::{Delivery, buffer_body, receive_head, skip_heartbeats, stream_body};

@@ -20,10 +20,10 @@ use crate::cache::peer::message::{Message, PeerRequest, StaleUses};
 use crate::cache::{CacheKey, Caches, KeyPrefix};
 use crate::net::h2::ClientKey;
 use crate::net::{self, PauseCause};
+use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::trace::{Purpose, Trace};
 use crate::proxy::worker_context::WorkerContext;
 
-use super::backend_head::BackendHead;
 use super::fill::{self, Leader};
 use super::fill_request::FillRequest;
 use super::lease;

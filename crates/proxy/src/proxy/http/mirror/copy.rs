@@ -9,7 +9,7 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
 use crate::http::sink::FieldSink as _;
 use crate::net::h2::ClientKey;
-use crate::proxy::http::cache::BackendHead;
+use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::route::{Route, RouteMirror};
 use crate::proxy::mirror_budget::CopyPermit;

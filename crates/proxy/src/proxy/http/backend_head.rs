@@ -4,13 +4,13 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::Field;
 use crate::http::sink::{FieldSink, HeadSink};
 
-/// The head after the route's edits. `Vary` is matched against it rather than against the client's
-/// head, because the backend chose its response by these headers.
+/// The head after the route's edits. The cache matches `Vary` against it rather than against the
+/// client's head, because the backend chose its response by these headers.
 #[derive(Debug, Default)]
-pub(in crate::proxy::http) struct BackendHead {
-    pub(in crate::proxy::http) path: String,
-    pub(in crate::proxy::http) query: Option<String>,
-    pub(in crate::proxy::http) fields: HeaderList,
+pub(super) struct BackendHead {
+    pub(super) path: String,
+    pub(super) query: Option<String>,
+    pub(super) fields: HeaderList,
 }
 
 impl BackendHead {
