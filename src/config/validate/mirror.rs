@@ -13,10 +13,6 @@ use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http_plan::{HttpPlan, MirrorPlan};
 use crate::internal::upstream::PoolPlan;
 
-/// Query parameters that are credentials even if the configuration does not mention them.
-const SECRET_PARAMETERS: [&str; 7] =
-    ["access_token", "api_key", "apikey", "client_secret", "id_token", "password", "token"];
-
 /// Adds the mirrors to `rules`, each of which is paired with its index in the file.
 pub(super) fn apply(
     file: &File,
@@ -165,16 +161,13 @@ fn inline_pool(
     }
 }
 
-/// The credentials that all mirrors withhold. A CDN also sends its secret to the rules that do not
+/// The headers that all mirrors withhold. A CDN also sends its secret to the rules that do not
 /// require it.
 fn withheld_names(rules: &[(usize, RuleSpec)]) -> SecretNames {
     let plans = rules.iter().filter_map(|(_, rule)| rule.http.as_ref());
     let required = plans.flat_map(|http| http.options.required_headers.iter());
     let headers = BTreeSet::from_iter(required.map(|header| header.name()));
-    SecretNames {
-        parameters: SECRET_PARAMETERS.into_iter().map(Box::from).collect(),
-        headers: headers.into_iter().map(Box::from).collect(),
-    }
+    SecretNames { parameters: Vec::new(), headers: headers.into_iter().map(Box::from).collect() }
 }
 
 #[cfg(test)]

@@ -118,8 +118,17 @@ pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
     if names.is_empty() {
         return query.into();
     }
+    mask_query_if(query, |key, _| names.iter().any(|name| is_spelling(key, name)))
+}
+
+/// Masks the parameters of `query` for whose name and value `is_secret` is true. It receives both
+/// at each layer of percent-encoding.
+pub(super) fn mask_query_if<'q>(
+    query: &'q str,
+    is_secret: impl Fn(&[u8], &[u8]) -> bool,
+) -> Cow<'q, str> {
     let mask = |part: &'q str| match part.split_once('=') {
-        Some((name, _)) if has_parameter(part.as_bytes(), names, MAX_URL_NESTING) => {
+        Some((name, _)) if has_parameter(part.as_bytes(), &is_secret, MAX_URL_NESTING) => {
             Cow::Owned(format!("{name}={MASK}"))
         }
         _ => Cow::Borrowed(part),
@@ -127,19 +136,20 @@ pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
     query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
 }
 
-/// Whether `text` sets one of `names`, also as `user[name]` or in a URL that is encoded up to
+/// Whether `text` sets a secret parameter, also as `user[name]` or in a URL that is encoded up to
 /// `depth` times.
-fn has_parameter(text: &[u8], names: &[Box<str>], depth: usize) -> bool {
-    let is_listed = |key: &[u8]| names.iter().any(|name| is_spelling(key, name));
+fn has_parameter(text: &[u8], is_secret: &impl Fn(&[u8], &[u8]) -> bool, depth: usize) -> bool {
     let is_found = text.split(|byte| b"&;?#".contains(byte)).any(|parameter| {
         let key = parameter.split(|byte| *byte == b'=').next().unwrap_or_default();
-        is_listed(key)
-            || key.contains(&b'[') && key.split(|byte| b"[]".contains(byte)).any(is_listed)
+        let value = parameter.get(key.len() + 1..).unwrap_or_default();
+        is_secret(key, value)
+            || key.contains(&b'[')
+                && key.split(|byte| b"[]".contains(byte)).any(|key| is_secret(key, value))
     });
     is_found
         || depth > 0
             && text.contains(&b'%')
-            && has_parameter(&percent_decode(text), names, depth - 1)
+            && has_parameter(&percent_decode(text), is_secret, depth - 1)
 }
 
 /// Whether `Basic` credentials continue after a `=`. Some base64 decoders stop there, and others

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use super::extended_template::ExtendedTemplate;
 use super::field_name::{is_alias, is_token};
 use super::header_list::HeaderList;
-use super::key_values::mask_query;
+use super::key_values::{mask_query, mask_query_if};
 use super::message::RequestHead;
 use super::path::normalize;
 use super::route::{MatchPlan, Router, RouterError};
 use super::template::{TemplateError, Values, named_placeholders};
 use super::trace_context::{TraceId, with_trace_id_text};
+use crate::base::percent::percent_decode;
 use crate::base::redact::{MASK, Syntax, redact_userinfo};
 use crate::base::secrecy::{names_scheme, names_secret};
 
@@ -154,6 +155,16 @@ impl LogMask<'_> {
         }
     }
 
+    /// Like [`Self::query`], but also masks unlisted parameters that look like credentials, by the
+    /// same rules as headers.
+    pub fn query_credentials(self, query: &str) -> String {
+        let is_secret = |name: &[u8], value: &[u8]| {
+            names_credential(&String::from_utf8_lossy(&percent_decode(name)))
+                || is_credential(&String::from_utf8_lossy(value))
+        };
+        mask_query_if(&self.query(query), is_secret).into_owned()
+    }
+
     /// Masks the secret parameters in the query and the fragment of `url`.
     pub fn url(self, url: &str) -> Cow<'_, str> {
         if self.0.iter().any(|names| !names.parameters.is_empty())
@@ -187,7 +198,7 @@ impl LogMask<'_> {
     }
 
     fn is_secret_header(self, name: &str) -> bool {
-        names_credential(name) && !PUBLIC_HEADERS.iter().any(|public| is_alias(name, public))
+        names_credential(name)
             || self.0.iter().flat_map(|names| &names.headers).any(|secret| is_alias(name, secret))
     }
 }
@@ -236,7 +247,8 @@ impl PartialEq for SkipMatch {
     }
 }
 
-/// Like [`names_secret`], but with fewer false positives, because the operator chose to log `name`.
+/// Like [`names_secret`], but with fewer false positives, because masking a harmless header or
+/// parameter makes a log field useless or changes a mirrored request.
 fn names_credential(name: &str) -> bool {
     let is_in = |list: &[&str], word: &str| list.iter().any(|item| item.eq_ignore_ascii_case(word));
     let describes_user = name.rsplit(['-', '_']).next().is_some_and(|word| is_in(USER_WORDS, word));
@@ -244,7 +256,10 @@ fn names_credential(name: &str) -> bool {
         is_in(PUBLIC_WORDS, word)
             || describes_user && is_in(&["auth", "authenticated", "authentik", "webauth"], word)
     };
-    name.split(['-', '_']).any(|word| !is_public(word) && names_secret(word))
+    // As a substring, `sig` would also match `design`.
+    let is_secret = |word: &str| word.eq_ignore_ascii_case("sig") || names_secret(word);
+    name.split(['-', '_', '.', '[', ']']).any(|word| is_secret(word) && !is_public(word))
+        && !PUBLIC_HEADERS.iter().any(|public| is_alias(name, public))
 }
 
 /// Whether `value` contains a JWT, or is an authentication scheme with credentials.
@@ -265,6 +280,19 @@ fn is_credential(value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parameters_and_headers_have_the_same_credential_names() {
+        let mask = LogMask([SecretNames::NONE; 2]);
+        for name in ["refresh_token", "accessToken", "secret", "sig", "X-Amz-Signature"] {
+            assert!(mask.hides_header(name, "a"), "{name}");
+            assert_eq!(mask.query_credentials(&format!("{name}=a&b=c")), format!("{name}=***&b=c"));
+        }
+        let hidden = "t%6Fken=a&user[pwd]=a&next=%2F%3Fsecret%3Da&t=eyJh.e30.c2ln";
+        assert_eq!(mask.query_credentials(hidden), "t%6Fken=***&user[pwd]=***&next=***&t=***");
+        let public = "keyword=token&filter%5Bauthor%5D=a&design=a&idempotency_key=a&next=%2Fauth";
+        assert_eq!(mask.query_credentials(public), public);
+    }
 
     #[test]
     fn only_credentials_are_masked() {

@@ -9,8 +9,9 @@ use http::{HeaderMap, Request, Response};
 use tidegate::admin::tables::render_rules;
 
 use self::fixture::{Recorder, wait_for_metric};
-use super::site::{Reply, Site, VERSIONS, Version, connect_http2};
+use super::site::{Reply, Site, VERSIONS, Version, connect_http2, echo_backend, rule_keys};
 use crate::node::raw_http::http_backend;
+use crate::node::world::{TestNode, unique_host, web_rule};
 use crate::support::backend::Backend;
 
 #[tokio::test]
@@ -89,6 +90,26 @@ async fn credentials_are_withheld_unless_requested() {
             [expected, 2],
             "{copy}"
         );
+    }
+}
+
+#[tokio::test]
+async fn secret_parameters_are_masked_even_without_an_access_log() {
+    const QUERY: &str = "?refresh_token=S&accessToken=S&secret=S&code=S&author=a&to=ftp://S@a";
+    let (host, backend, mut mirror) =
+        (unique_host(), echo_backend().await, Recorder::start().await);
+    let keys =
+        format!("APP, {}, request_headers: {{ set: {{ X-Q: '{{query}}' }} }}", mirror.section(""));
+    let rule = web_rule(host, &rule_keys(&backend, &keys));
+    let config = format!("access_log: {{ output: none, redact_query: [code] }}\n{rule}");
+    let site = Site { node: TestNode::start(host, &config).await, backend };
+    for query in [QUERY, "?token=S"] {
+        let (line, referer) = (format!("GET /{query}"), format!("referer: http://a/{query}"));
+        assert_eq!(site.request(Version::Http1, &line, &referer).await.header("got-x-q"), query);
+        let (copy, masked) = (mirror.next().await, query.replace('S', "***"));
+        assert_eq!(copy.line, format!("GET /{masked}"));
+        assert_eq!(copy.fields["referer"], format!("http://a/{masked}"));
+        assert_eq!(copy.fields["x-q"], masked);
     }
 }
 

@@ -18,7 +18,7 @@ pub struct MirrorPlan {
     pub sample: Ratio,
     /// The methods that are copied.
     pub methods: Arc<[String]>,
-    /// Credentials to withhold in addition to the rule's. `None` keeps all credentials.
+    /// Headers to withhold in addition to the rule's. `None` keeps all credentials.
     pub withheld: Option<Arc<SecretNames>>,
     /// Maximum size of a copied body, in bytes.
     pub max_body: usize,

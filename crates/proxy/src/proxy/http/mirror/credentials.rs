@@ -6,7 +6,7 @@ use crate::base::redact::{Syntax, redact_userinfo};
 use crate::base::secrecy::looks_secret;
 use crate::http::field_name::{Role, is_alias};
 use crate::http::header_list::HeaderList;
-use crate::http::log_options::{LogMask, SecretNames};
+use crate::http::log_options::LogMask;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
@@ -23,17 +23,15 @@ pub(super) fn remove(copy: &mut RequestCopy) {
         return;
     };
     let snapshot = copy.worker.snapshot.load();
-    let log = snapshot.access_log.as_ref();
-    let log_secrets = log.map_or(SecretNames::NONE, |log| &log.options().secrets);
     let filter = CredentialFilter {
         http,
         route: &copy.route,
-        rule_mask: LogMask([withheld, &http.secret_names]),
-        log_mask: LogMask([log_secrets, SecretNames::NONE]),
+        header_mask: LogMask([withheld, &http.secret_names]),
+        query_mask: LogMask([&snapshot.log_options.secrets, &http.secret_names]),
     };
     if let Some(query) = &mut copy.head.query {
-        let masked = filter.log_mask.query(&filter.rule_mask.query(query)).into_owned();
-        *query = masked;
+        let masked = filter.query_mask.query_credentials(query);
+        *query = redact_userinfo(&masked, Syntax::Valid).into_owned();
     }
     for fields in copy.trailers.iter_mut().chain([&mut copy.head.fields]) {
         *fields = filter.apply(fields);
@@ -43,8 +41,8 @@ pub(super) fn remove(copy: &mut RequestCopy) {
 struct CredentialFilter<'a> {
     http: &'a HttpRule,
     route: &'a Route,
-    rule_mask: LogMask<'a>,
-    log_mask: LogMask<'a>,
+    header_mask: LogMask<'a>,
+    query_mask: LogMask<'a>,
 }
 
 impl CredentialFilter<'_> {
@@ -53,7 +51,7 @@ impl CredentialFilter<'_> {
         for field in fields.iter() {
             let (name, value) = (field.name, String::from_utf8_lossy(field.value));
             let is_kept = REQUIRED_HEADERS.iter().any(|required| is_alias(name, required))
-                || !(self.rule_mask.hides_header(name, &value)
+                || !(self.header_mask.hides_header(name, &value)
                     || self.asserts_identity(name)
                     || Some(field.value) != request_id && self.is_configured_secret(name, &value));
             if is_kept {
@@ -77,12 +75,13 @@ impl CredentialFilter<'_> {
 
     /// Masks the credentials in a header such as `Referer`. `text` is the lossy decoding of `raw`.
     fn mask_url<'v>(&self, text: &str, raw: &'v [u8]) -> Cow<'v, [u8]> {
-        if !text.contains('/') {
+        if !text.contains(['/', '?']) {
             return raw.into();
         }
-        let without_userinfo = redact_userinfo(text, Syntax::Valid);
-        let masked = self.rule_mask.url(&without_userinfo);
-        let masked = self.log_mask.url(&masked);
-        if masked == text { raw.into() } else { masked.as_bytes().to_vec().into() }
+        let url = redact_userinfo(text, Syntax::Valid);
+        let (start, query) =
+            url.split_at(url.find(['?', '#']).map_or(url.len(), |index| index + 1));
+        let masked = format!("{start}{}", self.query_mask.query_credentials(query));
+        if masked == text { raw.into() } else { masked.into_bytes().into() }
     }
 }
