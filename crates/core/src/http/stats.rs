@@ -31,6 +31,7 @@ struct Shard {
     /// By the first digit of the status, 1 to 5.
     classes: [AtomicU64; 5],
     sum_us: AtomicU64,
+    max_us: AtomicU64,
     latencies: [AtomicU64; BUCKETS],
     /// Allocated on the first gRPC call or truncated response.
     calls: OnceLock<Box<CallCounts>>,
@@ -49,6 +50,7 @@ impl Default for Shard {
         Shard {
             classes: std::array::from_fn(|_| zero()),
             sum_us: zero(),
+            max_us: zero(),
             latencies: std::array::from_fn(|_| zero()),
             calls: OnceLock::new(),
         }
@@ -67,6 +69,7 @@ pub struct RequestCounts {
     /// The total duration of all requests, in seconds.
     pub seconds: f64,
     latencies: LatencyCounts,
+    max_us: u64,
 }
 
 impl RequestStats {
@@ -82,6 +85,10 @@ impl RequestStats {
         shard.classes[class].fetch_add(1, Relaxed);
         let latency = latency.as_micros() as u64;
         shard.sum_us.fetch_add(latency, Relaxed);
+        // A new maximum is rare, and a load is cheaper than an atomic update.
+        if latency > shard.max_us.load(Relaxed) {
+            shard.max_us.fetch_max(latency, Relaxed);
+        }
         shard.latencies[latency::bucket(latency)].fetch_add(1, Relaxed);
     }
 
@@ -121,6 +128,7 @@ impl RequestStats {
                 *sum += count.load(Relaxed);
             }
             counts.latencies.add(shard.latencies.iter().map(|count| count.load(Relaxed)));
+            counts.max_us = counts.max_us.max(shard.max_us.load(Relaxed));
             sum_us += shard.sum_us.load(Relaxed);
             if let Some(calls) = shard.calls.get() {
                 for (sum, count) in counts.by_grpc_status.iter_mut().zip(&calls.by_status) {
@@ -152,9 +160,10 @@ impl RequestCounts {
         self.by_class[4] + self.failed_below_500
     }
 
-    /// The latency at `quantile`, interpolated within its bucket. `None` if there are no requests.
+    /// The latency at `quantile`, interpolated within its bucket and capped at the slowest request.
+    /// `None` if there are no requests.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
-        self.latencies.quantile(quantile)
+        Some(self.latencies.quantile(quantile)?.min(Duration::from_micros(self.max_us)))
     }
 
     /// The full latency histogram.
@@ -184,6 +193,7 @@ impl RequestCounts {
         }
         self.failed_below_500 += other.failed_below_500;
         self.latencies.add(other.latencies.iter());
+        self.max_us = self.max_us.max(other.max_us);
         self.seconds += other.seconds;
     }
 }
@@ -254,6 +264,15 @@ mod tests {
             let found = counts.quantile(quantile).unwrap().as_secs_f64() * 1000.0;
             assert!((found / exact - 1.0).abs() < 0.35, "{quantile}: {found}");
         }
+    }
+
+    #[test]
+    fn quantile_never_exceeds_the_slowest_request() {
+        let (stats, mut sum) = (RequestStats::default(), RequestCounts::default());
+        stats.observe(0, 504, Duration::from_secs(5));
+        stats.observe(1, 200, Duration::from_secs(1));
+        sum.add(&stats.counts());
+        assert_eq!(sum.quantile(0.99), Some(Duration::from_secs(5)));
     }
 
     #[test]

@@ -48,6 +48,9 @@ async fn failures_of_the_mirror_are_not_errors_of_the_rule() {
             assert_eq!(status(&send(&site.node, 1, "GET /stall", &[]).await), 200);
         }
         wait_for_metric(&site.node, "requests_total", r#",target="mirror",code="5xx""#, 2).await;
+        let view: Value = site.node.get_json("/api/v1/rules").await;
+        let p99 = &view["rules"][0]["routes"][0]["mirror"]["mirror"]["latency_ms"]["p99"];
+        assert!(p99.as_f64().is_some_and(|ms| ms <= 50.0), "p99 exceeds the timeout: {view}");
         let metrics = site.node.metrics().await;
         for line in [
             r#"tidegate_requests_total{rule="web",route="",code="5xx"} 0"#,

@@ -100,7 +100,9 @@ impl MirrorCaller<'_> {
             Ok(_) => compared_status(head.status, self.grpc.as_ref()),
             Err(error) => error.status,
         };
-        ComparedResponse { status, ..head }
+        // Timers fire late, which would count a timeout in the next latency bucket.
+        let deadline = self.timeouts.deadline().unwrap_or(head.received_at);
+        ComparedResponse { status, received_at: head.received_at.min(deadline) }
     }
 
     fn record_trailers(&self, reader: &BodyReader) {
