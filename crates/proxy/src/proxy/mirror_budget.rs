@@ -1,9 +1,14 @@
 //! Bounds the file descriptors and the memory that mirrored requests use on one node.
 
+use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use parking_lot::Mutex;
+
 use crate::net::datagram::socket_limit;
+use crate::traffic::client_network;
 
 use super::memory_pressure::WorkerMemory;
 use super::mirror_stats::{DropReason, MirrorStats};
@@ -13,6 +18,8 @@ const MEMORY_DIVISOR: u64 = 16;
 const MAX_BYTES: u64 = 128 << 20;
 /// Copies may use this fraction of the [`socket_limit`], which is at most half of the descriptors.
 const SOCKET_DIVISOR: usize = 8;
+/// An IPv6 client controls the remaining bits of its address.
+const CLIENT_IPV6_PREFIX: u8 = 64;
 
 /// The copies in flight on all routes of a node.
 #[derive(Debug)]
@@ -20,6 +27,8 @@ pub struct MirrorBudget {
     max_copies: usize,
     copies: AtomicUsize,
     bytes: AtomicUsize,
+    /// The part of `bytes` that each client uses for incomplete bodies.
+    upload_bytes: Mutex<HashMap<IpAddr, usize>>,
 }
 
 /// One copy's part of the budget, released on drop.
@@ -27,12 +36,25 @@ pub(super) struct CopyPermit {
     budget: Arc<MirrorBudget>,
     stats: Arc<MirrorStats>,
     bytes: usize,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    /// The client is still sending the body. The copy needs no connection yet, so it has no slot.
+    Uploading(IpAddr),
+    InFlight,
 }
 
 impl Default for MirrorBudget {
     fn default() -> Self {
         let max_copies = socket_limit() as usize / SOCKET_DIVISOR;
-        MirrorBudget { max_copies, copies: AtomicUsize::new(0), bytes: AtomicUsize::new(0) }
+        MirrorBudget {
+            max_copies,
+            copies: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            upload_bytes: Mutex::default(),
+        }
     }
 }
 
@@ -43,6 +65,24 @@ impl MirrorBudget {
         stats: &Arc<MirrorStats>,
         max_in_flight: usize,
     ) -> Result<CopyPermit, DropReason> {
+        self.take_slot(stats, max_in_flight)?;
+        Ok(self.permit(stats, Stage::InFlight))
+    }
+
+    /// Admits a copy whose body is still to come. Call [`CopyPermit::finish_upload`] before sending it.
+    pub(super) fn admit_upload(
+        self: &Arc<Self>,
+        stats: &Arc<MirrorStats>,
+        client: IpAddr,
+    ) -> CopyPermit {
+        self.permit(stats, Stage::Uploading(client_network(client, CLIENT_IPV6_PREFIX).network()))
+    }
+
+    fn permit(self: &Arc<Self>, stats: &Arc<MirrorStats>, stage: Stage) -> CopyPermit {
+        CopyPermit { budget: Arc::clone(self), stats: Arc::clone(stats), bytes: 0, stage }
+    }
+
+    fn take_slot(&self, stats: &MirrorStats, max_in_flight: usize) -> Result<(), DropReason> {
         if !try_add(&stats.in_flight, 1, max_in_flight) {
             return Err(DropReason::InFlight);
         }
@@ -50,7 +90,15 @@ impl MirrorBudget {
             stats.in_flight.fetch_sub(1, Relaxed);
             return Err(DropReason::InFlight);
         }
-        Ok(CopyPermit { budget: Arc::clone(self), stats: Arc::clone(stats), bytes: 0 })
+        Ok(())
+    }
+
+    fn release_upload(&self, client: IpAddr, bytes: usize) {
+        let mut uploads = self.upload_bytes.lock();
+        let remaining = uploads.remove(&client).unwrap_or(0) - bytes;
+        if remaining > 0 {
+            uploads.insert(client, remaining);
+        }
     }
 }
 
@@ -62,19 +110,49 @@ impl CopyPermit {
         memory: &WorkerMemory,
     ) -> Result<(), DropReason> {
         let max = memory.limit().map_or(MAX_BYTES, |limit| MAX_BYTES.min(limit / MEMORY_DIVISOR));
-        if memory.is_under_pressure() || !try_add(&self.budget.bytes, bytes, max as usize) {
+        if memory.is_under_pressure() || bytes > 0 && !self.try_charge(bytes, max as usize) {
             return Err(DropReason::Memory);
         }
         self.bytes += bytes;
         Ok(())
+    }
+
+    /// Takes one of the route's `max_in_flight` slots for a copy whose body is now complete.
+    pub(super) fn finish_upload(&mut self, max_in_flight: usize) -> Result<(), DropReason> {
+        if let Stage::Uploading(client) = self.stage {
+            self.budget.take_slot(&self.stats, max_in_flight)?;
+            self.budget.release_upload(client, self.bytes);
+            self.stage = Stage::InFlight;
+        }
+        Ok(())
+    }
+
+    /// An upload must leave as much memory free as its client's other uploads use. This limits a
+    /// client to about half of the available memory, but still admits a single large body.
+    fn try_charge(&self, bytes: usize, max: usize) -> bool {
+        let Stage::Uploading(client) = self.stage else {
+            return try_add(&self.budget.bytes, bytes, max);
+        };
+        let mut uploads = self.budget.upload_bytes.lock();
+        let used = uploads.get(&client).copied().unwrap_or(0);
+        let fits = try_add(&self.budget.bytes, bytes, max.saturating_sub(used - self.bytes));
+        if fits {
+            uploads.insert(client, used + bytes);
+        }
+        fits
     }
 }
 
 impl Drop for CopyPermit {
     fn drop(&mut self) {
         self.budget.bytes.fetch_sub(self.bytes, Relaxed);
-        self.budget.copies.fetch_sub(1, Relaxed);
-        self.stats.in_flight.fetch_sub(1, Relaxed);
+        match self.stage {
+            Stage::Uploading(client) => self.budget.release_upload(client, self.bytes),
+            Stage::InFlight => {
+                self.budget.copies.fetch_sub(1, Relaxed);
+                self.stats.in_flight.fetch_sub(1, Relaxed);
+            }
+        }
     }
 }
 
@@ -86,6 +164,27 @@ fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn uploads_of_one_client_leave_memory_and_slots_for_others() {
+        let budget = Arc::new(MirrorBudget { max_copies: 2, ..MirrorBudget::default() });
+        let (stats, memory) = (Arc::<MirrorStats>::default(), WorkerMemory::default());
+        memory.set_limit(Some(1600));
+        let upload = |client: &str, bytes| {
+            let mut permit = budget.admit_upload(&stats, client.parse().unwrap());
+            permit.reserve(bytes, &memory).ok().map(|()| permit)
+        };
+        let mut stalled =
+            Vec::from_iter((1..20).filter_map(|i| upload(&format!("2001:db8::{i}"), 10)));
+        assert_eq!(stalled.len(), 5);
+        let mut other = upload("192.0.2.1", 50).unwrap();
+        assert_eq!(other.finish_upload(1), Ok(()));
+        assert_eq!(stalled[0].finish_upload(1), Err(DropReason::InFlight));
+
+        drop((stalled, other));
+        assert!(budget.upload_bytes.lock().is_empty());
+        assert_eq!(upload("192.0.2.1", 100).unwrap().finish_upload(1), Ok(()));
+    }
 
     #[test]
     fn routes_share_the_copies_and_bytes_of_the_node() {

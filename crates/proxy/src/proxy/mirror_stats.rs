@@ -28,7 +28,7 @@ pub(super) enum DropReason {
     InFlight,
     Memory,
     BodyTooLarge,
-    /// The request ended before its body was read completely.
+    /// The request ended, or the timeout expired, before the body was read completely.
     BodyIncomplete,
     /// The request is itself a copy.
     Loop,

@@ -24,7 +24,7 @@ pub struct MirrorPlan {
     pub max_body: usize,
     /// Maximum concurrent copies of the route on one node.
     pub max_in_flight: usize,
-    /// Timeout for sending a copy and reading its response.
+    /// Timeout for receiving the body, and again for sending a copy and reading its response.
     pub timeout: Duration,
 }
 

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::fixture::{Recorder, wait_for_metric};
 use crate::node::routing::request_buffer::{POST, chunked, content, post_http2};
+use crate::node::routing::site::Site;
 use crate::support::TEST_TIMEOUT;
 use crate::support::http3::{H3Client, read_response};
 use crate::support::tls::{TLS13, TestCa};
@@ -61,12 +62,8 @@ async fn http3_bodies_are_copied() {
 async fn primary_does_not_wait_for_the_body_and_an_aborted_upload_is_not_copied() {
     let mut mirror = Recorder::start().await;
     let site = mirror.site(KEYS, "").await;
-    let mut client = TcpStream::connect(site.address()).await.unwrap();
-    let start = format!("{POST}Expect: 100-continue\r\nContent-Length: 9\r\n\r\n");
-    client.write_all(start.as_bytes()).await.unwrap();
-    let mut status = [0; 12];
-    timeout(TEST_TIMEOUT, client.read_exact(&mut status)).await.unwrap().unwrap();
-    assert_eq!((&status, site.backend.connections()), (b"HTTP/1.1 100", 1));
+    let client = start_upload(&site).await;
+    assert_eq!(site.backend.connections(), 1);
     drop(client);
     wait_for_metric(&site.node, "dropped_total", r#",reason="body_incomplete""#, 1).await;
 
@@ -74,4 +71,39 @@ async fn primary_does_not_wait_for_the_body_and_an_aborted_upload_is_not_copied(
     let copy = mirror.next().await;
     assert_eq!(copy.body, "complete");
     assert!(copy.fields.contains_key("x-sum") && !copy.fields.contains_key("x-token"));
+}
+
+#[tokio::test]
+async fn stalled_upload_takes_no_slot() {
+    let mut mirror = Recorder::start().await;
+    let site = mirror.site("methods: POST, max_in_flight: 1", "").await;
+    let _stalled = start_upload(&site).await;
+    site.exchange(&chunked("complete", "")).await;
+    assert_eq!(mirror.next().await.body, "complete");
+}
+
+#[tokio::test]
+async fn stalled_upload_loses_its_copy_but_reaches_the_primary() {
+    let mirror = Recorder::start().await;
+    let address = mirror.backend.address;
+    let keys = format!("APP, mirror: {{ backends: ['{address}'], methods: POST, timeout: 50ms }}");
+    let site = Site::start(&keys).await;
+    let mut client = start_upload(&site).await;
+    wait_for_metric(&site.node, "dropped_total", r#",reason="body_incomplete""#, 1).await;
+
+    client.write_all(b"123456789").await.unwrap();
+    let mut response = String::new();
+    timeout(TEST_TIMEOUT, client.read_to_string(&mut response)).await.unwrap().unwrap();
+    assert!(response.ends_with("123456789"), "{response}");
+}
+
+/// Starts a request, and returns when the primary backend waits for its 9-byte body.
+async fn start_upload(site: &Site) -> TcpStream {
+    let mut client = TcpStream::connect(site.address()).await.unwrap();
+    let start = format!("{POST}Expect: 100-continue\r\nContent-Length: 9\r\n\r\n");
+    client.write_all(start.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    timeout(TEST_TIMEOUT, client.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100");
+    client
 }

@@ -57,7 +57,10 @@ impl RequestCopy {
         if matches!(request.head.body, Framing::Length(length) if length > plan.max_body as u64) {
             return Err(DropReason::BodyTooLarge);
         }
-        let mut permit = mirror.budget.admit(&mirror.stats, plan.max_in_flight)?;
+        let mut permit = match request.body.is_some() && request.head.body != Framing::None {
+            true => mirror.budget.admit_upload(&mirror.stats, request.client.ip()),
+            false => mirror.budget.admit(&mirror.stats, plan.max_in_flight)?,
+        };
         let mut head = BackendHead::default();
         request.write_traced_head(&mut head, route, cx.info.identity(), route.keeps_connections);
         head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
@@ -103,6 +106,9 @@ impl RequestCopy {
         self.body.reserve_exact(capacity - self.body.len());
         self.body.extend_from_slice(frame.data);
         self.trailers = frame.trailers.cloned();
+        if frame.end {
+            self.permit.finish_upload(self.mirror.plan.max_in_flight)?;
+        }
         Ok(())
     }
 }

@@ -70,7 +70,7 @@ async fn run(mut copy: RequestCopy, request_end: Instant) {
     }
 }
 
-async fn wait_for_pressure(worker: &WorkerContext) {
+pub(super) async fn wait_for_pressure(worker: &WorkerContext) {
     while !worker.memory.is_under_pressure() {
         sleep(PRESSURE_CHECK_INTERVAL).await;
     }
