@@ -6,13 +6,14 @@ use crate::admin::api_types::{Backends, Rules};
 use crate::admin::limited_clients::is_limit_of;
 use crate::admin::operations::{GetBackends, GetRules};
 use crate::admin::tables;
+use crate::config::name_hint;
 use crate::internal::upstream::PoolPlan;
 use clap::Args;
 use serde_json::Value;
 
 use super::admin_api::{Format, ViewArgs, admin_client, print_view};
 use super::console::{CliError, block_on, failed, print, terminal_width};
-use super::names::{NameValidator, hint};
+use super::names::NameValidator;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendsArgs {
@@ -38,7 +39,7 @@ pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
     let upstreams: BTreeSet<String> =
         response.backends.iter().filter_map(|backend| backend.upstream.clone()).collect();
     if let Some(name) = args.upstream.as_ref().filter(|name| !upstreams.contains(*name)) {
-        let hint = hint(name, &upstreams);
+        let hint = name_hint(name, &upstreams);
         return Err(CliError::Failed(format!("no backend is in an upstream `{name}`{hint}")));
     }
     let mut shared_pools = BTreeSet::new();

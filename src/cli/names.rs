@@ -7,13 +7,10 @@ use std::net::IpAddr;
 use crate::admin::Client;
 use crate::admin::api_types::{Backends, MissingNode, NodeResponses, Rules};
 use crate::admin::operations::{GetBackends, GetRules};
-use crate::config::nearest;
+use crate::config::name_hint;
 use ipnet::IpNet;
 
 use super::console::{CliError, failed, print_note};
-
-/// Maximum number of names listed in a message.
-const MAX_LISTED: usize = 20;
 
 /// Looks up rule and backend names through the admin API.
 pub(super) struct NameValidator<'a> {
@@ -56,26 +53,12 @@ impl NameValidator<'_> {
         if names.contains(base_name) || names.is_empty() {
             return Ok(());
         }
-        let message = format!("no node has a rule `{rule}`{}", hint(rule, &names));
+        let message = format!("no node has a rule `{rule}`{}", name_hint(rule, &names));
         if missing.is_empty() {
             return Err(CliError::Failed(message));
         }
         let missing: Vec<String> = missing.into_iter().map(|item| item.node).collect();
         print_note(format_args!("{message} ({} did not respond)", missing.join(", ")));
-        Ok(())
-    }
-
-    /// Warns if no rule on any node has `route`.
-    pub(super) async fn warn_unknown_route(&self, route: &str) -> Result<(), CliError> {
-        let (nodes, _) = self.fetch_all::<Rules>(GetRules::PATH).await?;
-        let routes = nodes.into_iter().flat_map(|item| item.rules).flat_map(|rule| rule.routes);
-        let names: BTreeSet<String> = routes.map(|route| route.name).collect();
-        if !names.contains(route) {
-            print_note(format_args!(
-                "no node currently has a route `{route}`{}",
-                hint(route, &names)
-            ));
-        }
         Ok(())
     }
 
@@ -90,24 +73,10 @@ impl NameValidator<'_> {
         if !names.contains(backend) && !names.is_empty() {
             print_note(format_args!(
                 "no node currently has a backend `{backend}`{}",
-                hint(backend, &names)
+                name_hint(backend, &names)
             ));
         }
         Ok(())
-    }
-}
-
-/// The suffix of an unknown-name error: the most similar known name, or else a list of them.
-pub(super) fn hint(name: &str, known: &BTreeSet<String>) -> String {
-    if let Some(suggestion) = nearest(name, known.iter().map(String::as_str)) {
-        return format!("; did you mean `{suggestion}`?");
-    }
-    let ellipsis = if known.len() > MAX_LISTED { ", …" } else { "" };
-    let known: Vec<&str> = known.iter().take(MAX_LISTED).map(String::as_str).collect();
-    if known.is_empty() {
-        String::new()
-    } else {
-        format!("; available: {}{ellipsis}", known.join(", "))
     }
 }
 
@@ -129,14 +98,6 @@ pub(super) fn check_client(client: &str) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn hint_suggests_the_nearest_name_or_lists_all() {
-        let known = ["web", "api"].map(str::to_owned).into();
-        assert_eq!(hint("wbe", &known), "; did you mean `web`?");
-        assert_eq!(hint("zzz", &known), "; available: api, web");
-        assert_eq!(hint("zzz", &BTreeSet::new()), "");
-    }
 
     #[test]
     fn only_ipv4_like_clients_are_validated() {

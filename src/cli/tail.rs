@@ -55,7 +55,9 @@ pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
     let client = admin_client(&args.admin)?.with_timeout(POLL_TIMEOUT);
     let mut request = TailRequest { filter: args.filter.clone(), ..TailRequest::default() };
     block_on(async {
-        check_names(&client, &args.filter).await?;
+        if let Some(rule) = &args.filter.rule {
+            NameValidator { client: &client, local: false }.check_rule(rule, false).await?;
+        }
         let result = tokio::select! {
             result = print_entries(args, &client, &mut request) => result,
             () = reader_gone() => Ok(()),
@@ -67,21 +69,6 @@ pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
         }
         result
     })?
-}
-
-/// Reports misspelled names, which would otherwise look like an absence of traffic.
-async fn check_names(client: &Client, filter: &TailFilter) -> Result<(), CliError> {
-    let names = NameValidator { client, local: false };
-    if let Some(rule) = &filter.rule {
-        names.check_rule(rule, false).await?;
-    }
-    if let Some(route) = &filter.route {
-        names.warn_unknown_route(route).await?;
-    }
-    if let Some(backend) = &filter.backend {
-        names.warn_unknown_backend(backend).await?;
-    }
-    Ok(())
 }
 
 async fn print_entries(
