@@ -1341,6 +1341,7 @@ components:
           additionalProperties: {type: integer}
         interrupted: {type: array, items: {type: string}, description: Nodes that may have lost further entries.}
         nodes: {type: array, items: {type: string}, description: Nodes whose traffic is included.}
+        filter_warning: {type: string, description: Why the filter fits the rules of no followed node.}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
 
     MissingNode:

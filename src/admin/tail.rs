@@ -2,6 +2,7 @@
 //! and their old processes exchange the same messages, so the field names are a wire format.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use serde_json::value::RawValue;
 use super::api_types::MissingNode;
 use super::commands::{BackendId, CommandError, parse_body, parse_client, sanitize};
 use crate::base::{BackendSocket, Endpoint, parse_duration};
+use crate::http::field_name::is_token;
 use crate::internal::proxy::access_log::tap::{BackendMatch, TapFilter};
 
 /// Starts, continues or ends a tail.
@@ -89,6 +91,9 @@ pub struct TailBatch {
     pub nodes: BTreeSet<String>,
     /// The nodes whose traffic is missing, completely or in part.
     pub missing: Vec<MissingNode>,
+    /// Set while the filter fits the rules of no followed node. It describes one of the nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter_warning: Option<String>,
 }
 
 impl TailRequest {
@@ -120,14 +125,6 @@ impl TailFilter {
         resolve: impl FnOnce(&Endpoint) -> Vec<BackendSocket>,
     ) -> Result<TapFilter, CommandError> {
         let invalid = CommandError::Invalid;
-        if self.path.as_ref().is_some_and(|path| !path.starts_with('/')) {
-            return Err(invalid("the path prefix must start with `/`".to_owned()));
-        }
-        if self.host.as_ref().is_some_and(|host| host.contains(['*', '/'])) {
-            return Err(invalid(
-                "the host must be one name, without a wildcard or scheme".to_owned(),
-            ));
-        }
         let backend = self.backend.as_deref().map(BackendId::parse).transpose()?;
         let statuses: Option<Result<_, _>> =
             self.status.as_ref().map(|list| list.split(',').map(parse_status).collect());
@@ -137,9 +134,9 @@ impl TailFilter {
             route: self.route.clone(),
             statuses: statuses.transpose()?,
             client: self.client.as_deref().map(parse_client).transpose()?,
-            method: self.method.clone(),
-            host: self.host.as_ref().map(|host| host.trim_end_matches('.').to_owned()),
-            path: self.path.clone(),
+            method: self.method.as_deref().map(parse_method).transpose()?,
+            host: self.host.as_deref().map(parse_host).transpose()?,
+            path: self.path.as_deref().map(parse_path).transpose()?,
             backend: backend.map(|backend| match backend {
                 BackendId::Name(name) => BackendMatch::Name(name),
                 BackendId::Address(endpoint) => BackendMatch::Addresses(resolve(&endpoint)),
@@ -149,6 +146,43 @@ impl TailFilter {
                 .map_err(|error| invalid(format!("the duration {error}; {}", error.remedy())))?,
         })
     }
+}
+
+fn parse_method(text: &str) -> Result<String, CommandError> {
+    if text.is_empty() || !is_token(text) {
+        return Err(CommandError::Invalid("the method must be one name, such as `GET`".to_owned()));
+    }
+    Ok(text.to_owned())
+}
+
+/// Rejects a port, because clients omit the default port and a TLS server name has none.
+fn parse_host(text: &str) -> Result<String, CommandError> {
+    let host = text.trim_end_matches('.');
+    if let Ok(address) = host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        return Ok(format!("[{address}]"));
+    }
+    let problem = if host.is_empty() || host.contains(['*', '/', ',', ' ']) {
+        "must be one name, without a wildcard or scheme".to_owned()
+    } else if !host.is_ascii() {
+        "must be ASCII; use its `xn--` form".to_owned()
+    } else if let Some((name, _port)) = host.rsplit_once(':') {
+        format!("must not include a port; use `{}`", sanitize(name))
+    } else {
+        return Ok(host.to_owned());
+    };
+    Err(CommandError::Invalid(format!("the host {problem}")))
+}
+
+/// Rejects a query, because its parameters come in any order and may be redacted.
+fn parse_path(text: &str) -> Result<String, CommandError> {
+    let problem = if !text.starts_with('/') {
+        "must start with `/`".to_owned()
+    } else if let Some((prefix, _)) = text.split_once(['?', '#', '*']) {
+        format!("must not include a query, fragment or wildcard; use `{}`", sanitize(prefix))
+    } else {
+        return Ok(text.to_owned());
+    };
+    Err(CommandError::Invalid(format!("the path prefix {problem}")))
 }
 
 /// Parses a status code or class. The access log uses 0 for a request without a response.
@@ -169,6 +203,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ipv6_host_is_not_mistaken_for_a_port() {
+        for host in ["::1", "[::1]"] {
+            assert_eq!(parse_host(host).unwrap(), "[::1]");
+        }
+    }
+
+    #[test]
     fn invalid_filters_are_rejected() {
         for (name, value, expected) in [
             ("status", "6xx", "not a status"),
@@ -176,6 +217,13 @@ mod tests {
             ("status", "42", "not a status"),
             ("path", "api", "must start with"),
             ("host", "*.example.com", "wildcard"),
+            ("host", "example.com:443", "port; use `example.com`"),
+            ("host", "[::1]:443", "port; use `[::1]`"),
+            ("host", "a,b", "one name"),
+            ("host", "bücher.example", "xn--"),
+            ("path", "/api?v=2", "use `/api`"),
+            ("path", "/api/*", "use `/api/`"),
+            ("method", "GET,POST", "one name"),
             ("slower_than", "soon", "the duration"),
             ("stauts", "200", "unknown field"),
         ] {

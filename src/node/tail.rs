@@ -8,7 +8,9 @@
 //! Every arrow is the same long poll. A session buffers the entries of its own workers and of its
 //! sources. Each source is polled independently, so a dead node does not delay the others.
 
+mod filter_check;
 mod outbox;
+mod peer_error;
 mod session;
 mod sources;
 
@@ -69,6 +71,10 @@ impl Node {
         filter: TailFilter,
         scope: TailScope,
     ) -> Result<Arc<Session>, CommandError> {
+        // An older peer or process that does not know the reason has no such entries to lose.
+        if scope == TailScope::Cluster {
+            filter_check::check_reason(&filter)?;
+        }
         let parsed = filter.to_tap_filter(|backend| self.backend_addresses(backend))?;
         let tails = &self.services.tails;
         let mut sessions = tails.sessions.lock();

@@ -64,8 +64,11 @@ async function follow(filter, signal, onBatch, onOutage) {
   return null;
 }
 
-function describeLosses(missing, dropped, interrupted) {
+const sentence = (words) => (words.endsWith("?") ? words : `${words}.`);
+
+function describeLosses({ missing, filter_warning }, dropped, interrupted) {
   return [
+    filter_warning && sentence(`Check the filter: ${filter_warning}`),
     ...missing.map(({ node, why }) => `Entries from ${node} are missing: it ${why}.`),
     dropped > 0 && `Dropped ${dropped} of the entries; narrow the filter.`,
     interrupted.size > 0 && `The tail was interrupted; entries from ${shortList([...interrupted])} may be missing.`,
@@ -82,8 +85,11 @@ export function mountTail(section) {
   const losses = h("p", { class: "warn", title: "Traffic that the table lacks" });
   section.append(form, status, losses);
   const draw = table(section, "Latest requests and connections", columns, (entry) => entry);
-  draw([]);
   let running;
+  let entries = [];
+  const redraw = () => document.hidden || draw(entries, level);
+  document.addEventListener("visibilitychange", redraw);
+  draw(entries);
 
   function stop(message) {
     running?.abort();
@@ -99,18 +105,22 @@ export function mountTail(section) {
     stopButton.hidden = false;
     const filter = Object.fromEntries(inputs.map(({ name, value }) => [name, value.trim()]).filter(([, value]) => value));
     const interrupted = new Set();
-    let [entries, dropped] = [[], 0];
+    let [missing, dropped] = [[], 0];
+    entries = [];
     draw(entries);
     set(losses, "");
     const showBatch = (batch) => {
       entries = [...batch.entries.toReversed(), ...entries].slice(0, MAX_ENTRIES);
       for (const count of Object.values(batch.dropped)) dropped += count;
       for (const node of batch.interrupted) interrupted.add(node);
+      // The table still has a gap after a node recovers.
+      for (const { node } of missing) if (batch.nodes.includes(node)) interrupted.add(node);
+      missing = batch.missing.filter(({ node }) => !batch.nodes.includes(node));
       set(status, `Following ${shortList(batch.nodes) || "no nodes"}. The table keeps the latest ${MAX_ENTRIES} entries.`);
-      set(losses, describeLosses(batch.missing, dropped, interrupted));
-      if (!document.hidden) draw(entries, level);
+      set(losses, describeLosses(batch, dropped, interrupted));
+      redraw();
     };
     const rejection = await follow(filter, running.signal, showBatch, () => set(status, "The node is not responding; retrying."));
-    if (rejection) stop(`Cannot follow the traffic: ${rejection}.`);
+    if (rejection) stop(sentence(`Cannot follow the traffic: ${rejection}`));
   }
 }

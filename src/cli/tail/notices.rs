@@ -14,6 +14,7 @@ const DROP_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Notices {
     nodes: BTreeSet<String>,
     missing: Vec<MissingNode>,
+    filter_warning: Option<String>,
     unreported_drops: BTreeMap<String, u64>,
     next_drop_report: Option<Instant>,
 }
@@ -33,6 +34,11 @@ impl Notices {
             notices.push(format!("entries from {} are missing: it {}", missing.node, missing.why));
         }
         (self.nodes, self.missing) = (batch.nodes.clone(), batch.missing.clone());
+        // The hint in a warning can change with each backend, so only the first one is reported.
+        if let (None, Some(warning)) = (&self.filter_warning, &batch.filter_warning) {
+            notices.push(format!("check the filter: {warning}"));
+        }
+        self.filter_warning.clone_from(&batch.filter_warning);
         if !batch.interrupted.is_empty() {
             let nodes = join(&batch.interrupted);
             notices.push(format!("the tail was interrupted; entries from {nodes} may be missing"));
@@ -65,10 +71,11 @@ mod tests {
             nodes: ["a".to_owned()].into(),
             missing: vec![MissingNode { node: "b".into(), why: "has failed".into() }],
             dropped: [("a".to_owned(), 2)].into(),
+            filter_warning: Some("a has no rule `x`".to_owned()),
             ..TailBatch::default()
         };
         let (mut notices, now) = (Notices::default(), crate::base::time::now());
-        assert_eq!(notices.update(&batch, now, false).len(), 3);
+        assert_eq!(notices.update(&batch, now, false).len(), 4);
         assert!(notices.update(&batch, now, false).is_empty());
         let last = notices.update(&batch, now, true);
         assert_eq!(last, ["dropped 4 of the entries from a; narrow the filter"]);

@@ -36,8 +36,11 @@ pub(super) enum Location {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SourceState {
     Connecting,
-    /// The source delivers entries, except those of the listed old processes.
-    Following(Vec<MissingNode>),
+    /// The source delivers entries, except those of the `missing` old processes.
+    Following {
+        missing: Vec<MissingNode>,
+        filter_warning: Option<String>,
+    },
     /// The reason is phrased to follow the node's name.
     Missing(String),
 }
@@ -98,6 +101,7 @@ impl Outbox {
             interrupted: mem::take(&mut self.interrupted),
             nodes,
             missing,
+            filter_warning: self.filter_warning(),
         };
         Some(self.sent.clone())
     }
@@ -120,7 +124,7 @@ impl Outbox {
             let node = source.node.to_string();
             let was_missing = || self.sent.missing.iter().any(|entry| entry.node == node);
             match state {
-                SourceState::Following(old_processes) => {
+                SourceState::Following { missing: old_processes, .. } => {
                     nodes.insert(node);
                     missing.extend_from_slice(old_processes);
                 }
@@ -132,6 +136,15 @@ impl Outbox {
             }
         }
         (nodes, missing)
+    }
+
+    /// Returns the first warning if every followed source has one. Nodes can have different rules.
+    fn filter_warning(&self) -> Option<String> {
+        let warnings = self.sources.values().filter_map(|state| match state {
+            SourceState::Following { filter_warning, .. } => Some(filter_warning.as_ref()),
+            SourceState::Connecting | SourceState::Missing(_) => None,
+        });
+        warnings.reduce(|first, next| next.and(first))?.cloned()
     }
 
     fn take_entries(&mut self) -> Vec<Box<RawValue>> {
@@ -181,6 +194,19 @@ mod tests {
             cursor = batch.next;
         }
         assert_eq!((received, dropped, outbox.queued_bytes), (4096, 905, 0));
+    }
+
+    #[test]
+    fn filter_that_fits_one_node_has_no_warning() {
+        let mut outbox = Outbox::default();
+        for (node, warning, expected) in
+            [("a", Some("x"), Some("x")), ("c", Some("y"), Some("x")), ("b", None, None)]
+        {
+            let filter_warning = warning.map(str::to_owned);
+            let state = SourceState::Following { missing: Vec::new(), filter_warning };
+            outbox.sources.insert(Source { node: node.into(), location: Location::Local }, state);
+            assert_eq!(outbox.filter_warning().as_deref(), expected);
+        }
     }
 
     #[test]

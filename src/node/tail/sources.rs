@@ -3,21 +3,24 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::outbox::{Location, Source, SourceState};
 use super::session::{Session, TailScope};
+use super::{filter_check, peer_error};
 use crate::admin::tail::{TailBatch, TailFilter, TailRequest};
 use crate::base::time;
 use crate::cluster::MemberState;
-use crate::cluster::replication::channel::{self, Channel};
+use crate::cluster::replication::channel::Channel;
 use crate::node::instance::Node;
 
 /// The interval at which a session looks for new nodes and backend addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which the filter is compared with the rules, which may list every backend.
+const FILTER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for one poll, which the source holds for up to 2 s.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed poll doubles from the first value to the second.
@@ -28,13 +31,21 @@ pub(super) struct Followers {
     session: Arc<Session>,
     tasks: JoinSet<()>,
     by_source: BTreeMap<Source, AbortHandle>,
+    /// Why the filter does not fit the rules of this process.
+    filter_warning: Option<String>,
+    next_filter_check: Instant,
 }
 
 impl Followers {
     /// Follows the sources of `session` until it is closed or expires.
     pub(super) fn start(node: &Arc<Node>, session: Arc<Session>) {
-        let mut followers =
-            Followers { session, tasks: JoinSet::new(), by_source: BTreeMap::new() };
+        let mut followers = Followers {
+            session,
+            tasks: JoinSet::new(),
+            by_source: BTreeMap::new(),
+            filter_warning: None,
+            next_filter_check: time::now(),
+        };
         followers.update(node);
         tokio::spawn(followers.run(Arc::downgrade(node)));
     }
@@ -61,7 +72,12 @@ impl Followers {
     }
 
     fn update(&mut self, node: &Arc<Node>) {
-        let mut sources = list_sources(node, &self.session);
+        if time::now() >= self.next_filter_check {
+            let result = filter_check::check_rules(&self.session.filter, &node.snapshot.current());
+            self.filter_warning = result.err().map(|problem| format!("{} {problem}", node.name));
+            self.next_filter_check = time::now() + FILTER_CHECK_INTERVAL;
+        }
+        let mut sources = list_sources(node, &self.session, self.filter_warning.clone());
         let is_gone = |source: &Source, _: &mut AbortHandle| {
             sources.get(source) != Some(&SourceState::Connecting)
         };
@@ -82,10 +98,14 @@ impl Followers {
 }
 
 /// Lists the sources of `session`. The sources that must be polled are `Connecting`.
-fn list_sources(node: &Node, session: &Session) -> BTreeMap<Source, SourceState> {
+fn list_sources(
+    node: &Node,
+    session: &Session,
+    filter_warning: Option<String>,
+) -> BTreeMap<Source, SourceState> {
     let local = |location| Source { node: node.name.to_string().into(), location };
-    let mut sources =
-        BTreeMap::from([(local(Location::Local), SourceState::Following(Vec::new()))]);
+    let state = SourceState::Following { missing: Vec::new(), filter_warning };
+    let mut sources = BTreeMap::from([(local(Location::Local), state)]);
     if session.scope != TailScope::Process {
         for process in node.upgrade.old_processes.status() {
             sources.insert(local(Location::OldProcess(process.pid)), SourceState::Connecting);
@@ -140,7 +160,11 @@ async fn follow(node: Weak<Node>, session: Arc<Session>, source: Source) {
             match result {
                 Ok(batch) => {
                     (request.after, retry_delay) = (Some(batch.next), RETRY_DELAYS.0);
-                    session.set_state(&source, SourceState::Following(batch.missing.clone()));
+                    let state = SourceState::Following {
+                        missing: batch.missing.clone(),
+                        filter_warning: batch.filter_warning.clone(),
+                    };
+                    session.set_state(&source, state);
                     session.push(&source.node, batch);
                 }
                 Err(why) => {
@@ -192,14 +216,6 @@ async fn poll_peer(
         channel.ok_or("cannot be followed over plaintext gossip; set `cluster.keys_file`")?;
     match channel.request(address, request, &[], POLL_TIMEOUT).await {
         Ok((result, _)) => result,
-        Err(channel::Error::Handshake(error)) if error.kind() != std::io::ErrorKind::TimedOut => {
-            Err("rejected the connection; it may run a version without `tidegate tail`".to_owned())
-        }
-        Err(channel::Error::Transfer(error))
-            if error.kind() == std::io::ErrorKind::UnexpectedEof =>
-        {
-            Err("closed the connection".to_owned())
-        }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(peer_error::describe(&error, request.after.is_some())),
     }
 }

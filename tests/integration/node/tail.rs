@@ -21,6 +21,7 @@ struct Reader {
     request: TailRequest,
     entries: Vec<Value>,
     dropped: u64,
+    warning: Option<String>,
 }
 
 impl Reader {
@@ -28,13 +29,14 @@ impl Reader {
         let client = Client::new(node.address(9900).to_string().parse().unwrap(), None);
         let client = client.with_timeout(crate::support::TEST_TIMEOUT);
         let request = serde_json::from_value(json!({ "filter": filter })).unwrap();
-        let mut reader = Reader { client, request, entries: Vec::new(), dropped: 0 };
+        let mut reader = Reader { client, request, entries: Vec::new(), dropped: 0, warning: None };
         reader.poll().await.map(|()| reader)
     }
 
     async fn poll(&mut self) -> Result<(), ClientError> {
         let (_, batch) = self.client.call_with::<Tail>("", &self.request).await?;
         self.request.after = Some(batch.next);
+        self.warning = batch.filter_warning;
         self.dropped += batch.dropped.values().sum::<u64>();
         for entry in batch.entries {
             self.entries.push(serde_json::from_str(entry.get()).unwrap());
@@ -74,8 +76,13 @@ async fn filters_select_requests() {
         let entries = reader.take(1).await;
         assert!(entries.len() == 1 && entries[0]["status"] == 503, "{filter}: {entries:?}");
     }
-    let others =
-        [("rule", "x"), ("host", "x"), ("backend", "x"), ("reason", "x"), ("slower_than", "1h")];
+    let others = [
+        ("rule", "x"),
+        ("host", "x"),
+        ("backend", "x"),
+        ("reason", "banned"),
+        ("slower_than", "1h"),
+    ];
     let selects_nothing = async |(name, value): (&str, &str)| {
         let mut reader = Reader::start(&node, json!({ name: value })).await.unwrap();
         send(&node, 1, "GET /", &[]).await;
@@ -113,6 +120,7 @@ async fn connection_opened_before_the_tail_appears() {
         let mut client = EchoClient::connect(node.address(8001)).await.unwrap();
         assert!(client.echoes().await);
         let mut reader = Reader::start(&node, json!({ "backend": name })).await.unwrap();
+        assert_eq!(reader.warning, None);
         drop(client);
         assert_eq!(reader.take(1).await[0]["bytes_up"], 4);
     }
@@ -181,4 +189,38 @@ async fn tails_beyond_the_limit_are_rejected_until_one_closes() {
     readers[0].request.close = true;
     readers[0].poll().await.unwrap();
     assert!(start().await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_reasons_of_the_access_log_are_accepted() {
+    let node = start_node(ROUTES).await;
+    for reason in ["ok", "bad_method", "bad_trailer", "token_expired", "no_answer"] {
+        Reader::start(&node, json!({ "reason": reason })).await.unwrap();
+    }
+    let result = Reader::start(&node, json!({ "reason": "rate_limitd" })).await;
+    assert!(result.is_err_and(|error| error.to_string().contains("did you mean `rate_limited`")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn filter_warning_follows_the_running_rules() {
+    let node = start_node(ROUTES).await;
+    for (filter, expected) in [
+        (json!({ "rule": "wbe" }), "no rule `wbe`; did you mean `web`?"),
+        (json!({ "rule": "web", "route": "god" }), "route `god`; did you mean `good`?"),
+        (json!({ "backend": "blue" }), "no backend `blue`"),
+    ] {
+        let warning = Reader::start(&node, filter).await.unwrap().warning.unwrap();
+        assert!(warning.contains(expected), "{warning}");
+    }
+    let mut reader = Reader::start(&node, json!({ "rule": "web", "status": "5xx" })).await.unwrap();
+    assert_eq!(reader.warning, None);
+    let tcp = format!("backends: ['{}']", node.address(8002));
+    for (rule, has_warning) in [(tcp.as_str(), true), (ROUTES, false)] {
+        node.reload(&web_rule(node.host, rule)).await;
+        wait_until("the warning changes", async || {
+            reader.poll().await.unwrap();
+            reader.warning.is_some() == has_warning
+        })
+        .await;
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use tidegate::cli::keys;
+use tidegate::cluster::transport::keyring::KeyId;
 use tidegate_test_support::tail::TailCommand;
 
 use super::ROUTES;
@@ -21,7 +23,7 @@ fn start_tail(node: &TestNode, arguments: &str) -> TailCommand {
 #[tokio::test(flavor = "multi_thread")]
 async fn tail_follows_nodes_that_join_and_reports_nodes_that_fail() {
     let (dir, seed) = (tempfile::tempdir().unwrap(), unique_host());
-    tidegate::cli::keys::generate(&dir.path().join("keys")).unwrap();
+    keys::generate(&dir.path().join("keys")).unwrap();
     let keys = format!("keys_file: '{}/keys'", dir.path().display());
     let a = start_member("a", seed, seed, &keys).await;
     let tail = start_tail(&a, "--status 5xx");
@@ -55,8 +57,26 @@ async fn plaintext_peers_and_unknown_names_are_reported() {
         ("", "from b are missing: it cannot be followed over plaintext gossip"),
         ("--node c", "cannot follow c: it is not a member"),
         ("--rule wbe", "no node has a rule `wbe`"),
-        ("--route god", "no node currently has a route `god`"),
+        ("--route god", "check the filter: a has no route `god`"),
     ] {
         start_tail(&a, arguments).expect(expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tail_follows_a_node_that_has_only_the_rotated_key() {
+    let (dir, seed) = (tempfile::tempdir().unwrap(), unique_host());
+    let file = dir.path().join("keys");
+    keys::generate(&file).unwrap();
+    let setting = format!("keys_file: '{}'", file.display());
+    let a = start_member("a", seed, seed, &setting).await;
+    let tail = start_tail(&a, "");
+    tail.expect("following 1 node: a");
+
+    keys::install(&file, None).unwrap();
+    keys::make_primary(&file, KeyId::new(2).unwrap()).unwrap();
+    keys::remove(&file, KeyId::new(1).unwrap()).unwrap();
+    a.node.reload_keys().unwrap();
+    let _b = start_member("b", unique_host(), seed, &setting).await;
+    tail.expect("following 2 nodes: a, b");
 }

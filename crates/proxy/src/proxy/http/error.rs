@@ -135,7 +135,6 @@ macro_rules! request_reasons {
             }
         }
 
-        #[cfg(test)]
         const LABELS: &[&str] = &[$($label,)*];
     };
 }
@@ -189,6 +188,17 @@ request_reasons! {
     NotCached = "not_cached",
     /// The client stopped reading a coalesced response, which held up its other clients.
     SlowReader = "slow_reader",
+}
+
+/// Every `reason` that the access log can report for a request or a connection. Labels may repeat.
+pub fn reason_labels() -> impl Iterator<Item = &'static str> {
+    use ChunkedError::{Extension, LineEnd, Size, Trailer, TrailersTooLarge};
+    let connections = Reason::ALL.iter().map(|reason| reason.label());
+    connections
+        .chain(HeadError::ALL.iter().map(|error| error.label()))
+        .chain([Size, Extension, LineEnd, Trailer, TrailersTooLarge].map(ChunkedError::label))
+        .chain(TokenError::ALL.iter().map(|error| error.label()))
+        .chain(LABELS.iter().copied())
 }
 
 impl From<Reason> for RequestReason {

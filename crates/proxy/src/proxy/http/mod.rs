@@ -58,6 +58,7 @@ pub use auth::{Authenticator, PasswordThreads};
 pub(super) use cache::accept_peers;
 pub(super) use client::{ClientProtocol, HttpClient, ParkedClient, Served};
 pub(super) use client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
+pub use error::reason_labels;
 pub(super) use explain::explain_request;
 pub(super) use h3::serve_http3;
 pub use matches::ShadowedRoute;

@@ -25,9 +25,9 @@ pub struct TapFilter {
     pub client: Option<IpNet>,
     /// The HTTP method, in any letter case.
     pub method: Option<String>,
-    /// The host of a request, or the TLS server name of a connection. The port is optional.
+    /// The host of a request, or the TLS server name of a connection, without a port.
     pub host: Option<String>,
-    /// A prefix of the request target or of the normalized path.
+    /// A prefix of the original or the normalized path.
     pub path: Option<String>,
     /// The last backend that was tried.
     pub backend: Option<BackendMatch>,
@@ -95,6 +95,5 @@ fn has_prefix(target: &str, prefix: &str) -> bool {
     let path = target.split_once('?').map_or(target, |(path, _query)| path);
     // Other targets may contain a password, which only the output redacts.
     target.starts_with('/')
-        && (target.starts_with(prefix)
-            || normalize(path).is_ok_and(|path| path.starts_with(prefix)))
+        && (path.starts_with(prefix) || normalize(path).is_ok_and(|path| path.starts_with(prefix)))
 }
