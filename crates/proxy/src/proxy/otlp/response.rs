@@ -7,6 +7,7 @@ use base64ct::{Base64Unpadded, Encoding as _};
 use bytes::Bytes;
 use http::Response;
 use prost::Message;
+use serde_json::{Map, Value};
 
 use crate::http::cache::date;
 use crate::http::grpc::GrpcStatus;
@@ -74,10 +75,7 @@ struct RetryDelay {
 /// Evaluates an OTLP/HTTP response. `unix_now` is in seconds.
 pub(super) fn evaluate_http(response: &Response<Bytes>, unix_now: u64) -> Result<(), ExportError> {
     let message = format!("the collector returned {}", response.status());
-    let is_json = |content_type: &str| content_type.starts_with("application/json");
     match response.status().as_u16() {
-        // Tolerate a receiver that acknowledges protobuf in OTLP's other encoding.
-        200..300 if header(response, "content-type").is_some_and(is_json) => Ok(()),
         200..300 => evaluate_message(response.body()),
         429 | 502..=504 => {
             let seconds = header(response, "retry-after").and_then(|value| {
@@ -128,13 +126,31 @@ fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
     response.headers().get(name)?.to_str().ok()
 }
 
+/// Also accepts JSON, because some receivers acknowledge protobuf in OTLP's other encoding.
 fn evaluate_message(message: &[u8]) -> Result<(), ExportError> {
-    let response = ExportTraceServiceResponse::decode(message).map_err(|_| {
-        ExportError::Rejected("the response is not OTLP; check the endpoint".to_owned())
-    })?;
-    match response.partial_success.map(|partial| partial.rejected_spans) {
+    match rejected_in_json(message).or_else(|| rejected_in_protobuf(message)) {
         Some(count @ 1..) => Err(ExportError::Partial(count.unsigned_abs())),
-        _ => Ok(()),
+        Some(_) => Ok(()),
+        None => {
+            Err(ExportError::Rejected("the response is not OTLP; check the endpoint".to_owned()))
+        }
+    }
+}
+
+fn rejected_in_protobuf(message: &[u8]) -> Option<i64> {
+    let response = ExportTraceServiceResponse::decode(message).ok()?;
+    Some(response.partial_success.map_or(0, |partial| partial.rejected_spans))
+}
+
+/// Protobuf's JSON mapping has two spellings of each name, and allows integers as strings.
+fn rejected_in_json(message: &[u8]) -> Option<i64> {
+    let response: Map<String, Value> = serde_json::from_slice(message).ok()?;
+    let partial = response.get("partialSuccess").or(response.get("partial_success"));
+    match partial.and_then(|partial| partial.get("rejectedSpans").or(partial.get("rejected_spans")))
+    {
+        None | Some(Value::Null) => Some(0),
+        Some(Value::String(count)) => count.parse().ok(),
+        Some(count) => count.as_i64(),
     }
 }
 
@@ -174,6 +190,28 @@ mod tests {
         ] {
             let response = response(status, &[("retry-after", value)], b"<html>");
             assert_eq!(retry_after(evaluate_http(&response, 784_111_700)), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn json_responses_are_evaluated() {
+        let evaluate = |body: &'static str| {
+            evaluate_http(
+                &response(200, &[("content-type", "application/json")], body.as_bytes()),
+                0,
+            )
+        };
+        for body in ["", "{}", r#"{"partialSuccess":null}"#, r#"{"partialSuccess":{}}"#] {
+            assert_eq!(evaluate(body), Ok(()), "{body}");
+        }
+        for body in [
+            r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"too old"}}"#,
+            r#"{"partial_success":{"rejected_spans":2}}"#,
+        ] {
+            assert_eq!(evaluate(body), Err(ExportError::Partial(2)), "{body}");
+        }
+        for body in ["<html>", r#"{"partialSuccess":{"rejectedSpans":"all"}}"#] {
+            assert!(matches!(evaluate(body), Err(ExportError::Rejected(_))), "{body}");
         }
     }
 
