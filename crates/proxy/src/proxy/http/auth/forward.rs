@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::time::timeout_at;
 
+use crate::base::time;
 use crate::base::timer::Timer;
 use crate::http::body::Frame;
 use crate::http::edits::Edits;
@@ -86,6 +87,12 @@ impl<'a> AuthRequest<'a> {
         };
         let result = timeout_at(deadline.into(), subrequest.decide(pool)).await;
         let result = result.unwrap_or(Err(RequestReason::AuthTimeout));
+        if let Err(reason) = &result
+            && let Some(Trace { recording: Some(recording), .. }) = &subrequest.trace
+        {
+            // A timeout leaves its attempt in flight.
+            recording.end_attempt(Some(reason.label()), time::now());
+        }
         result.map_err(|reason| ProxyError::upstream(503, reason))
     }
 

@@ -4,7 +4,7 @@ use crate::base::{BackendSocket, time};
 use crate::http::grpc::GrpcStatus;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::trace::Recording;
-use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::outcome::{Outcome, Reason};
 use crate::upstream::{AcquiredConnection, WaitingDialError};
 
 use super::caller::Caller;
@@ -40,13 +40,14 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Ends the span of an attempt. A cancellation by the client is not an error.
+    /// Ends the span of a failed or abandoned attempt.
     pub(super) fn trace_failure(&self, error: AttemptError) {
         let Some(recording) = self.recording() else { return };
         let label = match (error, ProxyError::from(error)) {
             (AttemptError::RetryableStatus { grpc, .. }, _) => grpc.map(GrpcStatus::name),
             (AttemptError::PerTryTimeout, _) => Some("per_try_timeout"),
-            (_, error) => (error.side != Side::Client).then(|| error.reason.label()),
+            (_, error) if error.has_reason(Reason::ClientGone) => Some("cancelled"),
+            (_, error) => Some(error.reason.label()),
         };
         recording.end_attempt(label, time::now());
     }
