@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use crate::base::metrics::Sink;
 use crate::config::Plan;
-use crate::internal::proxy::otlp::{ExportStats, Exporter, Tracer};
+use crate::config::effective::secret_values;
+use crate::internal::proxy::otlp::{ExportStats, Exporter, SecretValues, Tracer};
 use crate::net::Resolver;
 
 /// The bounds of the wait for the last export before the process exits.
@@ -37,7 +38,8 @@ impl SpanExport {
     pub(super) fn configure(&self, plan: &Plan) -> Option<Box<Tracer>> {
         self.is_enabled.store(plan.tracing.is_some(), Relaxed);
         let settings = plan.tracing.as_ref()?;
-        let export = settings.export.clone();
+        let mut export = settings.export.clone();
+        export.secret_values = SecretValues::new(secret_values(plan));
         if let Some(exporter) = self.exporter.get() {
             exporter.configure(export);
         } else {

@@ -1,6 +1,6 @@
 //! Exported spans, as decoded by Python's opentelemetry-proto.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -142,6 +142,43 @@ fn cache_fill_continues_the_trace_on_the_owner() {
     let client = collector.span(json!({ "id": owner["parent"], "name": "GET cache_peer" }));
     collector.span(json!({ "id": client["parent"], "parent": "", "tidegate.cache": "miss" }));
     collector.span(json!({ "trace": owner["trace"], "name": "GET cache_fill" }));
+}
+
+#[test]
+#[ignore = "needs opentelemetry-proto: run with cargo test --test e2e -- --ignored"]
+fn configured_secrets_reach_no_span() {
+    let Some(_permit) = acquire_permit(&[OTLP]) else { return };
+    let (collector, backend) = (Collector::start("http", None), Backend::http("b"));
+    let (listen, app) = (free_loopback_addr(), backend.address());
+    let keys = format!(
+        "routes: [{{ match: {{ path_prefix: '/hook/${{TOKEN:-x}}' }}, backends: ['{app}'], \
+         rewrite: '/hunter2/${{TOKEN:-x}}/send', \
+         auth: {{ forward: 'http://{app}/hunter2/${{TOKEN:-x}}', timeout: 30s }} }}]"
+    );
+    let (mut node, mut command) = (collector.node(&rule(listen, &keys)), Command::new(binary()));
+    command.env("TOKEN", "hunter2~a");
+    node.relaunch_with(command);
+    node.wait_ready();
+    http_get(listen, "/hook/hunter2~a/send?a=hunter2~a").unwrap();
+    collector.span(json!({ "name": "GET hook-***", "url.path": "/hook/***/send" }));
+    collector.span(json!({ "name": "GET auth", "url.full": format!("http://{app}/***") }));
+    collector.span(json!({ "name": "GET", "url.full": format!("http://{app}/***/send") }));
+    assert!(!collector.server.output().contains("hunter2"));
+}
+
+#[test]
+#[ignore = "needs opentelemetry-proto: run with cargo test --test e2e -- --ignored"]
+fn auth_timeout_is_the_error_of_its_attempt() {
+    let Some(_permit) = acquire_permit(&[OTLP]) else { return };
+    let (collector, listen) = (Collector::start("http", None), free_loopback_addr());
+    let stalled = TcpListener::bind("127.0.0.1:0").unwrap();
+    let app = stalled.local_addr().unwrap();
+    let keys = format!("backends: ['{app}'], auth: {{ forward: 'http://{app}/', timeout: 1s }}");
+    let _node = collector.node(&rule(listen, &keys));
+    wait_until("an attempt times out", DEFAULT_TIMEOUT, || {
+        http_get(listen, "/");
+        collector.find(&json!({ "name": "GET auth", "error.type": "auth_timeout" }))
+    });
 }
 
 pub(crate) struct Collector {

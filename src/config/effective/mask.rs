@@ -4,10 +4,13 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use super::secrets::Secrets;
+use crate::base::secrecy::looks_secret;
 use crate::config::error::ConfigErrors;
 use crate::config::file::File;
 use crate::config::plan::Plan;
 use crate::config::schema_check;
+use crate::config::source::{Source, is_secret_variable};
+use crate::config::validate::name_words;
 
 /// A shorter value of a variable is replaced only if it is the whole text, because it would match
 /// parts of ordinary words.
@@ -32,10 +35,9 @@ impl SecretMask {
             secrets =
                 secrets.with_required_headers(&schema_check::check(&tree, File::KEYS, files).0);
         }
-        let shared = source.shared_rules().into_iter().flat_map(|rules| rules.variables.iter());
-        let all = source.variables().iter().chain(shared);
-        let mut variables: Vec<_> =
-            all.map(|(name, value)| (value.trim().to_owned(), format!("${{{name}}}"))).collect();
+        let mut variables: Vec<_> = all_variables(source)
+            .map(|(name, value)| (value.trim().to_owned(), format!("${{{name}}}")))
+            .collect();
         variables.retain(|(value, _)| !value.is_empty());
         variables.sort_by_key(|(value, _)| Reverse(value.len()));
         Ok(SecretMask { secrets, variables })
@@ -62,4 +64,27 @@ impl SecretMask {
         let used = variables.filter(|(value, _)| value.len() >= MIN_EMBEDDED_LEN || value == text);
         used.fold(text.to_owned(), |text, (value, reference)| text.replace(value, reference))
     }
+}
+
+/// The values of the variables with secret names, and the random tokens in all variables. Each value
+/// is also listed as a generated route name spells it.
+pub(crate) fn secret_values(plan: &Plan) -> Vec<String> {
+    let mut values = Vec::new();
+    for (name, value) in all_variables(&plan.written.source) {
+        let value = value.trim().trim_matches('/');
+        let is_secret = is_secret_variable(name) || looks_secret(value);
+        let tokens = value.split(['/', '?', '&', '=', ':', '.']).filter(|part| looks_secret(part));
+        for secret in tokens.chain(is_secret.then_some(value)) {
+            values.extend([secret.to_owned(), Vec::from_iter(name_words(secret)).join("-")]);
+        }
+    }
+    values.sort();
+    values.dedup();
+    values
+}
+
+/// The names and values of the variables in the node's file and in the shared rules.
+fn all_variables(source: &Source) -> impl Iterator<Item = (&String, &String)> {
+    let shared = source.shared_rules().into_iter().flat_map(|rules| rules.variables.iter());
+    source.variables().iter().chain(shared)
 }

@@ -21,7 +21,7 @@ use super::plan::Plan;
 use super::schema_check;
 use super::written::PlanSource;
 
-pub(crate) use mask::SecretMask;
+pub(crate) use mask::{SecretMask, secret_values};
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::EffectiveConfig;
 use secrets::Secrets;

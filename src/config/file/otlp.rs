@@ -12,7 +12,7 @@ section! {
         endpoint: Option<Scalar<Url>> => optional(Text(any::<Url>));
         protocol: Option<OtlpProtocol> => optional(OtlpProtocol::KIND);
         tls: Option<BackendTls> => guard(Section(BackendTls::KEYS), ANY_CA);
-        headers: BTreeMap<String, Option<String>>
+        headers: Option<BTreeMap<String, Option<String>>>
             => optional(Kind::Map(header_name, &Kind::Secret(non_empty)));
         timeout: Scalar<Duration> = seconds(10) => optional(TIMEOUT);
         sample: Scalar<Ratio> = Scalar(Ratio::percent(100.0))

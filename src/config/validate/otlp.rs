@@ -14,7 +14,7 @@ use crate::config::file::{BackendTls, OtlpProtocol, SamplingTrust, Tracing};
 use crate::config::url::Url;
 use crate::http::field_name::Role;
 use crate::http::trace_context::Sampler;
-use crate::internal::proxy::otlp::{ExportPlan, ExportProtocol, TracingPlan};
+use crate::internal::proxy::otlp::{ExportPlan, ExportProtocol, SecretValues, TracingPlan};
 
 const HTTP_PATH: &str = "/v1/traces";
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
@@ -76,6 +76,7 @@ fn export_plan(section: &Tracing, variables: &Variables<'_>) -> Result<ExportPla
         headers: headers(section, variables)?,
         timeout: section.timeout.0,
         resource: resource(section, variables)?,
+        secret_values: SecretValues::default(),
     })
 }
 
@@ -107,14 +108,18 @@ fn request_url(
     Ok(url)
 }
 
+/// `headers` replaces the variable, whose credentials may be meant for another collector.
 fn headers(section: &Tracing, variables: &Variables<'_>) -> Result<HeaderMap, Problem> {
     let variable = variables.exporter_name("HEADERS");
-    let inherited = variables.pairs(&variable)?;
-    let inherited = inherited.iter().map(|(name, value)| (&*variable, name, value));
-    let written =
-        section.headers.iter().filter_map(|(name, value)| Some(("headers", name, value.as_ref()?)));
+    let (source, pairs) = match section.headers.clone() {
+        Some(written) => {
+            let pairs = written.into_iter().filter_map(|(name, value)| Some((name, value?)));
+            ("headers", BTreeMap::from_iter(pairs))
+        }
+        None => (&*variable, variables.pairs(&variable)?),
+    };
     let mut headers = HeaderMap::new();
-    for (source, name, value) in inherited.chain(written) {
+    for (name, value) in pairs {
         let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>())
         else {
             return Err(invalid(source, "use valid header names, and no control characters"));
@@ -201,6 +206,17 @@ mod tests {
         ] {
             assert_eq!(export(endpoint, assignments).unwrap().url.to_string(), expected);
         }
+    }
+
+    #[test]
+    fn configured_headers_replace_the_variable() {
+        for (value, names) in [("a=1", &["b"][..]), ("invalid", &["b"]), ("a=1", &[])] {
+            let written = names.iter().map(|name| ((*name).to_owned(), Some("2".to_owned())));
+            let section = Tracing { headers: Some(written.collect()), ..Tracing::default() };
+            let sent = headers(&section, &Variables(&|_| Some(value.to_owned()))).unwrap();
+            assert_eq!(Vec::from_iter(sent.keys().map(HeaderName::as_str)), names);
+        }
+        assert_eq!(export("", "*HEADERS=a=1").unwrap().headers["a"], "1");
     }
 
     #[test]

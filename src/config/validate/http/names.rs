@@ -45,6 +45,12 @@ pub(super) fn name_routes(
     names
 }
 
+/// The parts of `text` that a derived name keeps.
+pub(in crate::config) fn name_words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && !"._*-".contains(c))
+        .filter(|word| !word.is_empty())
+}
+
 /// Derives a name such as `GET-www.example.com-v1-users` from the method, host and path. Only the
 /// first host and path are used, so that adding more preserves the route's name and counters.
 fn derive_name(matches: &Match) -> String {
@@ -54,15 +60,7 @@ fn derive_name(matches: &Match) -> String {
     // Use only header and parameter names, because the values may be secrets.
     let headers = matches.headers.keys().chain(matches.query.keys());
     let parts = matches.method.iter().flatten().chain(host).chain(path).chain(headers);
-    let mut name = String::new();
-    for part in parts {
-        for word in part.split(|c: char| !c.is_ascii_alphanumeric() && !"._*-".contains(c)) {
-            if !word.is_empty() {
-                name.extend((!name.is_empty()).then_some('-'));
-                name.push_str(word);
-            }
-        }
-    }
+    let mut name = Vec::from_iter(parts.flat_map(|part| name_words(part))).join("-");
     // Apply the same limit as for explicit names. The name is ASCII, so truncation is safe.
     name.truncate(128);
     if name.is_empty() { "all".to_owned() } else { name }

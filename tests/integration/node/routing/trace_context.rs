@@ -1,5 +1,7 @@
 //! Trace headers as backends receive them, and failures of the collector.
 
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -7,8 +9,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt as _;
 
-use super::site::{Site, VERSIONS, Version, echo_backend, rule_keys};
+use super::site::{Site, VERSIONS, Version, connect_http2, echo_backend, rule_keys};
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
 
@@ -64,11 +67,7 @@ async fn rejected_spans_are_counted_and_not_retried() {
 
 #[tokio::test]
 async fn stalled_collector_is_reported_and_its_spans_survive_a_reload() {
-    let stalled = Backend::start(|stream| async move {
-        let _open = stream;
-        std::future::pending::<()>().await;
-    });
-    let (stalled, healthy) = (stalled.await, collector(200, b"").await);
+    let (stalled, healthy) = (Stalled::start().await.server, collector(200, b"").await);
     let site = start(&section(&stalled, "timeout: 100ms")).await;
     let is_reported = || async {
         let status: serde_json::Value = site.node.get_json("/api/v1/status").await;
@@ -81,6 +80,57 @@ async fn stalled_collector_is_reported_and_its_spans_survive_a_reload() {
     reload(&site, &section(&healthy, "")).await;
     wait_for_metric(&site, "spans_exported_total 4").await;
     wait_until("the problem is cleared", || async { !is_reported().await }).await;
+}
+
+#[tokio::test]
+async fn reload_interrupts_a_hung_export() {
+    let (stalled, healthy) = (Stalled::start().await, collector(200, b"").await);
+    let site = start(&section(&stalled.server, "timeout: 1h")).await;
+    site.request(Version::Http1, "GET /", "").await;
+    stalled.wait_for("POST /v1/traces").await;
+    reload(&site, &section(&healthy, "")).await;
+    wait_for_metric(&site, "spans_exported_total 2").await;
+}
+
+#[tokio::test]
+async fn abandoned_attempt_has_an_error_type() {
+    let (collector, backend) = (Stalled::start().await, Stalled::start().await);
+    let host = unique_host();
+    let rule = web_rule(host, &rule_keys(&backend.server, "APP"));
+    let node = TestNode::start(host, &(rule + &section(&collector.server, ""))).await;
+    let mut client = connect_http2(node.address(8001)).await;
+    let request = Request::get("http://site.test/").body(()).unwrap();
+    let (_response, mut stream) = client.send_request(request, true).unwrap();
+    backend.wait_for("GET /").await;
+    stream.send_reset(h2::Reason::CANCEL);
+    collector.wait_for("cancelled").await;
+}
+
+/// A server that reads requests and never responds.
+struct Stalled {
+    server: Backend,
+    received: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Stalled {
+    async fn start() -> Self {
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let shared = Arc::clone(&received);
+        let server = Backend::start(move |mut stream| {
+            let (received, mut chunk) = (Arc::clone(&shared), Vec::<u8>::new());
+            async move {
+                while let Ok(1..) = stream.read_buf(&mut chunk).await {
+                    received.lock().unwrap().append(&mut chunk);
+                }
+            }
+        });
+        Stalled { server: server.await, received }
+    }
+
+    async fn wait_for(&self, text: &str) {
+        let has_arrived = || String::from_utf8_lossy(&self.received.lock().unwrap()).contains(text);
+        wait_until(text, || async { has_arrived() }).await;
+    }
 }
 
 /// Returns the same response to every export.

@@ -25,6 +25,9 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 /// How long a batch is retried. It also limits a delay that the collector requests.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
+/// How long a request in flight may continue after the settings change. Cancelling it immediately
+/// would send its spans twice to a healthy collector.
+const RELOAD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The handle of the exporter thread. It persists across reloads, so that they lose no spans.
 #[derive(Debug)]
@@ -41,6 +44,9 @@ struct ExportTask {
     is_stopping: watch::Receiver<bool>,
     stats: Arc<ExportStats>,
 }
+
+/// New settings interrupted the export of a batch.
+struct Reconfigured;
 
 impl Exporter {
     /// Starts the thread, with a queue for each of `workers`.
@@ -77,7 +83,8 @@ impl Exporter {
 
     /// Creates a tracer that feeds this exporter, and masks `secrets`.
     pub fn tracer(&self, sampler: Sampler, secrets: SecretNames) -> Tracer {
-        Tracer::new(sampler, secrets, self.queues.clone())
+        let secret_values = self.plan.borrow().secret_values.clone();
+        Tracer::new(sampler, secrets, secret_values, self.queues.clone())
     }
 
     /// Exports the queued spans and ends the thread. The caller sets the timeout.
@@ -120,39 +127,62 @@ impl ExportTask {
         }
     }
 
-    /// Sends `batch` until it is accepted, rejected or too old, and counts its spans.
+    /// Exports `batch`. New settings restart its retry period and its backoff.
     async fn export(&mut self, batch: Batch) {
+        loop {
+            let plan = Arc::clone(&self.plan.borrow_and_update());
+            if self.export_with(&plan, &batch).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Sends `batch` until it is accepted, rejected or too old, and counts its spans.
+    async fn export_with(
+        &mut self,
+        plan: &Arc<ExportPlan>,
+        batch: &Batch,
+    ) -> Result<(), Reconfigured> {
         let (started_at, mut backoff) = (time::now(), FIRST_BACKOFF);
         let mut is_last_attempt = false;
         let rejected = loop {
-            let plan = Arc::clone(&self.plan.borrow_and_update());
-            let Err(error) = Box::pin(self.transport.send(&plan, &batch.bytes)).await else {
+            let result = tokio::select! {
+                biased;
+                result = Box::pin(self.transport.send(plan, &batch.bytes)) => result,
+                Ok(()) = grace_period(self.plan.clone()) => return Err(Reconfigured),
+            };
+            let Err(error) = result else {
                 self.stats.record_success();
                 break 0;
             };
-            self.stats.record_failure(&error.to_string());
+            self.stats.record_failure(&plan.secret_values.mask(&error.to_string()));
             let requested_delay = match error {
                 ExportError::Rejected(_) => break batch.count,
                 ExportError::Partial(count) => break count.min(batch.count),
                 ExportError::Unavailable(_, delay) => delay.unwrap_or_default().min(RETRY_PERIOD),
             };
             if !is_last_attempt {
-                self.wait(requested_delay, backoff).await;
+                self.wait(requested_delay, backoff).await?;
             }
             if is_last_attempt || time::now() - started_at > RETRY_PERIOD + requested_delay {
                 self.stats.unavailable.fetch_add(batch.count, Relaxed);
-                return;
+                return Ok(());
             }
             is_last_attempt = *self.is_stopping.borrow();
             backoff = MAX_BACKOFF.min(2 * backoff);
         };
         self.stats.rejected.fetch_add(rejected, Relaxed);
         self.stats.exported.fetch_add(batch.count - rejected, Relaxed);
+        Ok(())
     }
 
     /// Waits for the longer of both delays. New settings end the wait. A shutdown ends only the
     /// backoff, so that a dead collector does not delay it.
-    async fn wait(&mut self, requested_delay: Duration, backoff: Duration) {
+    async fn wait(
+        &mut self,
+        requested_delay: Duration,
+        backoff: Duration,
+    ) -> Result<(), Reconfigured> {
         let jittered = sleep(backoff.mul_f64(rand::random_range(0.5..1.0)));
         let delays = async {
             sleep(requested_delay).await;
@@ -162,8 +192,19 @@ impl ExportTask {
             }
         };
         tokio::select! {
-            () = delays => {}
-            _ = self.plan.changed() => {}
+            biased;
+            // The channel closes when the exporter is dropped.
+            changed = self.plan.changed() => changed.map_or(Ok(()), |()| Err(Reconfigured)),
+            () = delays => Ok(()),
         }
     }
+}
+
+/// Completes [`RELOAD_GRACE_PERIOD`] after `plan` changes.
+async fn grace_period(
+    mut plan: watch::Receiver<Arc<ExportPlan>>,
+) -> Result<(), watch::error::RecvError> {
+    plan.changed().await?;
+    sleep(RELOAD_GRACE_PERIOD).await;
+    Ok(())
 }

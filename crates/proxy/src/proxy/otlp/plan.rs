@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Uri};
 
+use super::secret_values::SecretValues;
 use crate::base::Endpoint;
 use crate::http::trace_context::Sampler;
 use crate::net::tls::OriginatePlan;
@@ -36,6 +37,8 @@ pub struct ExportPlan {
     pub timeout: Duration,
     /// The attributes that describe this node.
     pub resource: BTreeMap<String, String>,
+    /// Masked in spans and errors. The node sets them, because shared rules add their own.
+    pub secret_values: SecretValues,
 }
 
 /// An OTLP transport.

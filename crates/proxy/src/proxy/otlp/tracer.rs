@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::queue::SpanQueue;
+use super::secret_values::SecretValues;
 use crate::http::log_options::SecretNames;
 use crate::http::trace_context::Sampler;
 
@@ -22,6 +23,7 @@ const SIGNED_URL_PARAMETERS: [&str; 7] = [
 pub struct Tracer {
     pub(in crate::proxy) sampler: Sampler,
     pub(in crate::proxy) secrets: SecretNames,
+    pub(in crate::proxy) secret_values: SecretValues,
     queues: Vec<Arc<SpanQueue>>,
 }
 
@@ -29,10 +31,11 @@ impl Tracer {
     pub(super) fn new(
         sampler: Sampler,
         mut secrets: SecretNames,
+        secret_values: SecretValues,
         queues: Vec<Arc<SpanQueue>>,
     ) -> Self {
         secrets.parameters.extend(SIGNED_URL_PARAMETERS.map(Box::from));
-        Tracer { sampler, secrets, queues }
+        Tracer { sampler, secrets, secret_values, queues }
     }
 
     pub(in crate::proxy) fn queue(&self, worker_index: usize) -> Arc<SpanQueue> {

@@ -8,7 +8,7 @@ use crate::http::log_options::{LogMask, SecretNames};
 use crate::http::message::RequestHead;
 use crate::proxy::http::error::RequestReason;
 use crate::proxy::http::trace::{Method, Trace, protocol_version};
-use crate::proxy::otlp::{Attributes, Tracer};
+use crate::proxy::otlp::{Attributes, SecretValues, Tracer};
 use crate::proxy::outcome::{Reason, Side};
 
 use super::Request;
@@ -31,7 +31,13 @@ impl Request {
         if let Some(recording) = &mut trace.recording {
             recording.request_attributes.reserve(ATTRIBUTES_CAPACITY);
             let mask = LogMask([&tracer.secrets, rule_secrets]);
-            self.describe(&mut Attributes(&mut recording.request_attributes), mask);
+            let secrets = &tracer.secret_values;
+            let path = secrets.mask(&mask.url(self.head.path())).into_owned();
+            let out = &mut Attributes(&mut recording.request_attributes);
+            out.text("url.path", &path);
+            self.describe(out, mask, secrets);
+            recording.set_client_path(path);
+            recording.secret_values = Some(secrets.clone());
         }
         self.trace = Some(trace);
     }
@@ -54,6 +60,9 @@ impl Request {
             _ => grpc.filter(|grpc| grpc.as_http() >= 500).map(|grpc| grpc.name()),
         };
         let route = self.route.as_ref().map_or("", |route| &*route.name);
+        // A generated name contains the path that the route matches.
+        let masked = recording.secret_values.as_ref().map(|secrets| secrets.mask(route));
+        let route = masked.as_deref().unwrap_or(route);
         let name = [Method::new(self.head.method()).span_name(), route];
         recording.end(name, error, ended_at, |out| {
             out.text("http.route", route);
@@ -71,7 +80,7 @@ impl Request {
         });
     }
 
-    fn describe(&self, out: &mut Attributes<'_>, mask: LogMask<'_>) {
+    fn describe(&self, out: &mut Attributes<'_>, mask: LogMask<'_>, secrets: &SecretValues) {
         let (head, origin) = (&self.head, &self.origin);
         let method = Method::new(head.method()).attribute();
         out.text("http.request.method", method);
@@ -79,19 +88,21 @@ impl Request {
             out.text("http.request.method_original", head.method());
         }
         out.text("url.scheme", origin.scheme.as_str());
-        out.text("url.path", &mask.url(head.path()));
         if let Some(query) = head.query() {
-            out.text("url.query", &redact_userinfo(&mask.query(query), Syntax::Valid));
+            out.text(
+                "url.query",
+                &secrets.mask(&redact_userinfo(&mask.query(query), Syntax::Valid)),
+            );
         }
         if let Some(authority) = Authority::parse(self.public_host().as_bytes()) {
-            out.text("server.address", authority.host.trim_matches(['[', ']']));
+            out.text("server.address", &secrets.mask(authority.host.trim_matches(['[', ']'])));
             out.number("server.port", authority.port.unwrap_or(origin.port));
         }
         out.address("client.address", origin.client);
         out.address("network.peer.address", origin.connection.peer);
         out.text("network.protocol.version", protocol_version(head.version));
         if let Some(agent) = head.fields().value_of("user-agent") {
-            out.text("user_agent.original", &String::from_utf8_lossy(agent));
+            out.text("user_agent.original", &secrets.mask(&String::from_utf8_lossy(agent)));
         }
         out.text("tidegate.request_id", head.request_id());
     }

@@ -8,17 +8,20 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::conventions::{Method, protocol_version};
+use crate::base::redact::MASK;
 use crate::base::{BackendSocket, time};
 use crate::http::encode;
 use crate::http::message::{ResponseHead, Version};
 use crate::http::trace_context::{SpanContext, SpanId};
-use crate::proxy::otlp::{Attributes, Span, SpanKind, SpanQueue};
+use crate::proxy::otlp::{Attributes, SecretValues, Span, SpanKind, SpanQueue};
 
 /// A server span, and one series of attempts below it. Dropping it ends the attempt in flight.
 pub(in crate::proxy::http) struct Recording {
     server: ServerSpan,
     /// The encoded attributes of the server span that are known at its start.
     pub(in crate::proxy::http) request_attributes: Vec<u8>,
+    /// Masks the attributes that are added when the server span ends.
+    pub(in crate::proxy::http) secret_values: Option<SecretValues>,
     purpose: Purpose,
     /// Locked, because a request is sent through a shared reference.
     attempts: Mutex<Attempts>,
@@ -40,6 +43,8 @@ struct ServerSpan {
     context: SpanContext,
     parent: Option<SpanId>,
     state: String,
+    /// The masked `url.path`. It is empty for a fetch from another node.
+    client_path: String,
     started_at: Instant,
     /// Later times are derived from this one, so that a clock change cannot distort a duration.
     started_unix_ns: u64,
@@ -83,7 +88,15 @@ impl Recording {
         started_at: Instant,
     ) -> Self {
         let started_unix_ns = time::unix_ns();
-        let server = ServerSpan { queue, context, parent, state, started_at, started_unix_ns };
+        let server = ServerSpan {
+            queue,
+            context,
+            parent,
+            state,
+            client_path: String::new(),
+            started_at,
+            started_unix_ns,
+        };
         Recording::below(server, Purpose::Proxy)
     }
 
@@ -92,7 +105,13 @@ impl Recording {
     }
 
     fn below(server: ServerSpan, purpose: Purpose) -> Self {
-        Recording { server, request_attributes: Vec::new(), purpose, attempts: Mutex::default() }
+        Recording {
+            server,
+            request_attributes: Vec::new(),
+            secret_values: None,
+            purpose,
+            attempts: Mutex::default(),
+        }
     }
 
     /// Starts a client span. The previous attempt must have ended.
@@ -121,10 +140,13 @@ impl Recording {
         self.attempts.lock().in_flight.as_ref().map(|attempt| attempt.context)
     }
 
-    /// Omits any query, because a rewrite or an auth URL can contain secrets of the configuration.
+    pub(in crate::proxy::http) fn set_client_path(&mut self, masked_path: String) {
+        self.server.client_path = masked_path;
+    }
+
     pub(super) fn set_attempt_path(&self, target: &str) {
         if let Some(attempt) = &mut self.attempts.lock().in_flight {
-            attempt.path = target.split(['?', '#']).next().unwrap_or_default().to_owned();
+            attempt.path = public_path(target, &self.server.client_path);
         }
     }
 
@@ -220,5 +242,38 @@ impl ClientSpan {
             None => out.extend_from_slice(b"localhost"),
         }
         out.extend_from_slice(self.path.as_bytes());
+    }
+}
+
+/// Returns the trailing segments that the path of `target` shares with `client_path`, and masks the
+/// rest. Other text comes from a rewrite or an auth URL, where any part can be a secret.
+fn public_path(target: &str, client_path: &str) -> String {
+    let path = target.split(['?', '#']).next().unwrap_or_default();
+    if path == "/" || client_path.ends_with(path) {
+        return path.to_owned();
+    }
+    let pairs = path.rsplit('/').zip(client_path.rsplit('/'));
+    let shared = pairs.take_while(|(sent, received)| sent == received);
+    let shared_len: usize = shared.map(|(segment, _)| segment.len() + 1).sum();
+    ["/", MASK, &path[path.len().saturating_sub(shared_len)..]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempt_path_contains_only_text_from_the_client() {
+        for (target, client_path, expected) in [
+            ("/a/b?key=hunter2", "/a/b", "/a/b"),
+            ("/b", "/a/b", "/b"),
+            ("/?key=hunter2", "/a", "/"),
+            ("/hunter2/a/é", "/a/é", "/***/a/é"),
+            ("/a/hunter2", "/a/2", "/***"),
+            ("/a/hunter2/b", "/a/***/b", "/***/b"),
+            ("/hunter2/", "", "/***/"),
+        ] {
+            assert_eq!(public_path(target, client_path), expected);
+        }
     }
 }
