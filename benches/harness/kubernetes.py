@@ -3,6 +3,7 @@
 import contextlib
 import json
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, urlsplit
@@ -47,7 +48,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         with contextlib.suppress(ConnectionError):
             if "watch" in query:
-                self.send_events(int(query["resourceVersion"][0]))
+                self.send_events(int(query["resourceVersion"][0]), int(query["timeoutSeconds"][0]))
             else:
                 self.send_list()
 
@@ -60,11 +61,13 @@ class Handler(BaseHTTPRequestHandler):
             }
         self.wfile.write(json.dumps(body).encode())
 
-    def send_events(self, version: int) -> None:
-        while True:
+    def send_events(self, version: int, seconds: int) -> None:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
             with self.server.changed:
-                while len(self.server.events) <= version:
-                    self.server.changed.wait()
+                if len(self.server.events) <= version:
+                    self.server.changed.wait(deadline - time.monotonic())
+                    continue
             self.wfile.write(self.server.events[version] + b"\n")
             version += 1
 

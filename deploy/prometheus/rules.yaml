@@ -148,7 +148,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot watch {{ $labels.source }}"
-          description: "The node keeps its last list of backends. `tidegate backends` shows the cause."
+          # The cause is not an alert label, because a changing cause would restart `for`.
+          description: >-
+            {{ with printf "tidegate_discovery_error{instance=%q,source=%q} == 1" $labels.instance $labels.source | query -}}
+            Cause: {{ . | first | label "cause" }}. {{ end -}}
+            The list of backends may be outdated. `tidegate backends` shows the error.
           runbook_url: docs/runbook.md#tidegatediscoveryfails
       - alert: TidegateCircuitOpen
         expr: max by (job, rule, backend) (tidegate_breaker_open) == 1

@@ -18,6 +18,7 @@ mod replacements;
 mod report;
 mod store;
 mod tracker;
+mod watch_health;
 mod watcher;
 mod watches;
 

@@ -15,18 +15,17 @@ use self::health::Health;
 use super::client::{Client, run_blocking};
 use super::feed::Feed;
 use super::listing::parse_json;
+use super::watch_health::WatchOutcome;
 use crate::base::time;
 use crate::config::plan::DiscoveryApi;
 
-/// The maximum duration of a blocking query.
-const WAIT: Duration = Duration::from_secs(30);
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum interval if the server responds early without a change.
 const UNCHANGED_INTERVAL: Duration = Duration::from_secs(1);
 /// Every change returns the whole service, so a large service is queried less often.
 const BYTES_PER_SECOND: f64 = 8e6;
 
-/// Follows a service until a query fails.
+/// Follows a service until it must be listed again. Fails if the service cannot be listed.
 pub(super) async fn follow(
     feed: &Feed,
     api: &DiscoveryApi,
@@ -35,13 +34,16 @@ pub(super) async fn follow(
 ) -> Result<(), String> {
     let mut latest = query(feed, api, name, tag, 0, time::now()).await?;
     loop {
-        let QueryResult { health, index, next_query } = latest;
+        let QueryResult { health, index, next_query, was_blocking } = latest;
         // A restarted Consul can be empty at first, which must not discard the known addresses.
         if !health.is_unregistered() {
             feed.hosts.refresh(health.hostnames()).await;
         }
         publish(feed, &health);
         feed.confirm();
+        if was_blocking {
+            feed.record_watch(WatchOutcome::Completed);
+        }
         let mut next = Box::pin(query(feed, api, name, tag, index, next_query));
         latest = loop {
             let hosts_changed = async {
@@ -49,7 +51,13 @@ pub(super) async fn follow(
                 feed.hosts.changed.notified().await;
             };
             tokio::select! {
-                result = &mut next => break result?,
+                result = &mut next => match result {
+                    Err(error) if index != 0 => {
+                        feed.record_watch(WatchOutcome::Failed(error));
+                        return Ok(());
+                    }
+                    result => break result?,
+                },
                 () = hosts_changed => publish(feed, &health),
             }
         };
@@ -60,6 +68,7 @@ struct QueryResult {
     health: Health,
     index: u64,
     next_query: Instant,
+    was_blocking: bool,
 }
 
 /// Sends one blocking query at `start`.
@@ -73,8 +82,9 @@ async fn query(
 ) -> Result<QueryResult, String> {
     sleep_until(start.into()).await;
     let (started, client) = (time::now(), Client::load(api, &feed.deps.resolver).await?);
-    let target = format!("/v1/health/service/{name}?index={index}&wait={}s", WAIT.as_secs());
-    let response = client.get(&target, if index == 0 { Duration::ZERO } else { WAIT }).await?;
+    let wait = feed.watch_duration();
+    let target = format!("/v1/health/service/{name}?index={index}&wait={}s", wait.as_secs());
+    let response = client.get(&target, if index == 0 { Duration::ZERO } else { wait }).await?;
     check_status(response.status())?;
     let received = header(&response, "x-consul-index").and_then(|text| text.parse().ok());
     let next = next_index(index, received.ok_or("the response has no `X-Consul-Index`")?);
@@ -86,7 +96,12 @@ async fn query(
         return Err("the token lacks `service:read` or `node:read`".to_owned());
     }
     let interval = if next == index { UNCHANGED_INTERVAL } else { MIN_INTERVAL };
-    Ok(QueryResult { health, index: next, next_query: started + interval.max(cost) })
+    Ok(QueryResult {
+        health,
+        index: next,
+        next_query: started + interval.max(cost),
+        was_blocking: index != 0,
+    })
 }
 
 fn publish(feed: &Feed, health: &Health) {

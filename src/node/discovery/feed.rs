@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -12,6 +12,7 @@ use super::filter::AddressFilter;
 use super::hosts::Hosts;
 use super::listing::Listing;
 use super::tracker::Tracker;
+use super::watch_health::WatchOutcome;
 use crate::base::{Service, time};
 use crate::config::plan::DiscoveryApi;
 use crate::internal::upstream::ServiceState;
@@ -60,6 +61,14 @@ impl Feed {
 
     pub(super) fn confirm(&self) {
         self.modify(Tracker::confirm);
+    }
+
+    pub(super) fn record_watch(&self, outcome: WatchOutcome) {
+        self.modify(|tracker, _| tracker.watch.record(outcome));
+    }
+
+    pub(super) fn watch_duration(&self) -> Duration {
+        self.read(|tracker| tracker.watch.next_duration())
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Tracker) -> T) -> T {

@@ -13,21 +13,17 @@ use tokio::time::sleep_until;
 use self::slices::Slices;
 use super::client::{Client, run_blocking};
 use super::feed::Feed;
+use super::watch_health::WatchOutcome;
 use crate::base::time;
 use crate::config::plan::DiscoveryApi;
 
-/// The server ends each watch after this time, and the next watch continues from its version.
-const WATCH_DURATION: Duration = Duration::from_secs(30);
 /// The slices are listed again if the version stays the same for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(300);
 /// Publishing a list takes time in proportion to its size, so changes that follow each other closely
 /// are published together. With 5,000 endpoints, each change still applies within 100 ms.
 const BATCH_INTERVAL_PER_ENDPOINT: Duration = Duration::from_micros(16);
 
-/// Follows a service until it must be listed again.
-///
-/// Only a watch that ran for its full duration is continued. After etcd is restored from a backup,
-/// the server accepts a version from the future, but sends no events for it.
+/// Follows a service until it must be listed again. Fails if the service cannot be listed.
 pub(super) async fn follow(
     feed: &Feed,
     api: &DiscoveryApi,
@@ -42,29 +38,52 @@ pub(super) async fn follow(
     let client = Client::load(api, &feed.deps.resolver).await?;
     let response = client.get(&query, Duration::ZERO).await?;
     check_status(response.status())?;
-    let mut slices = run_blocking(move || Slices::from_list(response.body(), port)).await?;
+    let slices = run_blocking(move || Slices::from_list(response.body(), port)).await?;
     feed.update(slices.listing());
+    feed.confirm();
+    feed.record_watch(watch(feed, api, &query, slices).await.unwrap_or_else(WatchOutcome::Failed));
+    Ok(())
+}
+
+/// Runs consecutive watches, and returns the outcome of the last one.
+///
+/// Only a watch that ran for its full duration is continued. After etcd is restored from a backup,
+/// the server accepts a version from the future, but sends no events for it.
+async fn watch(
+    feed: &Feed,
+    api: &DiscoveryApi,
+    query: &str,
+    mut slices: Slices,
+) -> Result<WatchOutcome, String> {
     let mut last_progress = time::now();
     loop {
-        let (started, version) = (time::now(), slices.version().to_owned());
+        let (duration, version) = (feed.watch_duration(), slices.version().to_owned());
         let target = format!(
             "{query}&watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
-            WATCH_DURATION.as_secs()
+            duration.as_secs()
         );
         let client = Client::load(api, &feed.deps.resolver).await?;
+        let started = time::now();
         let read = |response| read_events(response, slices, feed);
-        let Some(updated) = client.stream(&target, WATCH_DURATION, read).await? else {
+        let Some(updated) = client.stream(&target, duration, read).await? else {
             tracing::info!(service = %feed.service, "watch expired, listing again");
-            return Ok(());
+            return Ok(WatchOutcome::Ended(
+                "the API returned 410 Gone for the version it just listed",
+            ));
         };
         slices = updated;
         let now = time::now();
+        if now - started < duration.mul_f64(0.9) {
+            return Ok(WatchOutcome::Ended("the API or a proxy closed the watch early"));
+        }
         if slices.version() != version {
             last_progress = now;
         }
-        if now - started < WATCH_DURATION.mul_f64(0.9) || now - last_progress > MAX_SILENCE {
-            return Ok(());
+        if now - last_progress > MAX_SILENCE {
+            return Ok(WatchOutcome::Completed);
         }
+        feed.confirm();
+        feed.record_watch(WatchOutcome::Completed);
     }
 }
 
@@ -78,7 +97,6 @@ async fn read_events(
         return Ok(None);
     }
     check_status(response.status())?;
-    feed.confirm();
     let mut body = response.into_body();
     let (mut next_batch, mut has_changes) = (time::now(), false);
     let mut result = Ok(());

@@ -1,6 +1,7 @@
 //! The state of the watches in the admin API, the metrics and the node's problems.
 
 use super::feed::Feed;
+use super::tracker::Stage;
 use super::watches::Watches;
 use crate::admin::api_types::{DiscoveredService, ProblemKind};
 use crate::admin::humanize;
@@ -8,16 +9,29 @@ use crate::base::metrics::Sink;
 use crate::base::time;
 use crate::node::problems::ProblemCause;
 
+const CAUSE_LABELS: [(Stage, &str); 3] = [
+    (Stage::List, "list_failed"),
+    (Stage::Instances, "list_unusable"),
+    (Stage::Watch, "watch_failed"),
+];
+
 impl Watches {
     pub(in crate::node) fn view(&self) -> Vec<DiscoveredService> {
         self.feeds().iter().map(|feed| describe(feed)).collect()
     }
 
     pub(super) fn collect(&self, out: &mut dyn Sink) {
-        for service in self.view() {
+        for feed in self.feeds() {
+            let service = describe(&feed);
             let labels = [("source", service.name.as_str())];
             let help = "Whether the instances of a service follow its API.";
             out.gauge("tidegate_discovery_ok", help, &labels, f64::from(u8::from(service.ok)));
+            let failed = feed.read(|tracker| tracker.stage_and_error().map(|(stage, _)| stage));
+            for (stage, cause) in CAUSE_LABELS {
+                let (help, labels) = ("Why discovery fails.", [labels[0], ("cause", cause)]);
+                let value = f64::from(u8::from(failed == Some(stage)));
+                out.gauge("tidegate_discovery_error", help, &labels, value);
+            }
             let help = "Time since the API last confirmed the instances.";
             let age = service.age_s.unwrap_or_default();
             out.gauge("tidegate_discovery_age_seconds", help, &labels, age);

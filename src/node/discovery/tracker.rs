@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::hosts::HostAddresses;
 use super::listing::{Ignored, Listing};
+use super::watch_health::WatchHealth;
 use crate::internal::upstream::{Instance, ServiceState};
 
 /// How long a saved list waits for the first response. Its addresses may have been reassigned, so
@@ -42,26 +43,46 @@ pub(super) struct Tracker {
     pub(super) empty_grace: Duration,
     pub(super) list: Option<KnownList>,
     pub(super) ignored: Ignored,
+    pub(super) watch: WatchHealth,
     /// A saved list that is not in use yet.
     fallback: Option<KnownList>,
     started: Instant,
     latest: Latest,
-    /// Why the watch is not running.
+    /// Why the service cannot be listed.
     failure: Option<String>,
 }
 
 /// The latest result from the API.
 enum Latest {
     Pending,
+    /// A saved or inherited list is in use, because the first result is late.
+    Overdue,
     Accepted,
     EmptySince(Instant),
     Unusable(String),
 }
 
+/// The step at which discovery fails.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Stage {
+    List,
+    Instances,
+    Watch,
+}
+
 impl Tracker {
     pub(super) fn new(fallback: Option<KnownList>, empty_grace: Duration, now: Instant) -> Tracker {
         let (latest, ignored) = (Latest::Pending, Ignored::default());
-        Tracker { empty_grace, list: None, ignored, fallback, started: now, latest, failure: None }
+        Tracker {
+            empty_grace,
+            list: None,
+            ignored,
+            watch: WatchHealth::Unverified,
+            fallback,
+            started: now,
+            latest,
+            failure: None,
+        }
     }
 
     pub(super) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
@@ -89,7 +110,7 @@ impl Tracker {
         // A restarted server reports instances as unhealthy until it has checked them, so only an
         // uninterrupted watch proves that they have failed.
         let has_failed = listing.has_unhealthy
-            && self.failure.is_none()
+            && self.error().is_none()
             && matches!(self.latest, Latest::Accepted);
         let is_held_back = listing.instances.is_empty() && !has_failed && !self.is_empty();
         match is_held_back && now - empty_since < self.empty_grace {
@@ -98,7 +119,7 @@ impl Tracker {
         }
     }
 
-    /// The watch is running, so the latest result is current.
+    /// A list or a watch has completed, so the latest result is current.
     pub(super) fn confirm(&mut self, now: Instant) {
         self.failure = None;
         if let (Latest::Accepted, Some(list)) = (&self.latest, &mut self.list) {
@@ -111,11 +132,11 @@ impl Tracker {
         self.use_fallback();
     }
 
-    /// When [`Tracker::tick`] has work to do. A list never becomes empty during a failure.
+    /// When [`Tracker::tick`] has work to do. During a failure, only a new result can empty a list.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.latest {
-            Latest::Pending if self.fallback.is_some() => Some(self.started + FALLBACK_DELAY),
-            Latest::EmptySince(since) if self.failure.is_none() => {
+            Latest::Pending if self.list_to_save().is_some() => Some(self.started + FALLBACK_DELAY),
+            Latest::EmptySince(since) if self.error().is_none() => {
                 since.checked_add(self.empty_grace)
             }
             _ => None,
@@ -125,17 +146,26 @@ impl Tracker {
     pub(super) fn tick(&mut self, now: Instant) {
         match self.latest {
             _ if self.deadline().is_none_or(|deadline| now < deadline) => {}
-            Latest::Pending => self.use_fallback(),
+            Latest::Pending => {
+                self.latest = Latest::Overdue;
+                self.use_fallback();
+            }
             _ => self.accept(Arc::default(), now),
         }
     }
 
     /// Why the list does not follow the API.
     pub(super) fn error(&self) -> Option<&str> {
-        match (&self.failure, &self.latest) {
-            (Some(error), _) | (None, Latest::Unusable(error)) => Some(error),
-            _ => None,
-        }
+        self.stage_and_error().map(|(_, error)| error)
+    }
+
+    pub(super) fn stage_and_error(&self) -> Option<(Stage, &str)> {
+        Some(match (&self.failure, &self.latest) {
+            (Some(error), _) => (Stage::List, error.as_str()),
+            (None, Latest::Overdue) => (Stage::List, "the API has not listed the service yet"),
+            (None, Latest::Unusable(error)) => (Stage::Instances, error.as_str()),
+            _ => (Stage::Watch, self.watch.error()?),
+        })
     }
 
     /// The error, or else a warning about an empty result.
@@ -175,6 +205,7 @@ impl Tracker {
 mod tests {
     use super::*;
     use crate::base::time;
+    use crate::node::discovery::watch_health::WatchOutcome;
 
     const GRACE: Duration = Duration::from_secs(30);
 
@@ -215,6 +246,38 @@ mod tests {
             tracker.confirm(start + outage);
             assert_eq!(count_at(&mut tracker, start + outage), Some(1));
             assert_eq!(count_at(&mut tracker, start + end), Some(0));
+        }
+    }
+
+    #[test]
+    fn lists_apply_but_do_not_clear_a_watch_error() {
+        let start = time::now();
+        let mut tracker = Tracker::new(None, GRACE, start);
+        tracker.watch.record(WatchOutcome::Failed("stalled".to_owned()));
+        let empty = Listing::default;
+        for (listing, now, count) in
+            [(one(), start, 1), (empty(), start, 1), (empty(), start + GRACE, 0)]
+        {
+            tracker.update(Ok(listing), now);
+            tracker.confirm(now);
+            assert_eq!(count_at(&mut tracker, now + GRACE), Some(count));
+            assert_eq!(tracker.error(), Some("cannot watch for changes: stalled"));
+        }
+    }
+
+    #[test]
+    fn late_first_result_is_an_error_with_a_saved_or_inherited_list() {
+        let start = time::now();
+        let list = Some(KnownList::new(one().instances.into(), start));
+        let saved = Tracker::new(list.clone(), GRACE, start);
+        let inherited = Tracker { list, ..Tracker::new(None, GRACE, start) };
+        for mut tracker in [saved, inherited] {
+            tracker.tick(start);
+            assert_eq!(tracker.error(), None);
+            assert_eq!(count_at(&mut tracker, start + FALLBACK_DELAY), Some(1));
+            assert!(tracker.error().is_some() && tracker.deadline().is_none());
+            tracker.update(Ok(one()), start + GRACE);
+            assert_eq!(tracker.error(), None);
         }
     }
 

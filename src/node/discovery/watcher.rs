@@ -11,8 +11,6 @@ use crate::config::plan::DiscoveryApi;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// A watch that has lasted this long resets the backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(20);
 
 /// Never returns.
 pub(super) async fn run(feed: &Feed) {
@@ -44,7 +42,8 @@ async fn reconnect(feed: &Feed, api: Option<&DiscoveryApi>) {
         if let Err(error) = result {
             feed.modify(|tracker, _| tracker.fail(error));
         }
-        if time::now() - started >= STABLE_AFTER {
+        // A long attempt has already spaced out the requests, even if it stalled.
+        if time::now() - started >= MAX_BACKOFF {
             backoff = MIN_BACKOFF;
         }
         sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;

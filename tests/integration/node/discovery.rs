@@ -1,5 +1,7 @@
 //! Service discovery against a scripted API.
 
+mod broken_watches;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -166,7 +168,7 @@ async fn kubernetes_rereads_the_token_and_lists_again_after_an_expired_watch() {
     api.respond("Bearer new-secret\r\n", 200, &list("1", json!([])));
     api.respond("resourceVersion=1 ", 200, &json!({ "type": "ERROR", "object": { "code": 410 } }));
     std::fs::write(&token, "\u{feff}new-secret\r\n").unwrap();
-    wait_for_text(&node, "no usable instances").await;
+    wait_for_text(&node, "410 Gone").await;
 
     let endpoints = json!([{ "addresses": [backend.address.ip()] }]);
     let slice = json!({ "ports": [{ "port": backend.address.port() }], "endpoints": endpoints });
