@@ -20,6 +20,10 @@ fn list_is_handed_over_while_the_api_is_down() {
     );
     let mut node = UpgradableNode::start("n", &config);
     node.wait_for_metric("tidegate_backend_up", &[], 1.0);
+    node.upgrade();
+    node.wait_for_metric("tidegate_backend_up", &[], 1.0);
+    let log = node.log();
+    assert_eq!(log.matches("backend is up").count(), 1, "unchanged health is logged once: {log}");
     drop(consul);
     node.rewrite_config(&config.replace("consul: web", "consul: other"));
     let error = node.command("upgrade").unwrap_err();

@@ -126,15 +126,19 @@ impl PoolInner {
             self.emit_event(kind, entry, &format!("is {state}: {reason}"));
         }
         match verdict {
+            // The previous process or pool has already logged this state.
+            _ if first && entry.health.was_healthy == Some(verdict == Verdict::Up) => {
+                tracing::debug!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is still {state}")
+            }
             Verdict::Up => {
                 tracing::info!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is {state}")
             }
             Verdict::Down => {
                 tracing::warn!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is {state}");
-                if self.plan.on_down == OnDown::Reset {
-                    self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
-                }
             }
+        }
+        if verdict == Verdict::Down && self.plan.on_down == OnDown::Reset {
+            self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
         }
     }
 

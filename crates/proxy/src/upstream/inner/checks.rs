@@ -60,7 +60,7 @@ impl CheckedPool for PoolInner {
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
         let previous = entry.health.tracker.combined();
         // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
-        if entry.health.was_healthy.take() == Some(!healthy) {
+        if entry.health.was_healthy == Some(!healthy) {
             let restored =
                 entry.health.tracker.record_check(!healthy, elapsed, &self.plan.check, now);
             if let Some(transition) = restored.transition {
@@ -75,6 +75,7 @@ impl CheckedPool for PoolInner {
         if let Some(transition) = effect.transition {
             self.apply_transition(entry, transition, &message, now);
         }
+        entry.health.was_healthy = None;
         entry.health.last_check = message;
         if is_first || effect.transition.is_some() || entry.health.tracker.combined() != previous {
             self.backend_changed(&mut state, now);
