@@ -8,7 +8,7 @@ use crate::acme::AcmePlan;
 use crate::base::time;
 use crate::cli::check::unwritable_path_errors;
 use crate::cli::ip_problems::{self, IpProblem};
-use crate::config::{self, Plan};
+use crate::config::{self, ConfigError, Loaded};
 use crate::internal::proxy::AccessLogOutput;
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
@@ -21,10 +21,10 @@ pub enum ConfigFileState {
     /// The file is invalid. Contains its name and the number of errors.
     Invalid(String, usize),
     /// The file is valid.
-    Valid(ConfigFacts),
+    Valid(Box<ConfigFacts>),
 }
 
-/// The settings of a valid configuration that depend on the host.
+/// The warnings of a valid configuration, and its settings that depend on the host.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigFacts {
     /// `tcp.backlog`.
@@ -53,6 +53,10 @@ pub struct ConfigFacts {
     pub acme: Box<AcmePlan>,
     /// `cluster.shared_config`.
     pub has_shared_rules: bool,
+    /// The name of the file.
+    pub file: String,
+    /// The file's warnings, except those that `expiring` covers.
+    pub warnings: Vec<ConfigError>,
 }
 
 /// Free space on the file system of a directory.
@@ -70,7 +74,7 @@ impl ConfigFileState {
     pub(super) fn load(path: &Path) -> ConfigFileState {
         let errors = match config::load(path) {
             Ok(loaded) => match unwritable_path_errors(&loaded.plan, None).len() {
-                0 => return ConfigFileState::Valid(ConfigFacts::from_plan(&loaded.plan)),
+                0 => return ConfigFileState::Valid(Box::new(ConfigFacts::new(path, &loaded))),
                 errors => errors,
             },
             Err(errors) => errors.len(),
@@ -81,7 +85,8 @@ impl ConfigFileState {
 
 impl ConfigFacts {
     /// Extracts the ports, backends, certificates and directories that the host checks examine.
-    fn from_plan(plan: &Plan) -> ConfigFacts {
+    fn new(path: &Path, loaded: &Loaded) -> ConfigFacts {
+        let plan = &loaded.plan;
         let backends = plan.rules.pools().flat_map(|pool| &pool.backends);
         let literal = backends.filter_map(|backend| backend.address.literal());
         let now = time::unix_ms();
@@ -102,7 +107,12 @@ impl ConfigFacts {
         let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
         let http3_rules = plan.rules.iter().filter(|rule| rule.has_http3());
         let udp_rules = || plan.rules.iter().filter_map(|rule| Some((rule, rule.udp.as_ref()?)));
+        let expiring: Vec<_> = plan.expiring().into_iter().filter_map(describe_expiry).collect();
+        let mut warnings = loaded.warnings.clone();
+        warnings.retain(|warning| expiring.iter().all(|(_, _, hint)| warning.hint != *hint));
         ConfigFacts {
+            file: path.display().to_string(),
+            warnings,
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
             acme: Box::new(plan.acme.clone()),
@@ -117,7 +127,7 @@ impl ConfigFacts {
                 .collect(),
             http3_ports: http3_rules.flat_map(|rule| &rule.listen).map(SocketAddr::port).collect(),
             max_udp_flows: udp_rules().map(|(_, udp)| u64::from(udp.max_flows)).sum(),
-            expiring: plan.expiring().into_iter().filter_map(describe_expiry).collect(),
+            expiring,
             disks: disks.into_iter().filter_map(|(key, path)| disk_usage(key, path?)).collect(),
         }
     }

@@ -7,7 +7,7 @@ use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 use crate::admin::api_types::ProblemKind;
 use crate::base::text::first_fault;
 
-/// Reports an invalid configuration file, or else a reload that the running node rejected.
+/// Reports the configuration file's errors or warnings, and a reload that the running node rejected.
 /// Returns `Err`, which skips the check, if there is neither a file nor a node.
 pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
@@ -34,6 +34,15 @@ pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
             command: "tidegate reload".to_owned(),
             ..Finding::default()
         });
+    }
+    if let Some(config) = facts.config() {
+        findings.extend(config.warnings.iter().map(|warning| Finding {
+            measured: warning.format_with_file(&config.file),
+            needed: "no warnings".to_owned(),
+            why: "the configuration is valid, but may not work as intended".to_owned(),
+            command: format!("tidegate check {}", shell_quote(&config.file)),
+            ..Finding::default()
+        }));
     }
     match &facts.file {
         ConfigFileState::Missing if findings.is_empty() && facts.node.is_err() => {
@@ -146,4 +155,23 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
 /// to such a copy.
 fn is_bundled_copy(file: &str) -> bool {
     Path::new(file).ancestors().any(|dir| dir.ends_with("shared-config/files"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_warnings_are_findings() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let keys = "listen: '127.0.0.1:8001', backends: [{ address: '127.0.0.1:1', zone: a }]";
+        for prefer_zone in [false, true] {
+            let config = format!("rules: [{{ {keys}, prefer_zone: {prefer_zone} }}]");
+            std::fs::write(&file, config).unwrap();
+            let facts = Facts::gather(Some(file.path()), Err("no node".to_owned()));
+            let findings = check_configuration(&facts).unwrap();
+            assert_eq!(findings.len(), usize::from(prefer_zone), "{findings:?}");
+            assert!(findings.iter().all(|finding| finding.measured.contains("`cluster.zone`")));
+        }
+    }
 }

@@ -67,7 +67,7 @@ fn healthy_facts() -> Facts {
     let peers = Some(PeerLinks { peers: vec![link], absent: Vec::new() });
     let members = Members { own: "lb1".to_owned(), members: vec![member("lb1"), member("lb2")] };
     let node = NodeViews { status, members, peers, ..NodeViews::default() };
-    let (clock_synchronised, file) = (Some(true), ConfigFileState::Valid(file));
+    let (clock_synchronised, file) = (Some(true), ConfigFileState::Valid(Box::new(file)));
     Facts { host, process, clock_synchronised, file, node: Ok(node), acme: AcmeProbes::default() }
 }
 
