@@ -24,7 +24,7 @@ pub enum ConfigFileState {
     Valid(Box<ConfigFacts>),
 }
 
-/// The warnings of a valid configuration, and its settings that depend on the host.
+/// The settings of a valid configuration that depend on the host.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigFacts {
     /// `tcp.backlog`.
@@ -55,8 +55,9 @@ pub struct ConfigFacts {
     pub has_shared_rules: bool,
     /// The name of the file.
     pub file: String,
-    /// The file's warnings, except those that `expiring` covers.
-    pub warnings: Vec<ConfigError>,
+    /// The warnings that `prefer_zone` has no effect. Other warnings can describe a deliberate
+    /// choice, such as `insecure_skip_verify`, which must not make `doctor` fail.
+    pub zone_warnings: Vec<ConfigError>,
 }
 
 /// Free space on the file system of a directory.
@@ -107,12 +108,11 @@ impl ConfigFacts {
         let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
         let http3_rules = plan.rules.iter().filter(|rule| rule.has_http3());
         let udp_rules = || plan.rules.iter().filter_map(|rule| Some((rule, rule.udp.as_ref()?)));
-        let expiring: Vec<_> = plan.expiring().into_iter().filter_map(describe_expiry).collect();
-        let mut warnings = loaded.warnings.clone();
-        warnings.retain(|warning| expiring.iter().all(|(_, _, hint)| warning.hint != *hint));
+        let mut zone_warnings = loaded.warnings.clone();
+        zone_warnings.retain(|warning| warning.field.ends_with(".prefer_zone"));
         ConfigFacts {
             file: path.display().to_string(),
-            warnings,
+            zone_warnings,
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
             acme: Box::new(plan.acme.clone()),
@@ -127,7 +127,7 @@ impl ConfigFacts {
                 .collect(),
             http3_ports: http3_rules.flat_map(|rule| &rule.listen).map(SocketAddr::port).collect(),
             max_udp_flows: udp_rules().map(|(_, udp)| u64::from(udp.max_flows)).sum(),
-            expiring,
+            expiring: plan.expiring().into_iter().filter_map(describe_expiry).collect(),
             disks: disks.into_iter().filter_map(|(key, path)| disk_usage(key, path?)).collect(),
         }
     }

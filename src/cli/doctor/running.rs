@@ -7,7 +7,7 @@ use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 use crate::admin::api_types::ProblemKind;
 use crate::base::text::first_fault;
 
-/// Reports the configuration file's errors or warnings, and a reload that the running node rejected.
+/// Reports an invalid configuration file, a rejected reload, and a `prefer_zone` without effect.
 /// Returns `Err`, which skips the check, if there is neither a file nor a node.
 pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
@@ -36,10 +36,10 @@ pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
         });
     }
     if let Some(config) = facts.config() {
-        findings.extend(config.warnings.iter().map(|warning| Finding {
+        findings.extend(config.zone_warnings.iter().map(|warning| Finding {
             measured: warning.format_with_file(&config.file),
-            needed: "no warnings".to_owned(),
-            why: "the configuration is valid, but may not work as intended".to_owned(),
+            needed: "`prefer_zone` takes effect".to_owned(),
+            why: "traffic crosses zones unnecessarily".to_owned(),
             command: format!("tidegate check {}", shell_quote(&config.file)),
             ..Finding::default()
         }));
@@ -162,9 +162,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configuration_warnings_are_findings() {
+    fn ineffective_prefer_zone_is_a_finding_but_a_deliberate_warning_is_not() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let keys = "listen: '127.0.0.1:8001', backends: [{ address: '127.0.0.1:1', zone: a }]";
+        let keys = "listen: '127.0.0.1:8001', backends: [{ address: '127.0.0.1:1', zone: a }], \
+                    backend_tls: { insecure_skip_verify: true }";
         for prefer_zone in [false, true] {
             let config = format!("rules: [{{ {keys}, prefer_zone: {prefer_zone} }}]");
             std::fs::write(&file, config).unwrap();
