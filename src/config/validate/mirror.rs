@@ -10,8 +10,11 @@ use crate::config::error::quote;
 use crate::config::file::{self, File};
 use crate::http::log_options::SecretNames;
 use crate::internal::proxy::RuleSpec;
-use crate::internal::proxy::http_plan::{HttpPlan, MirrorPlan};
+use crate::internal::proxy::http_plan::{HttpPlan, MirrorPlan, RoutePlan};
 use crate::internal::upstream::PoolPlan;
+use crate::net::tls::OriginatePlan;
+
+const PLAINTEXT_COPIES: &str = "receives copies in plaintext, although a primary backend uses TLS";
 
 /// Adds the mirrors to `rules`, each of which is paired with its index in the file.
 pub(super) fn apply(
@@ -27,7 +30,19 @@ pub(super) fn apply(
     for (i, plan) in rules {
         let (Some(rule), Some(http)) = (&file.rules[*i], &mut plan.http) else { continue };
         let path = format!("rules[{i}]");
-        let site = Site { rule, path, rule_name: &plan.name, route_name: "", primary: &plan.pool };
+        let routes = rule.routes.iter().flatten().zip(&http.routes);
+        let inheriting = routes.filter(|(route, _)| route.mirror.is_none());
+        let own_pool = Some(&plan.pool).filter(|pool| !pool.backends.is_empty());
+        let mirrored =
+            inheriting.flat_map(|(_, route)| group_pools(route)).chain(own_pool).collect();
+        let site = Site {
+            rule,
+            path,
+            rule_name: &plan.name,
+            route_name: "",
+            primary: &plan.pool,
+            mirrored,
+        };
         http.mirrors = planner.for_rule(http, &site, diagnostics);
     }
 }
@@ -45,8 +60,23 @@ struct Site<'a> {
     rule_name: &'a RuleName,
     /// Empty for a rule.
     route_name: &'a str,
-    /// The pool whose HTTP version, PROXY header and TLS settings the mirror takes.
+    /// The pool whose HTTP version and PROXY header the mirror takes.
     primary: &'a PoolPlan,
+    /// All pools whose requests the mirror copies.
+    mirrored: Vec<&'a PoolPlan>,
+}
+
+impl Site<'_> {
+    /// The TLS settings that all mirrored pools share, or else the settings of `primary`.
+    fn inherited_tls(&self) -> Option<Arc<OriginatePlan>> {
+        let first = self.mirrored.first().and_then(|pool| pool.tls.as_ref());
+        let shared = first.filter(|_| self.mirrored.iter().all(|pool| pool.tls.as_ref() == first));
+        shared.or(self.primary.tls.as_ref()).cloned()
+    }
+
+    fn mirrors_tls(&self) -> bool {
+        self.mirrored.iter().copied().any(uses_tls)
+    }
 }
 
 impl MirrorPlanner {
@@ -72,7 +102,9 @@ impl MirrorPlanner {
                 Some(config) => {
                     let path = format!("{}.routes[{j}]", site.path);
                     let (route_name, primary) = (route_plan.name.as_str(), &*group.pool);
-                    self.plan(config, &Site { path, route_name, primary, ..*site }, diagnostics)
+                    let mirrored = group_pools(route_plan).collect();
+                    let site = Site { path, route_name, primary, mirrored, ..*site };
+                    self.plan(config, &site, diagnostics)
                 }
                 None => inherited.clone(),
             };
@@ -135,6 +167,16 @@ impl MirrorPlanner {
         }
         if let Some(upstream) = diagnostics.upstreams.get_mut(name) {
             upstream.plan.is_mirror = true;
+            // `upstream_uses` already warns if the rule has `backend_tls`.
+            if site.mirrors_tls()
+                && site.rule.backend_tls.is_none()
+                && !uses_tls(&upstream.plan)
+                && !diagnostics.positions.has(&format!("{}.backend_tls", upstream.path))
+            {
+                let hint =
+                    "add `backend_tls` to the upstream, with `enabled: false` to keep plaintext";
+                diagnostics.warn(&format!("{path}.upstream"), PLAINTEXT_COPIES, hint);
+            }
         }
         upstreams::resolve(name, path, site.primary, false, diagnostics)
     }
@@ -148,17 +190,45 @@ fn inline_pool(
 ) -> PoolPlan {
     let (list_path, primary) = (format!("{path}.backends"), site.primary);
     http::check_loops(site.rule, list, &list_path, diagnostics);
-    let tls = DefaultTls::from_plan(primary.tls.clone());
+    let tls = DefaultTls::from_plan(site.inherited_tls());
+    let backends = backends::plans(list, &tls, &list_path, diagnostics);
+    let mut added_backend_tls = tls.plan;
+    if added_backend_tls.is_none() && site.mirrors_tls() {
+        require_explicit_tls(list, &list_path, diagnostics);
+        added_backend_tls = backends.iter().find_map(|backend| backend.tls.clone());
+    }
     PoolPlan {
         is_mirror: true,
-        backends: backends::plans(list, &tls, &list_path, diagnostics),
+        backends,
         check_ports: backends::check_ports(Some(list)),
-        tls: tls.plan,
+        tls: added_backend_tls,
         send_proxy: primary.send_proxy,
         protocol: primary.protocol,
         tcp: primary.tcp,
         ..PoolPlan::new(MirrorPlan::pool_key(site.rule_name, site.route_name))
     }
+}
+
+/// Rejects the backends that would use plaintext only because they have no TLS settings to inherit.
+fn require_explicit_tls(
+    list: &file::Items<file::Backend>,
+    list_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    for (i, backend) in list.iter().enumerate() {
+        if backend.as_ref().is_some_and(|backend| backend.tls.is_none()) {
+            let hint = "add `tls` to this backend, with `enabled: false` to keep plaintext";
+            diagnostics.error(&format!("{list_path}[{i}]"), PLAINTEXT_COPIES, hint);
+        }
+    }
+}
+
+fn group_pools(route: &RoutePlan) -> impl Iterator<Item = &PoolPlan> {
+    route.action.groups().iter().map(|group| &*group.pool)
+}
+
+fn uses_tls(pool: &PoolPlan) -> bool {
+    pool.backends.iter().any(|backend| backend.tls.is_some())
 }
 
 /// The headers that all mirrors withhold. A CDN also sends its secret to the rules that do not
