@@ -17,6 +17,7 @@ use crate::http::log_options::LogOptions;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
+use crate::internal::proxy::otlp::SecretValues;
 use crate::internal::proxy::{
     AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
@@ -105,8 +106,9 @@ pub(super) fn build_snapshot(
             .map_err(|error| http_error(rule, error))?;
     }
     let pools = Pools::build(plan, previous, deps);
+    let secrets = http::mirror_secrets(plan);
     let rules = plan.rules.specs.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
+    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, &secrets, deps));
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot { log_options, ..Snapshot::new(rules, plan.tcp, access_log) })
 }
@@ -193,9 +195,12 @@ fn build_rule(
     tls: Option<Arc<RuleTls>>,
     old: Option<&Arc<Rule>>,
     pools: &Pools<'_>,
+    secrets: &SecretValues,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
-    if let Some(old) = old.filter(|old| old.plan == *plan && pools.keeps_pools_of(old)) {
+    if let Some(old) = old.filter(|old| old.plan == *plan && pools.keeps_pools_of(old))
+        && http::has_mirror_secrets(old, secrets)
+    {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
@@ -203,7 +208,7 @@ fn build_rule(
         |part: fn(&RuleSpec, &RuleSpec) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, pools, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, pools, old.map(|old| &**old), secrets, deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });

@@ -1,6 +1,6 @@
 //! The counters that compare a route's mirror with its primary backends.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -9,6 +9,8 @@ use crate::http::RequestStats;
 
 /// The status of a request whose client disconnected before the response.
 pub(super) const CLIENT_CLOSED: u16 = 499;
+/// The status by which a truncated response is compared.
+pub(super) const TRUNCATED: u16 = 502;
 
 /// The counters of one mirrored route. They persist across reloads.
 #[derive(Debug, Default)]
@@ -56,6 +58,8 @@ pub(super) struct Comparison {
     worker: usize,
     primary: OnceLock<ComparedResponse>,
     mirror: OnceLock<Result<(Instant, ComparedResponse), DropReason>>,
+    is_primary_truncated: AtomicBool,
+    is_mirror_abandoned: AtomicBool,
 }
 
 impl MirrorStats {
@@ -100,7 +104,8 @@ impl MirrorStats {
 
 impl Comparison {
     pub(super) fn new(stats: Arc<MirrorStats>, worker: usize) -> Self {
-        Comparison { stats, worker, primary: OnceLock::new(), mirror: OnceLock::new() }
+        let (primary, mirror, is_primary_truncated, is_mirror_abandoned) = Default::default();
+        Comparison { stats, worker, primary, mirror, is_primary_truncated, is_mirror_abandoned }
     }
 
     pub(super) fn set_primary(&self, response: ComparedResponse) {
@@ -112,6 +117,16 @@ impl Comparison {
         let _ = self.mirror.set(Ok((request_end, response)));
     }
 
+    pub(super) fn set_primary_truncated(&self) {
+        self.is_primary_truncated.store(true, Relaxed);
+    }
+
+    /// The mirror's response was not read to its end. It might have been truncated too, so a
+    /// truncation of the primary's response is ignored.
+    pub(super) fn set_mirror_abandoned(&self) {
+        self.is_mirror_abandoned.store(true, Relaxed);
+    }
+
     pub(super) fn set_dropped(&self, reason: DropReason) {
         if self.mirror.set(Err(reason)).is_ok() {
             self.stats.count_drop(reason);
@@ -121,13 +136,16 @@ impl Comparison {
 
 impl Drop for Comparison {
     fn drop(&mut self) {
-        let (Some(primary), Some(Ok((request_end, mirror)))) =
-            (self.primary.get(), self.mirror.get())
+        let (Some(mut primary), Some(Ok((request_end, mirror)))) =
+            (self.primary.take(), self.mirror.take())
         else {
             return;
         };
+        if self.is_primary_truncated.load(Relaxed) && !self.is_mirror_abandoned.load(Relaxed) {
+            primary.status = TRUNCATED;
+        }
         for (stats, response) in [(&self.stats.primary, primary), (&self.stats.mirror, mirror)] {
-            let latency = response.received_at.saturating_duration_since(*request_end);
+            let latency = response.received_at.saturating_duration_since(request_end);
             stats.observe(self.worker, response.status, latency);
         }
         if primary.status != CLIENT_CLOSED && primary.status / 100 != mirror.status / 100 {
@@ -141,6 +159,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn truncation_is_ignored_if_the_mirror_was_not_read_to_its_end() {
+        let (stats, received_at) = (Arc::<MirrorStats>::default(), Instant::now());
+        let comparison = Comparison::new(Arc::clone(&stats), 0);
+        comparison.set_primary(ComparedResponse { status: 200, received_at });
+        comparison.set_mirror(received_at, ComparedResponse { status: 200, received_at });
+        comparison.set_primary_truncated();
+        comparison.set_mirror_abandoned();
+        drop(comparison);
+        assert_eq!((stats.primary.counts().by_class, stats.mismatches()), ([0, 1, 0, 0, 0], 0));
+    }
 
     #[test]
     fn compares_status_classes_and_latencies_of_the_same_requests() {

@@ -6,6 +6,7 @@
 mod capture;
 mod copy;
 mod credentials;
+mod parameters;
 mod send;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use crate::base::time;
 use crate::http::message::Framing;
 use crate::proxy::mirror_stats::{CLIENT_CLOSED, ComparedResponse};
+use crate::proxy::outcome::Reason;
 
 use super::fetch::BackendPolicy;
 use super::filter::RequestContext;
@@ -53,6 +55,9 @@ pub(super) fn finish(cx: &mut RequestContext<'_>) {
         cx.record.response_start().unwrap_or_else(|| (CLIENT_CLOSED, time::now()));
     let status = send::compared_status(status, cx.request.grpc.as_ref());
     comparison.set_primary(ComparedResponse { status, received_at });
+    if cx.record.conclude().is_some_and(|(_, reason, _)| reason == Reason::AnswerTruncated.into()) {
+        comparison.set_primary_truncated();
+    }
 }
 
 /// Whether `authorization` lets the client use a primary backend. The client's own request is

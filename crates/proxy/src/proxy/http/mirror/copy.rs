@@ -17,6 +17,8 @@ use crate::proxy::mirror_stats::{Comparison, DropReason};
 use crate::proxy::rule::Rule;
 use crate::proxy::worker_context::WorkerContext;
 
+use super::parameters::mask_added_tokens;
+
 /// Marks a copy. Without it, a mirror that leads back to this proxy would copy a request endlessly.
 const MARKER_HEADER: &str = "X-Tidegate-Mirror";
 /// The estimated memory of a copy's task and backend connection.
@@ -65,6 +67,9 @@ impl RequestCopy {
         request.write_traced_head(&mut head, route, cx.info.identity(), route.keeps_connections);
         head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
         head.fields.add(MARKER_HEADER, b"1");
+        if let Some(query) = head.query.as_mut().filter(|_| plan.withheld.is_some()) {
+            request.head.with_head(|original| mask_added_tokens(query, original));
+        }
         let target_bytes = head.path.len() + head.query.as_ref().map_or(0, String::len);
         permit.reserve(OVERHEAD_BYTES + target_bytes + head.fields.allocated(), &worker.memory)?;
         let proxy_header = plan.pool.send_proxy.map(|version| cx.info.proxy_header(version));

@@ -1,8 +1,5 @@
 //! Removes from a copy the headers and parameters that would let the mirror act as the user.
 
-use std::borrow::Cow;
-
-use crate::base::redact::{Syntax, redact_userinfo};
 use crate::base::secrecy::looks_secret;
 use crate::http::field_name::{Role, is_alias};
 use crate::http::header_list::HeaderList;
@@ -10,8 +7,10 @@ use crate::http::log_options::LogMask;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
+use crate::proxy::otlp::SecretValues;
 
 use super::copy::RequestCopy;
+use super::parameters::{mask_query, mask_url};
 
 /// A valid request needs these headers, so they stay even if they are rate limit keys.
 const REQUIRED_HEADERS: [&str; 5] =
@@ -26,12 +25,17 @@ pub(super) fn remove(copy: &mut RequestCopy) {
     let filter = CredentialFilter {
         http,
         route: &copy.route,
+        secrets: &copy.mirror.secrets,
         header_mask: LogMask([withheld, &http.secret_names]),
         query_mask: LogMask([&snapshot.log_options.secrets, &http.secret_names]),
     };
     if let Some(query) = &mut copy.head.query {
-        let masked = filter.query_mask.query_credentials(query);
-        *query = redact_userinfo(&masked, Syntax::Valid).into_owned();
+        *query = mask_query(&filter.secrets.mask(query), filter.query_mask);
+    }
+    let path = filter.secrets.mask(&copy.head.path);
+    if path != copy.head.path {
+        // The mask can replace the whole path.
+        copy.head.path = format!("/{}", path.trim_start_matches('/'));
     }
     for fields in copy.trailers.iter_mut().chain([&mut copy.head.fields]) {
         *fields = filter.apply(fields);
@@ -41,6 +45,7 @@ pub(super) fn remove(copy: &mut RequestCopy) {
 struct CredentialFilter<'a> {
     http: &'a HttpRule,
     route: &'a Route,
+    secrets: &'a SecretValues,
     header_mask: LogMask<'a>,
     query_mask: LogMask<'a>,
 }
@@ -55,7 +60,9 @@ impl CredentialFilter<'_> {
                     || self.asserts_identity(name)
                     || Some(field.value) != request_id && self.is_configured_secret(name, &value));
             if is_kept {
-                kept.add(name, &self.mask_url(&value, field.value));
+                let masked = mask_url(&value, self.query_mask);
+                // An unchanged value keeps the bytes that are not UTF-8.
+                kept.add(name, if masked == value { field.value } else { masked.as_bytes() });
             }
         }
         kept
@@ -68,20 +75,9 @@ impl CredentialFilter<'_> {
         Role::of(name) == Role::ClientCert || names.any(|known| is_alias(name, known))
     }
 
-    /// Whether `request_headers` wrote a token for the primary backends.
+    /// Whether `value` contains a secret variable, or is a token that `request_headers` wrote.
     fn is_configured_secret(&self, name: &str, value: &str) -> bool {
-        self.route.request_edits.edits.writes(name) && looks_secret(value)
-    }
-
-    /// Masks the credentials in a header such as `Referer`. `text` is the lossy decoding of `raw`.
-    fn mask_url<'v>(&self, text: &str, raw: &'v [u8]) -> Cow<'v, [u8]> {
-        if !text.contains(['/', '?']) {
-            return raw.into();
-        }
-        let url = redact_userinfo(text, Syntax::Valid);
-        let (start, query) =
-            url.split_at(url.find(['?', '#']).map_or(url.len(), |index| index + 1));
-        let masked = format!("{start}{}", self.query_mask.query_credentials(query));
-        if masked == text { raw.into() } else { masked.into_bytes().into() }
+        self.secrets.mask(value) != value
+            || self.route.request_edits.edits.writes(name) && looks_secret(value)
     }
 }

@@ -25,7 +25,7 @@ use crate::proxy::http::fetch::{
 use crate::proxy::http::grpc_call::GrpcCall;
 use crate::proxy::http::stream::{BodyReader, BodyRules, OutgoingHead, RequestBody};
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::mirror_stats::{ComparedResponse, DropReason};
+use crate::proxy::mirror_stats::{ComparedResponse, DropReason, TRUNCATED};
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
@@ -190,6 +190,7 @@ impl Caller for MirrorCaller<'_> {
         poll_fn(|cx| {
             // The timer still has the deadline of the whole copy.
             if reader.length() > MAX_RESPONSE_BYTES || self.timer.poll(cx).is_ready() {
+                self.copy.comparison.set_mirror_abandoned();
                 return Poll::Ready(Ok(BodyEnd::Abandoned));
             }
             if let Some(body) = &mut self.body {
@@ -200,7 +201,7 @@ impl Caller for MirrorCaller<'_> {
             self.record_trailers(&reader);
             Poll::Ready(match reader.has_ended() {
                 true => Ok(BodyEnd::Complete),
-                false => Err(ProxyError::upstream(502, Reason::AnswerTruncated)),
+                false => Err(ProxyError::upstream(TRUNCATED, Reason::AnswerTruncated)),
             })
         })
         .await

@@ -9,6 +9,7 @@ use crate::proxy::http::auth::Authenticator;
 use crate::proxy::http_plan::MirrorPlan;
 use crate::proxy::mirror_budget::MirrorBudget;
 use crate::proxy::mirror_stats::MirrorStats;
+use crate::proxy::otlp::SecretValues;
 use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{ClientPacers, ConnectionCaps};
 use crate::upstream::Pool;
@@ -47,6 +48,9 @@ pub struct RouteMirror {
     pub stats: Arc<MirrorStats>,
     /// The limits that all mirrors of the node share.
     pub budget: Arc<MirrorBudget>,
+    /// The secrets of the route's configuration. A reload can rotate them while a copy is pending, so
+    /// they cannot come from the current snapshot.
+    pub secrets: SecretValues,
 }
 
 impl RouteParts {
