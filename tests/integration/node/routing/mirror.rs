@@ -3,10 +3,12 @@
 mod bodies;
 mod fixture;
 mod isolation;
+mod secrets;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use tidegate::admin::tables::render_rules;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::fixture::{Recorder, wait_for_metric};
 use super::site::{Reply, Site, VERSIONS, Version, connect_http2, echo_backend, rule_keys};
@@ -111,6 +113,21 @@ async fn secret_parameters_are_masked_even_without_an_access_log() {
         assert_eq!(copy.fields["referer"], format!("http://a/{masked}"));
         assert_eq!(copy.fields["x-q"], masked);
     }
+}
+
+#[tokio::test]
+async fn truncated_response_is_a_failure_on_both_sides() {
+    let backend = Backend::start(|mut stream| async move {
+        let _ = stream.read_u8().await;
+        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123").await;
+        let _ = stream.shutdown().await;
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    });
+    let site = Site::with_backend(backend.await, "APP, mirror: { APP, timeout: 1h }").await;
+    site.exchange("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    wait_for_metric(&site.node, "requests_total", r#",target="primary",code="5xx""#, 1).await;
+    wait_for_metric(&site.node, "requests_total", r#",target="mirror",code="5xx""#, 1).await;
+    wait_for_metric(&site.node, "mismatches_total", "", 0).await;
 }
 
 #[tokio::test]
