@@ -2,6 +2,7 @@
 //! invalid.
 
 mod redaction;
+pub(super) mod spellings;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +18,8 @@ use super::shared_rules::{SharedRules, is_shared_key};
 use super::variables::{self, Environment};
 use super::yaml::{SpannedNode, Value};
 
-pub(super) use redaction::{Redactor, is_secret_variable};
+pub(super) use redaction::Redactor;
+pub(super) use spellings::is_secret_variable;
 
 /// Maps the resolved path of a referenced file to a copy that is read instead.
 pub type FileCopies = BTreeMap<PathBuf, PathBuf>;
@@ -105,6 +107,12 @@ impl Source {
     /// The recorded variables.
     pub(super) fn variables(&self) -> &BTreeMap<String, String> {
         &self.variables
+    }
+
+    /// The names and values of the variables in the node's file and in the shared rules.
+    pub(super) fn all_variables(&self) -> impl Iterator<Item = (&String, &String)> {
+        let shared = self.shared_rules().into_iter().flat_map(|rules| rules.variables.iter());
+        self.variables().iter().chain(shared)
     }
 
     /// The recorded value of a variable.

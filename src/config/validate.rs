@@ -43,7 +43,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub(super) use self::http::name_words;
 pub(crate) use self::listeners::is_loop;
 use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};

@@ -4,6 +4,8 @@ mod rule_choice;
 
 use std::sync::Arc;
 
+use serde_json::Value;
+
 use super::build::offline;
 use super::instance::Node;
 use super::peer_calls::{BucketId, PeerQuery};
@@ -29,11 +31,11 @@ pub fn explain_offline(
     let explained = offline::with_snapshot(&config.plan, |snapshot| {
         evaluate((&config.plan, snapshot), request.rule.as_deref(), scheme, run)
     });
-    let mut explanation = explained.map_err(CommandError::Conflict)??;
+    let (mut explanation, mask) = explained.map_err(CommandError::Conflict)??;
     let notes =
         config.missing.iter().map(|name| format!("{name} is unavailable, and was substituted"));
     explanation.notes.extend(notes);
-    Ok(RequestExplanation { node: None, explanation, cache: None })
+    mask_response(RequestExplanation { node: None, explanation, cache: None }, &mask)
 }
 
 impl Node {
@@ -44,7 +46,8 @@ impl Node {
     ) -> Result<RequestExplanation, CommandError> {
         let (scheme, run) = request.parse()?;
         let mut run = DryRun { is_live: true, ..run };
-        let mut explanation = self.evaluate(request.rule.clone(), scheme, run.clone()).await?;
+        let (mut explanation, mut mask) =
+            self.evaluate(request.rule.clone(), scheme, run.clone()).await?;
         let keys: Vec<_> = explanation.limits.iter().filter_map(|row| row.cluster_key).collect();
         // The local table knows only the keys whose requests have reached this node.
         if self.cluster.is_some() && !keys.is_empty() {
@@ -55,7 +58,7 @@ impl Node {
                 let used = responses.nodes.iter().filter_map(|node| node.answer.get(index));
                 run.cluster_usage.insert(key, used.copied().fold(0.0, f64::max));
             }
-            explanation = self.evaluate(request.rule, scheme, run.clone()).await?;
+            (explanation, mask) = self.evaluate(request.rule, scheme, run.clone()).await?;
             for missing in responses.missing {
                 let note =
                     format!("quotas may lack the usage on {}: {}", missing.node, missing.why);
@@ -63,7 +66,8 @@ impl Node {
             }
         }
         let cache = self.cache_state(&explanation, &run.head);
-        Ok(RequestExplanation { node: Some(self.name.to_string()), explanation, cache })
+        let node = Some(self.name.to_string());
+        mask_response(RequestExplanation { node, explanation, cache }, &mask)
     }
 
     /// Evaluates on another thread, because comparing thousands of routes would delay health checks.
@@ -72,7 +76,7 @@ impl Node {
         rule: Option<String>,
         scheme: UrlScheme,
         run: DryRun,
-    ) -> Result<Explanation, CommandError> {
+    ) -> Result<(Explanation, SecretMask), CommandError> {
         let (plan, snapshot) = (self.plan(), self.snapshot.current());
         let task = move || evaluate((&plan, &snapshot), rule.as_deref(), scheme, run);
         let result = tokio::task::spawn_blocking(task).await;
@@ -95,13 +99,13 @@ impl Node {
     }
 }
 
-/// Selects the rule, runs the data plane's decisions and masks the secrets in the result.
+/// Selects the rule and runs the data plane's decisions. The caller must apply the returned mask.
 fn evaluate(
     (plan, snapshot): (&Plan, &Snapshot),
     rule: Option<&str>,
     scheme: UrlScheme,
     mut run: DryRun,
-) -> Result<Explanation, CommandError> {
+) -> Result<(Explanation, SecretMask), CommandError> {
     let rule = rule_choice::select(snapshot, rule, scheme, &run)?;
     if run.uses_tls && rule.tls.is_none() && rule.http.is_some() {
         return Err(CommandError::Invalid(format!(
@@ -122,7 +126,15 @@ fn evaluate(
     if plan.tracing.is_some() && out.backend_target.is_some() {
         out.notes.push("tracing also sets a new traceparent header".to_owned());
     }
-    let mask = SecretMask::new(plan).map_err(CommandError::Conflict)?;
+    Ok((out, SecretMask::new(plan).map_err(CommandError::Conflict)?))
+}
+
+/// Masks credentials and variables in configured values, and secret variables in all other text.
+fn mask_response(
+    mut response: RequestExplanation,
+    mask: &SecretMask,
+) -> Result<RequestExplanation, CommandError> {
+    let out = &mut response.explanation;
     for (name, value) in &mut out.backend_headers {
         *value = mask.header(name, value);
     }
@@ -130,5 +142,26 @@ fn evaluate(
     for text in reasons.chain(&mut out.location).chain(&mut out.backend_target) {
         *text = mask.text(text);
     }
-    Ok(out)
+    // A generated route name is also part of notes, and of the names of limits and groups.
+    let masked = serde_json::to_value(response).and_then(|mut tree| {
+        mask_strings(&mut tree, mask);
+        serde_json::from_value(tree)
+    });
+    masked.map_err(|error| CommandError::Conflict(format!("cannot mask secrets: {error}")))
+}
+
+fn mask_strings(value: &mut Value, mask: &SecretMask) {
+    match value {
+        Value::String(text) => *text = mask.secret_variables(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| mask_strings(item, mask)),
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                // These fields contain only fixed labels.
+                if !matches!(key.as_str(), "action" | "reason" | "state") {
+                    mask_strings(field, mask);
+                }
+            }
+        }
+        _ => {}
+    }
 }

@@ -4,23 +4,26 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use super::secrets::Secrets;
-use crate::base::secrecy::looks_secret;
+use crate::base::percent::percent_decode;
 use crate::config::error::ConfigErrors;
 use crate::config::file::File;
 use crate::config::plan::Plan;
 use crate::config::schema_check;
-use crate::config::source::{Source, is_secret_variable};
-use crate::config::validate::name_words;
-
-/// A shorter value of a variable is replaced only if it is the whole text, because it would match
-/// parts of ordinary words.
-const MIN_EMBEDDED_LEN: usize = 4;
+use crate::config::source::spellings::{MIN_EMBEDDED_LEN, secret_spellings, spellings};
 
 /// Redacts the same values as `tidegate config show`.
 pub(crate) struct SecretMask {
     secrets: Secrets,
-    /// The value and the reference of each variable, longest value first.
-    variables: Vec<(String, String)>,
+    /// The spellings of all variables, longest first.
+    spellings: Vec<Spelling>,
+}
+
+/// One form of a variable's value.
+struct Spelling {
+    text: String,
+    /// `${NAME}`
+    reference: String,
+    is_secret: bool,
 }
 
 impl SecretMask {
@@ -35,12 +38,7 @@ impl SecretMask {
             secrets =
                 secrets.with_required_headers(&schema_check::check(&tree, File::KEYS, files).0);
         }
-        let mut variables: Vec<_> = all_variables(source)
-            .map(|(name, value)| (value.trim().to_owned(), format!("${{{name}}}")))
-            .collect();
-        variables.retain(|(value, _)| !value.is_empty());
-        variables.sort_by_key(|(value, _)| Reverse(value.len()));
-        Ok(SecretMask { secrets, variables })
+        Ok(SecretMask { secrets, spellings: all_spellings(plan) })
     }
 
     /// Redacts the value of the header `name`.
@@ -55,36 +53,80 @@ impl SecretMask {
     pub(crate) fn text(&self, text: &str) -> String {
         // Replacing part of a secret would make the rest unrecognizable. Only a variable that spans
         // several parts of a URL is therefore replaced first.
-        let text = self.without_variables(text, |value| value.contains(['?', '&', '=', '@']));
+        let text = self.without_variables(text, |form| form.text.contains(['?', '&', '=', '@']));
         self.without_variables(&self.secrets.redact_urls(&text), |_| true)
     }
 
-    fn without_variables(&self, text: &str, applies: fn(&str) -> bool) -> String {
-        let variables = self.variables.iter().filter(|(value, _)| applies(value));
-        let used = variables.filter(|(value, _)| value.len() >= MIN_EMBEDDED_LEN || value == text);
-        used.fold(text.to_owned(), |text, (value, reference)| text.replace(value, reference))
+    /// Redacts only the secret variables, so that names and addresses remain usable.
+    pub(crate) fn secret_variables(&self, text: &str) -> String {
+        self.without_variables(text, |form| form.is_secret)
+    }
+
+    fn without_variables(&self, text: &str, applies: fn(&Spelling) -> bool) -> String {
+        let is_distinct =
+            |form: &Spelling| form.text.len() >= MIN_EMBEDDED_LEN || form.text == text;
+        let forms =
+            Vec::from_iter(self.spellings.iter().filter(|form| applies(form) && is_distinct(form)));
+        let (mut masked, mut rest) = (Vec::new(), text.as_bytes());
+        while let [first, after @ ..] = rest {
+            // A reference from an earlier pass stays intact, even if it contains a value.
+            let kept =
+                self.spellings.iter().find(|form| rest.starts_with(form.reference.as_bytes()));
+            let found = kept.map(|form| (form, &rest[form.reference.len()..])).or_else(|| {
+                forms
+                    .iter()
+                    .find_map(|form| Some((*form, strip_value(rest, form.text.as_bytes())?)))
+            });
+            match found {
+                Some((form, _)) => masked.extend_from_slice(form.reference.as_bytes()),
+                None => masked.push(*first),
+            }
+            rest = found.map_or(after, |(_, remainder)| remainder);
+        }
+        String::from_utf8_lossy(&masked).into_owned()
     }
 }
 
-/// The values of the variables with secret names, and the random tokens in all variables. Each value
-/// is also listed as a generated route name spells it.
+/// The values of the variables with secret names, and the random tokens in all variables, in each of
+/// their spellings.
 pub(crate) fn secret_values(plan: &Plan) -> Vec<String> {
-    let mut values = Vec::new();
-    for (name, value) in all_variables(&plan.written.source) {
-        let value = value.trim().trim_matches('/');
-        let is_secret = is_secret_variable(name) || looks_secret(value);
-        let tokens = value.split(['/', '?', '&', '=', ':', '.']).filter(|part| looks_secret(part));
-        for secret in tokens.chain(is_secret.then_some(value)) {
-            values.extend([secret.to_owned(), Vec::from_iter(name_words(secret)).join("-")]);
-        }
-    }
+    let secrets = all_spellings(plan).into_iter().filter(|form| form.is_secret);
+    let mut values = Vec::from_iter(secrets.map(|form| form.text));
     values.sort();
     values.dedup();
     values
 }
 
-/// The names and values of the variables in the node's file and in the shared rules.
-fn all_variables(source: &Source) -> impl Iterator<Item = (&String, &String)> {
-    let shared = source.shared_rules().into_iter().flat_map(|rules| rules.variables.iter());
-    source.variables().iter().chain(shared)
+fn all_spellings(plan: &Plan) -> Vec<Spelling> {
+    let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+    let route_names =
+        Vec::from_iter(rules.flat_map(|http| http.routes.iter()).map(|route| route.name.as_str()));
+    let mut all = Vec::new();
+    for (name, value) in plan.written.source.all_variables() {
+        let secret = secret_spellings(name, value, &route_names);
+        for (texts, is_secret) in [(secret, true), (spellings(value), false)] {
+            let texts = texts.into_iter().filter(|text| !text.is_empty());
+            all.extend(texts.map(|text| Spelling {
+                text,
+                reference: format!("${{{name}}}"),
+                is_secret,
+            }));
+        }
+    }
+    all.sort_by_key(|form| Reverse(form.text.len()));
+    all
+}
+
+/// Removes the prefix `value` from `text`, ignoring case and percent-encoding.
+fn strip_value<'t>(text: &'t [u8], value: &[u8]) -> Option<&'t [u8]> {
+    let strip_decoded = |value: &[u8]| {
+        value.iter().try_fold(text, |rest, expected| {
+            let decoded = rest.get(..3).map(percent_decode).filter(|bytes| bytes.len() == 1);
+            let (byte, len) = decoded.map_or((*rest.first()?, 1), |bytes| (bytes[0], 3));
+            byte.eq_ignore_ascii_case(expected).then_some(&rest[len..])
+        })
+    };
+    text.strip_prefix(value)
+        .or_else(|| strip_decoded(value))
+        .or_else(|| strip_decoded(&percent_decode(value)))
 }

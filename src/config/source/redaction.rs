@@ -7,11 +7,12 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Source;
+use super::spellings::{is_secret_variable, name_spelling, secret_spellings};
 use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_secret};
 use crate::config::error::ConfigError;
 use crate::config::variables;
-use crate::config::yaml::{SpannedNode, Value};
+use crate::config::yaml::{Position, SpannedNode, Value};
 use crate::http::field_name::is_token;
 
 /// Secrets are indexed by this many leading bytes. Shorter ones would match ordinary words.
@@ -19,9 +20,6 @@ const PREFIX_LEN: usize = 4;
 
 /// Maximum number of delimiters at which a password is also masked in part.
 const MAX_DELIMITERS: usize = 8;
-
-/// Variables whose names end like this locate a secret rather than contain it.
-const LOCATION_SUFFIXES: [&str; 8] = ["FILE", "PATH", "DIR", "URL", "URI", "HOST", "PORT", "ADDR"];
 
 /// Text that marks a whole value as a private key, as base64-encoded PEM or as an htpasswd line.
 const SECRET_MARKERS: [&str; 9] = [
@@ -48,9 +46,27 @@ impl Redactor {
         Redactor { source, secrets: OnceCell::new() }
     }
 
+    /// The secret variable in `route_name`, which was generated from the `match` at `position`.
+    pub(in crate::config) fn variable_in_name(
+        &self,
+        route_name: &str,
+        position: Position,
+    ) -> Option<&str> {
+        let lower = route_name.to_ascii_lowercase();
+        let is_used = |name: &str| {
+            let uses = self.secrets().uses_by_variable.get(name);
+            uses.is_some_and(|uses| uses.contains(&(position.line, position.column)))
+        };
+        let found = self.source.all_variables().find(|(name, value)| {
+            let forms = secret_spellings(name, value, &[route_name]);
+            forms.iter().any(|form| lower.contains(&form.to_ascii_lowercase())) && is_used(name)
+        });
+        found.map(|(name, _)| name.as_str())
+    }
+
     /// Masks the configuration's secrets in the field, message and hint of `error`.
     pub(in crate::config) fn mask_error(&self, error: &mut ConfigError) {
-        let secrets = self.secrets.get_or_init(|| Secrets::from_source(&self.source));
+        let secrets = self.secrets();
         // Variables are not substituted in keys.
         error.field = secrets.mask(&error.field, &|_| false);
         let position = error.line.zip(error.column);
@@ -59,6 +75,10 @@ impl Redactor {
         for text in [&mut error.message, &mut error.hint] {
             *text = secrets.mask(text, &is_at_use);
         }
+    }
+
+    fn secrets(&self) -> &Secrets {
+        self.secrets.get_or_init(|| Secrets::from_source(&self.source))
     }
 }
 
@@ -73,6 +93,7 @@ struct Secrets {
     /// Variable values that may also be ordinary words of a message. They are masked only where the
     /// variable is used: elsewhere, a reader could infer the value from the missing word.
     words: HashMap<String, UsePositions>,
+    uses_by_variable: HashMap<String, UsePositions>,
 }
 
 impl Secrets {
@@ -91,12 +112,15 @@ impl Secrets {
         let Ok((tree, _)) = expanded else { return secrets };
         secrets.collect(&tree, "");
         for (value, name, uses) in used_variables {
+            secrets.uses_by_variable.entry(name.clone()).or_default().extend(&uses);
             let value = value.filter(|_| is_secret_variable(&name));
             let Some(value) = value else { continue };
             let value = value.to_string_lossy().trim().to_ascii_lowercase();
-            secrets.add(&value, format!("${{{name}}}"));
-            if value.bytes().all(|byte| byte.is_ascii_alphabetic()) {
-                secrets.words.entry(value).or_default().extend(uses);
+            for form in [name_spelling(&value), value] {
+                secrets.add(&form, format!("${{{name}}}"));
+                if form.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+                    secrets.words.entry(form).or_default().extend(&uses);
+                }
             }
         }
         secrets
@@ -218,12 +242,6 @@ impl Secrets {
         });
         matches.max_by_key(|(length, _)| *length)
     }
-}
-
-/// Whether the `name` of an environment variable suggests that it contains a secret.
-pub(in crate::config) fn is_secret_variable(name: &str) -> bool {
-    let upper = name.to_ascii_uppercase();
-    names_secret(name) && !LOCATION_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
 }
 
 /// Records the uses of each variable in `node`. `ancestors` holds the positions that lead to it.

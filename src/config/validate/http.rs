@@ -19,7 +19,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use self::names::name_routes;
-pub(in crate::config) use self::names::name_words;
 pub(super) use self::route::{check_loops, route_match};
 pub(super) use self::sticky::{apply_sticky_policy, uses_hashing};
 use super::backends::DefaultTls;

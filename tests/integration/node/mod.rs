@@ -40,6 +40,7 @@ mod retries;
 mod route_overrides;
 mod routing;
 mod running_config;
+mod secret_variables;
 mod session_cookie;
 mod shutdown;
 mod sign_in;

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use super::has_valid_match;
 use crate::config::error::quote;
 use crate::config::file::{Items, Match, Route};
+use crate::config::source::spellings::{MAX_ROUTE_NAME_LEN, name_spelling};
 use crate::config::validate::Diagnostics;
 
 /// The name of each route, unique within the rule at `rule_path`. A rejected route has no name.
@@ -20,6 +21,9 @@ pub(super) fn name_routes(
             .as_ref()
             .map(|route| route.name.clone().unwrap_or_else(|| derive_name(&route.matches)));
         if let Some((name, route)) = name.as_ref().zip(route.as_ref()) {
+            if route.name.is_none() {
+                warn_about_secret(name, &format!("{rule_path}.routes[{i}].match"), diagnostics);
+            }
             match index_by_name.get(name) {
                 Some(first) if route.name.is_some() => {
                     let message = format!("{} is already the name of routes[{first}]", quote(name));
@@ -45,10 +49,19 @@ pub(super) fn name_routes(
     names
 }
 
-/// The parts of `text` that a derived name keeps.
-pub(in crate::config) fn name_words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric() && !"._*-".contains(c))
-        .filter(|word| !word.is_empty())
+/// Warns if the `name` generated from `field` contains a secret. The secret cannot be left out,
+/// because nodes of all versions identify the route's limits, overrides and saved state by its name.
+fn warn_about_secret(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let positions = diagnostics.positions;
+    if let Some(position) = positions.fields.get(field)
+        && let Some(variable) = positions.redactor.variable_in_name(name, *position)
+    {
+        let message = format!(
+            "the route's generated name contains the value of `${{{variable}}}`, and appears in \
+             logs, metrics and the admin API"
+        );
+        diagnostics.warn(field, message, "add `name:` to the route");
+    }
 }
 
 /// Derives a name such as `GET-www.example.com-v1-users` from the method, host and path. Only the
@@ -60,9 +73,8 @@ fn derive_name(matches: &Match) -> String {
     // Use only header and parameter names, because the values may be secrets.
     let headers = matches.headers.keys().chain(matches.query.keys());
     let parts = matches.method.iter().flatten().chain(host).chain(path).chain(headers);
-    let mut name = Vec::from_iter(parts.flat_map(|part| name_words(part))).join("-");
-    // Apply the same limit as for explicit names. The name is ASCII, so truncation is safe.
-    name.truncate(128);
+    let mut name = name_spelling(&Vec::from_iter(parts.map(String::as_str)).join(" "));
+    name.truncate(MAX_ROUTE_NAME_LEN);
     if name.is_empty() { "all".to_owned() } else { name }
 }
 
