@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use crate::http::edits::Edits;
 use crate::http::message::Field;
-use crate::http::trace_context::{SpanContext, has_valid_state, state_members};
+use crate::http::trace_context::{SpanContext, has_valid_state, is_tracestate, state_members};
 use crate::proxy::otlp::Tracer;
 
 pub(super) use conventions::{Method, protocol_version};
@@ -24,8 +24,9 @@ pub(super) use recording::{Purpose, Recording};
 pub(super) struct Trace {
     /// The context of the server span.
     pub(super) context: SpanContext,
-    /// The request has a valid `tracestate` that belongs to this trace.
-    has_state: bool,
+    /// The number of `tracestate` headers in the request, if they are invalid or belong to another
+    /// trace.
+    invalid_state_count: u32,
     /// Set if the request is sampled.
     pub(super) recording: Option<Box<Recording>>,
 }
@@ -41,13 +42,17 @@ impl Trace {
         let parent = SpanContext::from_fields(fields.clone());
         let context = tracer.sampler.start(parent, is_trusted, &mut rand::rng());
         let has_state = parent.is_some() && has_valid_state(fields.clone());
+        let invalid_state_count = match has_state {
+            true => 0,
+            false => fields.clone().filter(|field| is_tracestate(field.name)).count() as u32,
+        };
         let recording = context.is_sampled().then(|| {
             let state = has_state.then(|| Vec::from_iter(state_members(fields)).join(&b','));
             let state = state.and_then(|state| String::from_utf8(state).ok()).unwrap_or_default();
             let parent = parent.map(|parent| parent.span_id);
             Box::new(Recording::new(tracer.queue(worker_index), context, parent, state, started_at))
         });
-        Trace { context, has_state, recording }
+        Trace { context, invalid_state_count, recording }
     }
 
     /// Returns a trace for a separate series of attempts, which may outlast the request.
@@ -64,7 +69,11 @@ impl Trace {
         TracedHead {
             inner: out,
             parent: (!edits.replaces("traceparent")).then_some(parent),
-            keeps_state: self.has_state || edits.replaces("tracestate"),
+            states_to_remove: if edits.replaces("tracestate") {
+                0
+            } else {
+                self.invalid_state_count
+            },
             recording,
         }
     }

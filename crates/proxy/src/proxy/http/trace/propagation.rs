@@ -9,14 +9,18 @@ pub(in crate::proxy::http) struct TracedHead<'a, S> {
     pub(super) inner: &'a mut S,
     /// `None` leaves `traceparent` as it is.
     pub(super) parent: Option<SpanContext>,
-    pub(super) keeps_state: bool,
+    /// The number of leading `tracestate` headers to remove. The client's headers precede added ones.
+    pub(super) states_to_remove: u32,
     pub(super) recording: Option<&'a Recording>,
 }
 
 impl<S: FieldSink> FieldSink for TracedHead<'_, S> {
     fn add_if(&mut self, name: &str, write: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
-        let is_removed = is_traceparent(name) && self.parent.is_some()
-            || is_tracestate(name) && !self.keeps_state;
+        if self.states_to_remove > 0 && is_tracestate(name) {
+            self.states_to_remove -= 1;
+            return false;
+        }
+        let is_removed = is_traceparent(name) && self.parent.is_some();
         !is_removed && self.inner.add_if(name, write)
     }
 }
