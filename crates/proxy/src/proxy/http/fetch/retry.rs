@@ -69,6 +69,9 @@ impl<C: Caller> Fetch<'_, C> {
     #[cold]
     pub(super) fn resume_parked(&mut self) -> Result<BackendConnection, ProxyError> {
         let connection = self.parked.pop().ok_or(AttemptError::Closed)?;
+        if let Some(recording) = self.recording() {
+            recording.resume_attempt(connection.started_at);
+        }
         self.caller.observe(FetchEvent::Resumed { pool: self.pool, lease: &connection.lease });
         Ok(connection)
     }

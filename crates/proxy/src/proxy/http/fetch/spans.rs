@@ -40,7 +40,7 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Ends the span of a failed or abandoned attempt.
+    /// Ends the span of a failed or abandoned attempt, or parks it if the attempt may be resumed.
     pub(super) fn trace_failure(&self, error: AttemptError) {
         let Some(recording) = self.recording() else { return };
         let label = match (error, ProxyError::from(error)) {
@@ -49,7 +49,12 @@ impl<C: Caller> Fetch<'_, C> {
             (_, error) if error.has_reason(Reason::ClientGone) => Some("cancelled"),
             (_, error) => Some(error.reason.label()),
         };
-        recording.end_attempt(label, time::now());
+        match error {
+            AttemptError::RetryableStatus { .. } | AttemptError::PerTryTimeout => {
+                recording.park_attempt(label, time::now());
+            }
+            _ => recording.end_attempt(label, time::now()),
+        }
     }
 
     /// The gRPC status of a complete response, unless it is OK.

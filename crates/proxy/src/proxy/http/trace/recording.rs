@@ -15,7 +15,7 @@ use crate::http::message::{ResponseHead, Version};
 use crate::http::trace_context::{SpanContext, SpanId};
 use crate::proxy::otlp::{Attributes, SecretValues, Span, SpanKind, SpanQueue};
 
-/// A server span, and one series of attempts below it. Dropping it ends the attempt in flight.
+/// A server span, and one series of attempts below it. Dropping it ends the remaining attempts.
 pub(in crate::proxy::http) struct Recording {
     server: ServerSpan,
     /// The encoded attributes of the server span that are known at its start.
@@ -53,7 +53,15 @@ struct ServerSpan {
 #[derive(Default)]
 struct Attempts {
     in_flight: Option<ClientSpan>,
+    parked: Vec<ParkedSpan>,
     count: u16,
+}
+
+/// An attempt that was set aside for a retry. Unless it is resumed, it ends as recorded here.
+struct ParkedSpan {
+    attempt: ClientSpan,
+    error: Option<&'static str>,
+    parked_at: Instant,
 }
 
 struct ClientSpan {
@@ -114,7 +122,7 @@ impl Recording {
         }
     }
 
-    /// Starts a client span. The previous attempt must have ended.
+    /// Starts a client span. The previous attempt must have ended or been parked.
     pub(in crate::proxy::http) fn start_attempt(
         &self,
         method: &str,
@@ -159,6 +167,29 @@ impl Recording {
     /// Queues the client span in flight, if any. Without an `error`, its status decides if it failed.
     pub(in crate::proxy::http) fn end_attempt(&self, error: Option<&str>, ended_at: Instant) {
         let Some(attempt) = self.attempts.lock().in_flight.take() else { return };
+        self.queue_attempt(&attempt, error, ended_at);
+    }
+
+    /// Like [`Recording::end_attempt`], but holds the span back, because the attempt may be resumed.
+    pub(in crate::proxy::http) fn park_attempt(
+        &self,
+        error: Option<&'static str>,
+        parked_at: Instant,
+    ) {
+        let mut attempts = self.attempts.lock();
+        let span =
+            attempts.in_flight.take().map(|attempt| ParkedSpan { attempt, error, parked_at });
+        attempts.parked.extend(span);
+    }
+
+    /// Continues the span of the parked attempt that started at `started_at`.
+    pub(in crate::proxy::http) fn resume_attempt(&self, started_at: Instant) {
+        let mut attempts = self.attempts.lock();
+        let index = attempts.parked.iter().rposition(|span| span.attempt.started_at == started_at);
+        attempts.in_flight = index.map(|index| attempts.parked.remove(index).attempt);
+    }
+
+    fn queue_attempt(&self, attempt: &ClientSpan, error: Option<&str>, ended_at: Instant) {
         let (server, mut digits) = (&self.server, itoa::Buffer::new());
         let error_response = attempt.response.filter(|(status, _)| *status >= 400);
         let target = if self.purpose == Purpose::Proxy { "" } else { self.purpose.label() };
@@ -194,6 +225,9 @@ impl Recording {
 
 impl Drop for Recording {
     fn drop(&mut self) {
+        for span in std::mem::take(&mut self.attempts.get_mut().parked) {
+            self.queue_attempt(&span.attempt, span.error, span.parked_at);
+        }
         if self.attempts.get_mut().in_flight.is_some() {
             self.end_attempt(Some("cancelled"), time::now());
         }
