@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{Request, Response, request};
-use http_body_util::Full;
+use http_body_util::{Full, LengthLimitError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -22,6 +22,11 @@ use crate::net::tls::Originator;
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 type TransportError = Box<dyn std::error::Error + Send + Sync>;
+
+/// OTLP does not allow a retry after this error.
+#[derive(Debug, thiserror::Error)]
+#[error("the collector's response exceeds {} KiB", MAX_RESPONSE_BYTES / 1024)]
+struct ResponseTooLarge;
 
 /// The client for the collector.
 pub(super) struct Transport {
@@ -55,7 +60,10 @@ impl Transport {
         let response = timeout(plan.timeout, Box::pin(self.exchange(plan, spans)))
             .await
             .unwrap_or_else(|_| Err(format!("the request to {} timed out", plan.server).into()))
-            .map_err(|error| ExportError::Unavailable(error.to_string(), None))?;
+            .map_err(|error| match error.is::<ResponseTooLarge>() {
+                true => ExportError::Rejected(error.to_string()),
+                false => ExportError::Unavailable(error.to_string(), None),
+            })?;
         let result = match plan.protocol {
             ExportProtocol::Http => evaluate_http(&response, time::unix_ms() / 1000),
             ExportProtocol::Grpc => evaluate_grpc(&response),
@@ -79,8 +87,12 @@ impl Transport {
             Sender::Http(sender) => post(sender, plan, message).await,
             Sender::Grpc(sender) => call(sender.clone(), plan, message).await,
         };
-        let response =
-            response.map_err(|error| format!("no valid response from {}: {error}", plan.server))?;
+        let response = response.map_err(|error| -> TransportError {
+            match error.is::<ResponseTooLarge>() || error.is::<LengthLimitError>() {
+                true => ResponseTooLarge.into(),
+                false => format!("no valid response from {}: {error}", plan.server).into(),
+            }
+        })?;
         self.idle = Some(connection);
         Ok(response)
     }
@@ -154,7 +166,7 @@ async fn call(
         download.flow_control().release_capacity(chunk.len())?;
         body.extend_from_slice(&chunk);
         if body.len() > MAX_RESPONSE_BYTES {
-            return Err("the response is too large".into());
+            return Err(ResponseTooLarge.into());
         }
     }
     if !head.headers.contains_key("grpc-status") {
