@@ -1,6 +1,7 @@
 //! Trace headers as backends receive them, and failures of the collector.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -9,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::site::{Site, VERSIONS, Version, connect_http2, echo_backend, rule_keys};
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
@@ -19,6 +20,7 @@ const SAMPLED: &str = "00-0123456789abcdeffedcba9876543210-1a2b3c4d5e6f7089-01";
 /// The length of the version and the trace ID.
 const TRACE_LEN: usize = 35;
 const ROUTES: &str = "APP, routes: [{ match: { path: /cached }, APP, cache: true }, \
+    { match: { path: /added }, APP, request_headers: { add: { tracestate: lb=1 } } }, \
     { match: { path: /external }, APP, request_headers: { remove: [traceparent, tracestate] } }]";
 
 #[tokio::test]
@@ -53,9 +55,23 @@ async fn invalid_headers_are_replaced_only_while_tracing_is_enabled() {
 }
 
 #[tokio::test]
+async fn configured_tracestate_is_added_to_the_valid_state() {
+    let collector = collector(200, b"").await;
+    let site = start(&section(&collector, "")).await;
+    let reply = site.request(Version::Http1, "GET /added", "").await;
+    assert_eq!(reply.header("got-tracestate"), "lb=1");
+    for (sent, expected) in
+        [([SAMPLED, "a=1"], "a=1|lb=1"), ([SAMPLED, "junk"], "lb=1"), (["junk", "a=1"], "lb=1")]
+    {
+        assert_eq!(forwarded(&site, Version::Http1, "/added", sent).await[1], expected);
+    }
+}
+
+#[tokio::test]
 async fn rejected_spans_are_counted_and_not_retried() {
     let partial_success = b"\x0a\x02\x08\x01";
-    for collector in [collector(400, b"").await, collector(200, partial_success).await] {
+    let oversized = collector(200, vec![0_u8; 300_000].leak()).await;
+    for collector in [collector(400, b"").await, collector(200, partial_success).await, oversized] {
         let site = start(&section(&collector, "")).await;
         // A local response has only one span.
         site.request(Version::Http1, "GET /%00", "").await;
@@ -104,6 +120,23 @@ async fn abandoned_attempt_has_an_error_type() {
     backend.wait_for("GET /").await;
     stream.send_reset(h2::Reason::CANCEL);
     collector.wait_for("cancelled").await;
+}
+
+#[tokio::test]
+async fn attempt_that_succeeds_after_its_per_try_timeout_has_no_error() {
+    let slow = Backend::start(|mut stream| async move {
+        let _ = stream.read_buf(&mut Vec::<u8>::with_capacity(4096)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
+    });
+    let (host, backend, collector) = (unique_host(), slow.await, Stalled::start().await);
+    let keys = rule_keys(&backend, "APP, retries: { per_try_timeout: 50ms }");
+    let config = web_rule(host, &keys) + &section(&collector.server, "");
+    let site = Site { node: TestNode::start(host, &config).await, backend };
+    assert_eq!(site.request(Version::Http1, "GET /", "").await.status, 200);
+    collector.wait_for("url.full").await;
+    let spans = String::from_utf8_lossy(&collector.received.lock().unwrap()).into_owned();
+    assert!(!spans.contains("error.type"), "{spans}");
 }
 
 /// A server that reads requests and never responds.
