@@ -17,6 +17,8 @@ use crate::net::Resolver;
 /// The bounds of the wait for the last export before the process exits.
 const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Ends before the flush times out, so that the dropped spans are counted.
+const UPGRADE_RETRY_PERIOD: Duration = Duration::from_millis(4500);
 
 /// Owns the exporter, which starts with the first plan that has a `tracing` section.
 pub(super) struct SpanExport {
@@ -61,9 +63,19 @@ impl SpanExport {
 
     /// Exports the remaining spans of a process that should exit within `remaining_timeout`.
     pub(super) async fn stop(&self, remaining_timeout: Duration) {
+        self.flush(remaining_timeout, Duration::ZERO).await;
+    }
+
+    /// Like [`SpanExport::stop`], but waits for an unavailable collector, because the new process
+    /// already serves the traffic.
+    pub(super) async fn stop_after_upgrade(&self, remaining_timeout: Duration) {
+        self.flush(remaining_timeout, UPGRADE_RETRY_PERIOD.min(remaining_timeout)).await;
+    }
+
+    async fn flush(&self, remaining_timeout: Duration, retry_period: Duration) {
         let limit = remaining_timeout.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
         if let Some(exporter) = self.exporter.get()
-            && timeout(limit, exporter.stop()).await.is_err()
+            && timeout(limit, exporter.stop(retry_period)).await.is_err()
         {
             tracing::warn!("span export timed out; dropping the remaining spans");
         }

@@ -90,7 +90,8 @@ impl Retired {
                 }
             }
         }
-        node.services.spans.stop(self.deadline.saturating_duration_since(time::now())).await;
+        let remaining_timeout = self.deadline.saturating_duration_since(time::now());
+        self.serve_until(node.services.spans.stop_after_upgrade(remaining_timeout)).await;
         self.serve_until(node.services.tails.flush()).await;
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
         if reload_signal().now_or_never().is_some() {

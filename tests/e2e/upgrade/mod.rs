@@ -10,6 +10,7 @@ mod http3;
 mod jwt_keys;
 mod old_processes;
 mod revocations;
+mod spans;
 mod state;
 mod traffic;
 mod udp;

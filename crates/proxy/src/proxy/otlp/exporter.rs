@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use tokio::sync::{mpsc, watch};
@@ -23,6 +23,8 @@ use crate::net::Resolver;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
+/// The backoff of a stopping exporter, which has only seconds left.
+const FINAL_BACKOFF: Duration = Duration::from_millis(200);
 /// How long a batch is retried. It also limits a delay that the collector requests.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
 /// How long a request in flight may continue after the settings change. Cancelling it immediately
@@ -34,14 +36,15 @@ const RELOAD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 pub struct Exporter {
     queues: Vec<Arc<SpanQueue>>,
     plan: watch::Sender<Arc<ExportPlan>>,
-    is_stopping: watch::Sender<bool>,
+    /// Set when the exporter stops. After this time, each batch is retried only once.
+    stop_deadline: watch::Sender<Option<Instant>>,
 }
 
 /// The state of the thread.
 struct ExportTask {
     transport: Transport,
     plan: watch::Receiver<Arc<ExportPlan>>,
-    is_stopping: watch::Receiver<bool>,
+    stop_deadline: watch::Receiver<Option<Instant>>,
     stats: Arc<ExportStats>,
 }
 
@@ -57,14 +60,14 @@ impl Exporter {
         stats: Arc<ExportStats>,
     ) -> io::Result<Self> {
         let (queues, full) = queue::channel(workers, &stats);
-        let (plan, is_stopping) = (watch::Sender::new(Arc::new(plan)), watch::Sender::new(false));
+        let (plan, stop_deadline) = (watch::Sender::new(Arc::new(plan)), watch::Sender::new(None));
         let task = ExportTask {
             transport: Transport::new(resolver),
             plan: plan.subscribe(),
-            is_stopping: is_stopping.subscribe(),
+            stop_deadline: stop_deadline.subscribe(),
             stats,
         };
-        let exporter = Exporter { queues: queues.clone(), plan, is_stopping };
+        let exporter = Exporter { queues: queues.clone(), plan, stop_deadline };
         thread::Builder::new().name("tidegate-otlp".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(task.run(&queues, full)),
@@ -87,16 +90,17 @@ impl Exporter {
         Tracer::new(sampler, secrets, secret_values, self.queues.clone())
     }
 
-    /// Exports the queued spans and ends the thread. The caller sets the timeout.
-    pub async fn stop(&self) {
-        self.is_stopping.send_replace(true);
-        self.is_stopping.closed().await;
+    /// Exports the queued spans and ends the thread. An unavailable collector has `retry_period` to
+    /// recover. The caller sets the timeout.
+    pub async fn stop(&self, retry_period: Duration) {
+        self.stop_deadline.send_replace(Some(time::now() + retry_period));
+        self.stop_deadline.closed().await;
     }
 }
 
 impl Drop for Exporter {
     fn drop(&mut self) {
-        self.is_stopping.send_replace(true);
+        self.stop_deadline.send_replace(Some(time::now()));
     }
 }
 
@@ -104,12 +108,12 @@ impl ExportTask {
     async fn run(mut self, queues: &[Arc<SpanQueue>], mut full: mpsc::Receiver<Batch>) {
         let mut ticks = interval(FLUSH_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !*self.is_stopping.borrow() {
+        while self.stop_deadline.borrow().is_none() {
             tokio::select! {
                 Some(batch) = full.recv() => self.export(batch).await,
                 _ = ticks.tick() => self.flush(queues).await,
                 Ok(()) = self.plan.changed() => self.flush(queues).await,
-                _ = self.is_stopping.changed() => {}
+                _ = self.stop_deadline.changed() => {}
             }
         }
         full.close();
@@ -168,7 +172,7 @@ impl ExportTask {
                 self.stats.unavailable.fetch_add(batch.count, Relaxed);
                 return Ok(());
             }
-            is_last_attempt = *self.is_stopping.borrow();
+            is_last_attempt = self.stop_deadline.borrow().is_some_and(|at| at <= time::now());
             backoff = MAX_BACKOFF.min(2 * backoff);
         };
         self.stats.rejected.fetch_add(rejected, Relaxed);
@@ -176,7 +180,7 @@ impl ExportTask {
         Ok(())
     }
 
-    /// Waits for the longer of both delays. New settings end the wait. A shutdown ends only the
+    /// Waits for the longer of both delays. New settings end the wait. A shutdown shortens only the
     /// backoff, so that a dead collector does not delay it.
     async fn wait(
         &mut self,
@@ -188,7 +192,7 @@ impl ExportTask {
             sleep(requested_delay).await;
             tokio::select! {
                 () = jittered => {}
-                _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+                () = final_backoff(&mut self.stop_deadline) => {}
             }
         };
         tokio::select! {
@@ -197,6 +201,14 @@ impl ExportTask {
             changed = self.plan.changed() => changed.map_or(Ok(()), |()| Err(Reconfigured)),
             () = delays => Ok(()),
         }
+    }
+}
+
+/// Waits until the exporter is stopping, and then for [`FINAL_BACKOFF`] or until the deadline.
+async fn final_backoff(stop_deadline: &mut watch::Receiver<Option<Instant>>) {
+    let deadline = stop_deadline.wait_for(Option::is_some).await.ok().and_then(|at| *at);
+    if let Some(deadline) = deadline {
+        sleep(deadline.saturating_duration_since(time::now()).min(FINAL_BACKOFF)).await;
     }
 }
 
