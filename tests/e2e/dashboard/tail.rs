@@ -37,6 +37,14 @@ fn shows_requests_as_text_between_start_and_stop() {
         browser.click("#tail [type=submit]");
         expect(expected);
     }
+    // Leaked sessions would exceed the node's limit.
+    browser.run_async_script(
+        "for (let count = 0; count < 100; count++) {
+             document.querySelector('#tail form').requestSubmit();
+             await new Promise((resolve) => setTimeout(resolve, 15));
+         }
+         return true;",
+    );
     expect("Entries from lb-2 are missing");
 
     let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -61,7 +69,7 @@ const SHOW_AFTER_BATCHES: &str = r#"
     const section = document.querySelector('#tail');
     section.replaceChildren(section.querySelector(".help"));
     mountTail(section);
-    const empty = { entries: [], dropped: {}, interrupted: [], nodes: [], missing: [] };
+    const empty = { next: { session: 1 }, entries: [], dropped: {}, interrupted: [], nodes: [], missing: [] };
     const entry = { time: "2026-01-01T00:00:00.000Z", status: 200, path: "/unseen", total_ms: 1, bytes_down: 1 };
     const batches = [{ missing: [{ node: "b", why: "has failed" }] }, { nodes: ["b"], entries: [entry] }];
     Object.defineProperty(document, "hidden", { value: true, configurable: true });

@@ -178,6 +178,20 @@ fn stop_closes_the_idle_http_connections_of_an_old_process() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn tail_reports_a_gap_when_an_old_process_is_killed() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let backend = Backend::echo("b");
+    let (node, web) = start_node(&backend, "", "");
+    let _held = EchoConnection::open(web).unwrap();
+    let old = node.upgrade();
+    let tail = TailCommand::start(super::binary(), node.admin, "");
+    tail.expect("following 1 node");
+    signal(old, libc::SIGKILL);
+    tail.expect("the tail was interrupted");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn tail_resumes_after_an_upgrade_and_shows_the_last_connection_of_the_old_process() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");

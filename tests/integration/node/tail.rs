@@ -7,7 +7,7 @@ use tidegate::admin::operations::Tail;
 use tidegate::admin::tail::TailRequest;
 use tidegate::admin::{Client, ClientError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::node::raw_http::{send, status};
 use crate::node::world::{EchoClient, TestNode, unique_host, wait_until, web_rule};
@@ -58,6 +58,16 @@ impl Reader {
 async fn start_node(rule: &str) -> TestNode {
     let host = unique_host();
     TestNode::start(host, &web_rule(host, rule)).await
+}
+
+/// Returns the first connection that sends data. Health checks send nothing.
+async fn accept_request(backend: &TcpListener) -> TcpStream {
+    loop {
+        let mut stream = backend.accept().await.unwrap().0;
+        if stream.read(&mut [0; 4096]).await.unwrap_or(0) > 0 {
+            return stream;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,11 +142,7 @@ async fn request_started_before_the_tail_appears_as_partial() {
     let address = backend.local_addr().unwrap();
     let node = start_node(&format!("protocol: http, backends: ['{address}']")).await;
     let respond = async {
-        let mut stream = backend.accept().await.unwrap().0;
-        // Health checks send nothing.
-        while stream.read(&mut [0; 4096]).await.unwrap_or(0) == 0 {
-            stream = backend.accept().await.unwrap().0;
-        }
+        let mut stream = accept_request(&backend).await;
         let reader = Reader::start(&node, json!({ "slower_than": "1ms" })).await.unwrap();
         stream.write_all(b"HTTP/1.1 201 Created\r\nContent-Length: 0\r\n\r\n").await.unwrap();
         reader
@@ -223,4 +229,41 @@ async fn filter_warning_follows_the_running_rules() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn path_filter_matches_every_spelling_that_a_route_matches() {
+    let node = start_node(ROUTES).await;
+    for (prefix, target) in [
+        ("/b%61d", "/bad"),
+        ("/café", "/caf%c3%a9/1"),
+        ("/@me", "/%40me"),
+        ("/%40me", "/@me"),
+        ("/.", "/%2Eenv"),
+        ("/100%", "/100%"),
+        ("/bad", "http://localhost/bad"),
+    ] {
+        let mut reader = Reader::start(&node, json!({ "path": prefix })).await.unwrap();
+        send(&node, 1, "GET /other", &[]).await;
+        send(&node, 1, &format!("PUT {target}"), &[]).await;
+        assert_eq!(reader.take(1).await[0]["method"], "PUT", "{prefix}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_abandoned_during_a_cache_fill_has_its_backend() {
+    let backend = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = backend.local_addr().unwrap();
+    let node = start_node(&format!("protocol: http, cache: true, backends: ['{address}']")).await;
+    let mut reader = Reader::start(&node, json!({})).await.unwrap();
+    let mut client = TcpStream::connect(node.address(8001)).await.unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    let _fill = accept_request(&backend).await;
+    client.set_zero_linger().unwrap();
+    drop(client);
+    let entry = &reader.take(1).await[0];
+    assert_eq!(
+        json!([entry["status"], entry["backend"], entry["attempts"]]),
+        json!([499, address, 1])
+    );
 }

@@ -1,12 +1,13 @@
 //! `tidegate tail` in a cluster.
 
 use std::net::Ipv4Addr;
+use std::process::Command;
 
 use tidegate::cli::keys;
 use tidegate::cluster::transport::keyring::KeyId;
 use tidegate_test_support::tail::TailCommand;
 
-use super::ROUTES;
+use super::{ROUTES, start_node};
 use crate::node::raw_http::send;
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 
@@ -79,4 +80,26 @@ async fn tail_follows_a_node_that_has_only_the_rotated_key() {
     a.node.reload_keys().unwrap();
     let _b = start_member("b", unique_host(), seed, &setting).await;
     tail.expect("following 2 nodes: a, b");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupt_closes_the_session() {
+    let node = start_node(ROUTES).await;
+    let mut tail = start_tail(&node, "");
+    tail.expect("following 1 node");
+    Command::new("kill").args(["-INT", &tail.child.id().to_string()]).status().unwrap();
+    assert!(tail.child.wait().unwrap().success());
+    let is_closed = async || node.metrics().await.contains("\ntidegate_tail_sessions 0\n");
+    wait_until("the session ends", is_closed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_path_is_appended_to_the_host() {
+    let node = start_node(ROUTES).await;
+    let tail = start_tail(&node, "");
+    tail.expect("following 1 node");
+    for request in ["OPTIONS *", "GET ftp://localhost/a"] {
+        send(&node, 1, request, &[]).await;
+        tail.expect(request);
+    }
 }

@@ -61,6 +61,22 @@ async fn upload_that_contradicts_its_length_is_never_complete() {
 }
 
 #[tokio::test]
+async fn failed_handshake_is_logged_as_quic() {
+    for (format, expected) in
+        [(AccessLogFormat::Json, r#""protocol":"QUIC""#), (AccessLogFormat::Combined, "\"QUIC ")]
+    {
+        let (dir, backend) = (tempfile::tempdir().unwrap(), Backend::echo().await);
+        let (mut plan, ca) = (http_plan(&[backend.address]), TestCa::new());
+        enable_http3(&mut plan, &ca);
+        let proxy = metrics::start_with_access_log(plan, dir.path(), format).await;
+        let trusts_other_ca = TestCa::new().client_config(TLS13, None);
+        assert!(H3Client::try_connect(proxy.address, trusts_other_ca).await.is_err());
+        let log = || std::fs::read_to_string(dir.path().join("access.log")).unwrap_or_default();
+        wait_until("the handshake is logged", || log().contains(expected)).await;
+    }
+}
+
+#[tokio::test]
 async fn request_is_translated_and_logged() {
     let (dir, backend, ca) = (tempfile::tempdir().unwrap(), Backend::echo().await, TestCa::new());
     let mut plan = http_plan(&[backend.address]);
