@@ -80,6 +80,8 @@ fn write_fields(mut line: FieldWriter<'_>, record: &Record, times: &mut Timestam
         line.label("protocol", Some("UDP"));
         line.number("datagrams_up", up);
         line.number("datagrams_down", down);
+    } else if tls.is_some_and(|details| details.is_quic) {
+        line.label("protocol", Some("QUIC"));
     }
     for (name, value) in [
         ("shadow_rejected_by", record.shadow_limits.as_deref()),
@@ -140,8 +142,12 @@ fn write_combined(out: &mut Vec<u8>, record: &Record, times: &mut Timestamps) {
     let Some(RequestDetails { strings, status, version, .. }) = &record.request else {
         let Record { listener, down, .. } = record;
         let backend = record.backend.as_ref().map_or("-".to_owned(), |backend| backend.to_string());
-        let is_udp = record.tls.as_ref().is_some_and(|details| details.datagrams.is_some());
-        let (protocol, reason) = (if is_udp { "UDP" } else { "TCP" }, reason(record));
+        let protocol = match record.tls.as_deref() {
+            Some(TlsDetails { datagrams: Some(_), .. }) => "UDP",
+            Some(TlsDetails { is_quic: true, .. }) => "QUIC",
+            _ => "TCP",
+        };
+        let reason = reason(record);
         // Parsers expect three words in the request field. A TCP session has no status.
         let session = format!("\"{protocol} {listener} -\" - {down} \"{backend}\" \"{reason}\"");
         return out.extend_from_slice(session.as_bytes());
@@ -226,7 +232,7 @@ fn non_empty(text: &str) -> Option<&str> {
 }
 
 /// The request target without userinfo. A rejected target may be a full URL with a password.
-fn redacted_target(strings: &RequestStrings) -> Cow<'_, str> {
+pub(super) fn redacted_target(strings: &RequestStrings) -> Cow<'_, str> {
     let target = strings.target();
     if target.starts_with('/') { target.into() } else { redact_userinfo(target, Syntax::Malformed) }
 }

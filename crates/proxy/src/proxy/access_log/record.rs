@@ -109,4 +109,5 @@ pub(crate) struct TlsDetails {
     pub(crate) error: Option<Box<str>>,
     /// The datagrams that a UDP flow has relayed to backends and to the client.
     pub(crate) datagrams: Option<(u64, u64)>,
+    pub(crate) is_quic: bool,
 }

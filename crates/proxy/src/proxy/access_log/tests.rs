@@ -34,8 +34,7 @@ fn denied_record() -> Record {
         server_name: Some("db.example.com".into()),
         identity: Some("client \"a\"".into()),
         denied_by: Some("client*-deny-10.0.0.1:81".into()),
-        error: None,
-        datagrams: None,
+        ..TlsDetails::default()
     };
     Record { tls: Some(Box::new(tls)), ..sample_record(Reason::NotAuthorized, None) }
 }

@@ -148,6 +148,7 @@ impl Acceptor {
         let mut record =
             SessionRecord::start(Arc::clone(&self.endpoint.context), rule, ClientAddr(peer));
         record.set_local_address(local);
+        record.tls.get_or_insert_default().is_quic = true;
         record
     }
 }
