@@ -12,7 +12,7 @@ use super::api_types::MissingNode;
 use super::commands::{BackendId, CommandError, parse_body, parse_client, sanitize};
 use crate::base::{BackendSocket, Endpoint, parse_duration};
 use crate::http::field_name::is_token;
-use crate::internal::proxy::access_log::tap::{BackendMatch, TapFilter};
+use crate::internal::proxy::access_log::tap::{BackendMatch, PathPrefix, TapFilter};
 
 /// Starts, continues or ends a tail.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct TailRequest {
 /// A position in a tail. Both numbers are small enough for JavaScript.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// Identifies the tail.
+    /// Identifies the tail. If it changes, entries from all previously followed nodes may be lost.
     pub session: u32,
     /// The number of the batch.
     pub batch: u32,
@@ -174,13 +174,13 @@ fn parse_host(text: &str) -> Result<String, CommandError> {
 }
 
 /// Rejects a query, because its parameters come in any order and may be redacted.
-fn parse_path(text: &str) -> Result<String, CommandError> {
+fn parse_path(text: &str) -> Result<PathPrefix, CommandError> {
     let problem = if !text.starts_with('/') {
         "must start with `/`".to_owned()
     } else if let Some((prefix, _)) = text.split_once(['?', '#', '*']) {
         format!("must not include a query, fragment or wildcard; use `{}`", sanitize(prefix))
     } else {
-        return Ok(text.to_owned());
+        return Ok(PathPrefix::new(text));
     };
     Err(CommandError::Invalid(format!("the path prefix {problem}")))
 }

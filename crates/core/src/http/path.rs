@@ -93,7 +93,7 @@ pub fn has_dot_segments(raw_path: &str) -> bool {
 /// for `@`. The RFC distinguishes reserved characters from their escapes, but most backends do so
 /// only for the slash. `/%40admin` must not bypass a route for `/@admin`.
 #[inline]
-pub(super) fn to_comparable(normalized: &str) -> Cow<'_, str> {
+pub fn to_comparable(normalized: &str) -> Cow<'_, str> {
     // Most paths have no escapes, and a byte search is cheaper than a `char` search.
     if !normalized.as_bytes().contains(&b'%') {
         return Cow::Borrowed(normalized);

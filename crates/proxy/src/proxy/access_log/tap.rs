@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-pub use self::filter::{BackendMatch, TapFilter};
+pub use self::filter::{BackendMatch, PathPrefix, TapFilter};
 use super::fields::FieldWriter;
 use super::format::write_line;
 use super::record::Record;

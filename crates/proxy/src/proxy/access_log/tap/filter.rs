@@ -7,8 +7,8 @@ use ipnet::IpNet;
 
 use crate::base::BackendSocket;
 use crate::base::redact::{Syntax, redact_userinfo};
-use crate::http::path::normalize;
-use crate::proxy::access_log::format::reason;
+use crate::http::path::{normalize, to_comparable};
+use crate::proxy::access_log::format::{reason, redacted_target};
 use crate::proxy::access_log::record::{Record, RequestDetails};
 
 /// Matches the records that satisfy every condition that is set. Conditions apply to redacted text,
@@ -28,7 +28,7 @@ pub struct TapFilter {
     /// The host of a request, or the TLS server name of a connection, without a port.
     pub host: Option<String>,
     /// A prefix of the original or the normalized path.
-    pub path: Option<String>,
+    pub path: Option<PathPrefix>,
     /// The last backend that was tried.
     pub backend: Option<BackendMatch>,
     /// The `reason` label.
@@ -46,6 +46,33 @@ pub enum BackendMatch {
     Addresses(Vec<BackendSocket>),
 }
 
+/// Matches a path either literally, or in the form in which routes compare paths.
+#[derive(Clone, Debug)]
+pub struct PathPrefix {
+    literal: String,
+    /// `None` if the prefix is not a valid path. It can still select malformed requests.
+    comparable: Option<String>,
+}
+
+impl PathPrefix {
+    /// Creates a prefix, which may end inside a segment.
+    pub fn new(prefix: &str) -> Self {
+        // The temporary suffix keeps `/.`, a prefix of `/.env`, from being resolved to `/`.
+        let comparable = normalize(&format!("{prefix}_"))
+            .ok()
+            .and_then(|path| to_comparable(&path).strip_suffix('_').map(str::to_owned));
+        PathPrefix { literal: prefix.to_owned(), comparable }
+    }
+
+    fn matches(&self, target: &str) -> bool {
+        let path = target_path(target);
+        path.starts_with(&self.literal)
+            || self.comparable.as_ref().is_some_and(|prefix| {
+                normalize(path).is_ok_and(|path| to_comparable(&path).starts_with(prefix))
+            })
+    }
+}
+
 impl TapFilter {
     pub(super) fn matches(&self, record: &Record) -> bool {
         self.rule.as_deref().is_none_or(|rule| rule == &*record.rule.0)
@@ -59,13 +86,15 @@ impl TapFilter {
 
     fn matches_request(&self, request: Option<&RequestDetails>) -> bool {
         let Some(RequestDetails { strings, route, status, .. }) = request else {
-            let texts = [&self.route, &self.method, &self.path];
-            return self.statuses.is_none() && texts.into_iter().all(Option::is_none);
+            return matches!(
+                self,
+                TapFilter { statuses: None, route: None, method: None, path: None, .. }
+            );
         };
         self.statuses.as_ref().is_none_or(|all| all.iter().any(|range| range.contains(status)))
             && self.route.as_deref().is_none_or(|name| route.as_deref() == Some(name))
             && self.method.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(strings.method()))
-            && self.path.as_deref().is_none_or(|prefix| has_prefix(strings.target(), prefix))
+            && self.path.as_ref().is_none_or(|prefix| prefix.matches(&redacted_target(strings)))
     }
 }
 
@@ -91,9 +120,13 @@ fn has_host(record: &Record, expected: &str) -> bool {
     is_expected(&host) || host.rsplit_once(':').is_some_and(|(name, _port)| is_expected(name))
 }
 
-fn has_prefix(target: &str, prefix: &str) -> bool {
-    let path = target.split_once('?').map_or(target, |(path, _query)| path);
-    // Other targets may contain a password, which only the output redacts.
-    target.starts_with('/')
-        && (path.starts_with(prefix) || normalize(path).is_ok_and(|path| path.starts_with(prefix)))
+/// The path of a request target in origin form or absolute form.
+fn target_path(target: &str) -> &str {
+    let url = target.split_once('?').map_or(target, |(url, _query)| url);
+    if !url.starts_with('/')
+        && let Some((_scheme, rest)) = url.split_once("://")
+    {
+        return rest.find('/').map_or("/", |start| &rest[start..]);
+    }
+    url
 }
