@@ -22,7 +22,7 @@ use super::response::{Body, CachedResponse};
 use super::sink::{FillPlan, FillResult, FillSink, LeaderEvent};
 use super::{origin, owner};
 
-/// Room for a few interim responses, and for the result.
+/// Room for a few attempts and interim responses, and for the result.
 const LEADER_QUEUE_LEN: usize = 8;
 /// How long a fill continues without a client that waits for it.
 const MAX_UNATTENDED: Duration = Duration::from_secs(120);
@@ -35,12 +35,12 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Waits for an interim response, or for the result. If the backend fails, the result is a stale
+    /// Waits for progress, or for the result. If the backend fails, the result is a stale
     /// response if one may cover for it.
     pub(super) async fn next(&mut self, request: &FillRequest) -> LeaderEvent {
         let mut result = match self.events.recv().await {
             Some(LeaderEvent::Done(result)) => result,
-            Some(interim) => return interim,
+            Some(progress) => return progress,
             None => Box::new(FillResult::new(request, Err(ProxyError::proxy(500, Reason::Panic)))),
         };
         let failure = match &mut result.response {

@@ -303,7 +303,8 @@ impl Caller for FillCaller<'_> {
                 (pool, lease)
             }
             FetchEvent::ConnectFailed(error) => {
-                return result.timings.record_connect_failure(error);
+                result.timings.record_connect_failure(error);
+                return self.sink.report_attempts();
             }
             FetchEvent::AttemptEnded => return result.timings.record_attempt_end(),
             _ => return,
@@ -311,6 +312,7 @@ impl Caller for FillCaller<'_> {
         if let Some(binding) = &mut result.binding {
             binding.bind(lease, self.request.route.sticky_group(pool));
         }
+        self.sink.report_attempts();
     }
 
     fn memory(&self) -> Option<&MemoryAccount> {

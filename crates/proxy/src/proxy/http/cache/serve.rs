@@ -158,6 +158,7 @@ async fn await_own_fill(
     loop {
         match wait(cx, leader.next(request)).await? {
             LeaderEvent::Interim(head) => send_interim(cx, &head).await,
+            LeaderEvent::Attempted(timings) => cx.record.timings = timings,
             LeaderEvent::Done(result) => {
                 cx.record.timings = result.timings.clone();
                 cx.request.binding = result.binding;

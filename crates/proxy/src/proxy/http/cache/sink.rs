@@ -55,6 +55,8 @@ pub(super) struct FillPlan {
 /// A message from a fill to its leader.
 pub(super) enum LeaderEvent {
     Interim(StoredHead),
+    /// The attempts so far, which the leader logs if it ends before the fill has a result.
+    Attempted(BackendTimings),
     Done(Box<FillResult>),
 }
 
@@ -117,11 +119,23 @@ impl FillSink {
         self.pending.as_mut().map(|(result, _)| &mut **result)
     }
 
-    /// Passes a 1xx response to the leader. It is dropped if the leader is not keeping up.
+    /// Passes a 1xx response to the leader.
     pub(super) fn interim(&self, head: &ResponseHead<'_>) {
+        self.notify_leader(|| LeaderEvent::Interim(StoredHead::verbatim(head)));
+    }
+
+    /// Passes the attempts so far to the leader.
+    pub(super) fn report_attempts(&self) {
+        if let Some((result, _)) = &self.pending {
+            self.notify_leader(|| LeaderEvent::Attempted(result.timings.clone()));
+        }
+    }
+
+    /// Sends an event, unless the leader is not keeping up.
+    fn notify_leader(&self, event: impl FnOnce() -> LeaderEvent) {
         // The last slot is for the result.
         if let Some(leader) = self.leader.as_ref().filter(|leader| leader.capacity() > 1) {
-            let _ = leader.try_send(LeaderEvent::Interim(StoredHead::verbatim(head)));
+            let _ = leader.try_send(event());
         }
     }
 
