@@ -77,6 +77,12 @@ impl Outbox {
         overflow
     }
 
+    /// Records that the source at `location`, if any, has lost an unknown number of entries.
+    pub(super) fn interrupt(&mut self, location: Location) {
+        let source = self.sources.keys().find(|source| source.location == location);
+        self.interrupted.extend(source.map(|source| source.node.to_string()));
+    }
+
     /// Returns the batch that follows `after`. With `may_wait`, returns `None` instead of a batch that
     /// reports nothing new, or of a first batch that lacks the state of a source.
     pub(super) fn batch_after(&mut self, after: Cursor, may_wait: bool) -> Option<TailBatch> {

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::outbox::{Outbox, Source, SourceState};
+use super::outbox::{Location, Outbox, Source, SourceState};
 use crate::admin::tail::{Cursor, TailBatch, TailFilter};
 use crate::base::time;
 use crate::cluster::replication::channel::Channel;
@@ -83,6 +83,13 @@ impl Tails {
             }
         };
         let _ = timeout(FLUSH_TIMEOUT, delivery).await;
+    }
+
+    /// Reports a gap to the readers of an old process that has exited without a [`Tails::flush`].
+    pub(in crate::node) fn report_lost_process(&self, pid: u32) {
+        for session in self.sessions.lock().values() {
+            session.outbox.lock().interrupt(Location::OldProcess(pid));
+        }
     }
 
     pub(super) fn close(&self, id: u32) {

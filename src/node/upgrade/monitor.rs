@@ -44,6 +44,11 @@ impl OldProcess {
             let (Some(Incoming { request, responder, attachments }), Some(node)) =
                 (incoming, node.upgrade())
             else {
+                // A process flushes its tails before its first `Exit` request.
+                if let (None, Some(node)) = (last_report, node.upgrade()) {
+                    let pid = self.state.lock().pid;
+                    node.services.tails.report_lost_process(pid);
+                }
                 return;
             };
             match request {
