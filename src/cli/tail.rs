@@ -7,11 +7,13 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use self::notices::Notices;
 use super::admin_api::{JsonArgs, NodeArgs, admin_client};
-use super::console::{CliError, block_on, failed, print, print_note};
+use super::console::{CliError, block_on, failed, print, print_note, shutdown_signal};
 use super::events::is_transient;
 use super::names::NameValidator;
 use crate::admin::Client;
@@ -25,6 +27,8 @@ use crate::net::reader_gone;
 const POLL_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time between a signal and the exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TailArgs {
@@ -49,7 +53,7 @@ enum LineFormat {
     Json,
 }
 
-/// Runs `tidegate tail` until `--count` is reached or standard output is closed.
+/// Runs `tidegate tail` until `--count` is reached, standard output is closed or a signal stops it.
 pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
     args.filter.validate().map_err(|error| CliError::Usage(error.message().into_owned()))?;
     let client = admin_client(&args.admin)?.with_timeout(POLL_TIMEOUT);
@@ -58,10 +62,16 @@ pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
         if let Some(rule) = &args.filter.rule {
             NameValidator { client: &client, local: false }.check_rule(rule, false).await?;
         }
+        let mut notices = Notices::default();
+        let stop = watch_signals()?;
         let result = tokio::select! {
-            result = print_entries(args, &client, &mut request) => result,
+            result = print_entries(args, &client, &mut request, &mut notices) => result,
             () = reader_gone() => Ok(()),
+            Ok(()) = stop => Ok(()),
         };
+        for notice in notices.take_drops() {
+            print_note(format_args!("{notice}"));
+        }
         if request.after.is_some() {
             request.close = true;
             // If this fails, the session expires.
@@ -71,13 +81,29 @@ pub(super) fn run(args: &TailArgs) -> Result<(), CliError> {
     })?
 }
 
+/// Reports SIGINT or SIGTERM. A separate thread enforces [`EXIT_TIMEOUT`], because a full pipe can block
+/// the main thread indefinitely.
+fn watch_signals() -> Result<oneshot::Receiver<()>, CliError> {
+    let (sender, receiver) = oneshot::channel();
+    let signaled = shutdown_signal().map_err(failed)?;
+    std::thread::spawn(|| {
+        block_on(async {
+            signaled.await;
+            let _ = sender.send(());
+            sleep(EXIT_TIMEOUT).await;
+            std::process::exit(1);
+        })
+    });
+    Ok(receiver)
+}
+
 async fn print_entries(
     args: &TailArgs,
     client: &Client,
     request: &mut TailRequest,
+    notices: &mut Notices,
 ) -> Result<(), CliError> {
     let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);
-    let mut notices = Notices::default();
     while remaining > 0 {
         let batch = next_batch(client, request).await?;
         let is_first = request.after.replace(batch.next).is_none();
@@ -89,7 +115,7 @@ async fn print_entries(
         }
         let entries = &batch.entries[..batch.entries.len().min(remaining)];
         remaining -= entries.len();
-        for notice in notices.update(&batch, time::now(), remaining == 0) {
+        for notice in notices.update(&batch, time::now()) {
             print_note(format_args!("{notice}"));
         }
         let mut text = String::new();
@@ -108,6 +134,7 @@ async fn print_entries(
 /// Polls the node. Once the tail has started, retries while the node restarts.
 async fn next_batch(client: &Client, request: &TailRequest) -> Result<TailBatch, CliError> {
     let mut has_failed = false;
+    let mut resumed = signal(SignalKind::from_raw(libc::SIGCONT)).map_err(failed)?;
     loop {
         match Box::pin(client.call_with::<Tail>("", request)).await {
             Ok((_, batch)) => {
@@ -119,10 +146,13 @@ async fn next_batch(client: &Client, request: &TailRequest) -> Result<TailBatch,
             Err(error) if request.after.is_none() || !is_transient(&error) => {
                 return Err(failed(error));
             }
-            Err(_) if has_failed => {}
-            Err(_) => print_note(format_args!("the node is not responding; retrying")),
+            Err(_) => {}
         }
-        has_failed = true;
-        sleep(RETRY_DELAY).await;
+        // A poll also times out while this process is suspended.
+        let was_suspended = timeout(RETRY_DELAY, resumed.recv()).await.is_ok();
+        if !was_suspended && !has_failed {
+            print_note(format_args!("the node is not responding; retrying"));
+            has_failed = true;
+        }
     }
 }

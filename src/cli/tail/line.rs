@@ -18,7 +18,10 @@ pub(super) fn render(json: &str) -> serde_json::Result<String> {
     let route = text("route").map(|route| format!("/{route}")).unwrap_or_default();
     let summary = match entry["status"].as_u64() {
         Some(status) => {
-            let url = [text("host").unwrap_or(""), text("path").unwrap_or("-")].concat();
+            let url = match (text("host"), text("path")) {
+                (Some(host), Some(path)) if path.starts_with('/') => [host, path].concat(),
+                (host, target) => target.or(host).unwrap_or("-").to_owned(),
+            };
             format!("{status:03} {} {}", word("method"), quote(&url))
         }
         None => {
