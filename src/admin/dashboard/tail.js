@@ -23,7 +23,8 @@ const FILTERS = [
   ["node", "Node", "Name of a node"],
 ];
 
-const summary = (e) => ("status" in e ? `${e.method ?? "–"} ${e.host ?? ""}${e.path ?? ""}` : `${e.protocol ?? "TCP"} ${e.server_name ?? e.listener}`);
+const url = ({ host, path }) => (path?.startsWith("/") ? (host ?? "") + path : (path ?? host ?? ""));
+const summary = (e) => ("status" in e ? `${e.method ?? "–"} ${url(e)}` : `${e.protocol ?? "TCP"} ${e.server_name ?? e.listener}`);
 const allFields = (e) => Object.entries(e).filter(([, value]) => value !== null).map(([name, value]) => `${name}: ${value}`).join("\n");
 const level = (e) => (e.status >= 500 ? "bad" : e.status >= 400 || (!e.status && e.reason !== "ok") ? "warn" : "");
 
@@ -45,14 +46,14 @@ const post = (body, options) => fetch("api/v1/tail", { method: "POST", headers: 
 /** Polls until `signal` is aborted, or the node rejects the tail. Returns the reason for a rejection. */
 async function follow(filter, signal, onBatch, onOutage) {
   let after;
-  // If this request fails, the session expires.
-  signal.addEventListener("abort", () => after && post({ after, close: true }).catch(() => {}));
   while (!signal.aborted) {
-    const response = await post({ filter, after }, { signal: AbortSignal.any([signal, AbortSignal.timeout(POLL_TIMEOUT_MS)]) }).catch(() => null);
+    const timeout = AbortSignal.timeout(POLL_TIMEOUT_MS);
+    // The first poll must complete, because its response identifies the session to close.
+    const response = await post({ filter, after }, { signal: after ? AbortSignal.any([signal, timeout]) : timeout }).catch(() => null);
     const batch = await response?.json().catch(() => null);
+    after = batch?.next ?? after;
     if (signal.aborted) break;
     if (response?.ok && batch) {
-      after = batch.next;
       onBatch(batch);
     } else if (response?.status >= 400 && response.status < 500) {
       return batch?.error ?? `the node returned status ${response.status}`;
@@ -61,6 +62,8 @@ async function follow(filter, signal, onBatch, onOutage) {
       await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     }
   }
+  // If this request fails, the session expires.
+  if (after) post({ after, close: true }).catch(() => {});
   return null;
 }
 
@@ -86,6 +89,7 @@ export function mountTail(section) {
   section.append(form, status, losses);
   const draw = table(section, "Latest requests and connections", columns, (entry) => entry);
   let running;
+  let finished = Promise.resolve();
   let entries = [];
   const redraw = () => document.hidden || draw(entries, level);
   document.addEventListener("visibilitychange", redraw);
@@ -102,10 +106,12 @@ export function mountTail(section) {
     event.preventDefault();
     stop("Starting…");
     running = new AbortController();
+    const { signal } = running;
     stopButton.hidden = false;
     const filter = Object.fromEntries(inputs.map(({ name, value }) => [name, value.trim()]).filter(([, value]) => value));
     const interrupted = new Set();
     let [missing, dropped] = [[], 0];
+    let previous;
     entries = [];
     draw(entries);
     set(losses, "");
@@ -113,6 +119,9 @@ export function mountTail(section) {
       entries = [...batch.entries.toReversed(), ...entries].slice(0, MAX_ENTRIES);
       for (const count of Object.values(batch.dropped)) dropped += count;
       for (const node of batch.interrupted) interrupted.add(node);
+      // A restarted node cannot name the peers that it has not rejoined yet.
+      if (previous && previous.next.session !== batch.next.session) for (const node of previous.nodes) interrupted.add(node);
+      previous = batch;
       // The table still has a gap after a node recovers.
       for (const { node } of missing) if (batch.nodes.includes(node)) interrupted.add(node);
       missing = batch.missing.filter(({ node }) => !batch.nodes.includes(node));
@@ -120,7 +129,10 @@ export function mountTail(section) {
       set(losses, describeLosses(batch, dropped, interrupted));
       redraw();
     };
-    const rejection = await follow(filter, running.signal, showBatch, () => set(status, "The node is not responding; retrying."));
+    const run = () => follow(filter, signal, showBatch, () => set(status, "The node is not responding; retrying."));
+    // Tails run one at a time, so that repeated starts cannot exhaust the node's sessions.
+    finished = finished.then(run, run);
+    const rejection = await finished;
     if (rejection) stop(sentence(`Cannot follow the traffic: ${rejection}`));
   }
 }
