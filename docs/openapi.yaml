@@ -1339,7 +1339,7 @@ components:
           type: object
           description: Entries dropped since the previous batch, by node.
           additionalProperties: {type: integer}
-        interrupted: {type: array, items: {type: string}, description: Nodes that may have lost further entries.}
+        interrupted: {type: array, items: {type: string}, description: Nodes that may have lost further entries. A changed `next.session` implies all nodes.}
         nodes: {type: array, items: {type: string}, description: Nodes whose traffic is included.}
         filter_warning: {type: string, description: Why the filter fits the rules of no followed node.}
         missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
