@@ -17,7 +17,6 @@ use crate::http::log_options::LogOptions;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
-use crate::internal::proxy::otlp::SecretValues;
 use crate::internal::proxy::{
     AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
 };
@@ -106,9 +105,8 @@ pub(super) fn build_snapshot(
             .map_err(|error| http_error(rule, error))?;
     }
     let pools = Pools::build(plan, previous, deps);
-    let secrets = http::mirror_secrets(plan);
     let rules = plan.rules.specs.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, &secrets, deps));
+    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot { log_options, ..Snapshot::new(rules, plan.tcp, access_log) })
 }
@@ -195,11 +193,10 @@ fn build_rule(
     tls: Option<Arc<RuleTls>>,
     old: Option<&Arc<Rule>>,
     pools: &Pools<'_>,
-    secrets: &SecretValues,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
     if let Some(old) = old.filter(|old| old.plan == *plan && pools.keeps_pools_of(old))
-        && http::has_mirror_secrets(old, secrets)
+        && http::has_mirror_secrets(old, &pools.mirror_secrets)
     {
         return Ok(Arc::clone(old));
     }
@@ -208,7 +205,7 @@ fn build_rule(
         |part: fn(&RuleSpec, &RuleSpec) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, pools, old.map(|old| &**old), secrets, deps);
+        let built = http::build(plan, http, pools, old.map(|old| &**old), deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });

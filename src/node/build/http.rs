@@ -4,8 +4,6 @@ use std::collections::HashMap;
 use std::slice;
 use std::sync::Arc;
 
-use crate::config::Plan;
-use crate::config::effective::secret_values;
 use crate::internal::proxy::http::{RouteMirror, RuleCache};
 use crate::internal::proxy::http_plan::{HttpPlan, RoutePlan};
 use crate::internal::proxy::otlp::SecretValues;
@@ -32,7 +30,6 @@ pub(super) fn build(
     http: &HttpPlan,
     pools: &Pools<'_>,
     old: Option<&Rule>,
-    secrets: &SecretValues,
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpPlanError> {
     let previous = PreviousRule::new(old);
@@ -46,7 +43,7 @@ pub(super) fn build(
             pool: pools.get(&plan.pool),
             stats: old.map(|old| Arc::clone(&old.stats)).unwrap_or_default(),
             budget: Arc::clone(&deps.mirror_budget),
-            secrets: secrets.clone(),
+            secrets: pools.mirror_secrets.clone(),
         }))
     };
     let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
@@ -89,14 +86,6 @@ pub(super) fn build(
         rule.unrouted = Arc::clone(&old.unrouted);
     }
     Ok(rule)
-}
-
-/// The values that the mirrors of `plan` withhold.
-pub(super) fn mirror_secrets(plan: &Plan) -> SecretValues {
-    match plan.rules.pools().any(|pool| pool.is_mirror) {
-        true => SecretValues::new(secret_values(plan)),
-        false => SecretValues::default(),
-    }
 }
 
 /// Whether all mirrors of `rule` were built with `secrets`.

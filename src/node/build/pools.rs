@@ -7,12 +7,19 @@ use super::{RuleDeps, rules_by_name, start_pool};
 use crate::balance::Policy;
 use crate::base::RuleName;
 use crate::config::Plan;
+use crate::config::effective::secret_values;
+use crate::internal::proxy::otlp::SecretValues;
 use crate::internal::proxy::{Rule, RuleSpec, Snapshot};
 use crate::internal::upstream::{Pool, PoolPlan, Predecessor};
 use crate::node::moved_pools::find_moves;
 
-/// The pools of the next snapshot by key. Each list has the base pool, followed by its variants.
-pub(super) struct Pools<'a>(HashMap<&'a RuleName, Vec<Arc<Pool>>>);
+/// The pools of the next snapshot.
+pub(super) struct Pools<'a> {
+    /// Each list has the base pool, followed by its variants.
+    by_key: HashMap<&'a RuleName, Vec<Arc<Pool>>>,
+    /// The values that the pools of mirrors must not receive.
+    pub(super) mirror_secrets: SecretValues,
+}
 
 impl<'a> Pools<'a> {
     /// Starts the pools of `plan` that `previous` does not have with the same settings.
@@ -40,12 +47,12 @@ impl<'a> Pools<'a> {
             pools.extend(others.map(|other| base.variant(other.clone())));
             (key, pools)
         });
-        Pools(pools.collect())
+        Pools { by_key: pools.collect(), mirror_secrets: mirror_secrets(plan) }
     }
 
     /// The pool for `plan`, which must come from the configuration that these pools were built for.
     pub(super) fn get(&self, plan: &PoolPlan) -> Arc<Pool> {
-        let pools = &self.0[&plan.rule];
+        let pools = &self.by_key[&plan.rule];
         let variant = pools.iter().find(|pool| pool.plan().variant_key() == plan.variant_key());
         Arc::clone(variant.unwrap_or(&pools[0]))
     }
@@ -53,8 +60,15 @@ impl<'a> Pools<'a> {
     /// Whether all pools of `rule` stay. A change to another rule can replace an upstream's pool.
     pub(super) fn keeps_pools_of(&self, rule: &Rule) -> bool {
         rule.pools().all(|old| {
-            self.0.get(&old.plan().rule).is_some_and(|pools| Arc::ptr_eq(&pools[0], old))
+            self.by_key.get(&old.plan().rule).is_some_and(|pools| Arc::ptr_eq(&pools[0], old))
         })
+    }
+}
+
+fn mirror_secrets(plan: &Plan) -> SecretValues {
+    match plan.rules.pools().any(|pool| pool.is_mirror) {
+        true => SecretValues::new(secret_values(plan)),
+        false => SecretValues::default(),
     }
 }
 
