@@ -91,9 +91,7 @@ impl ExplainRequest {
         let (scheme, default_port, rest) = split_scheme(&self.url)?;
         let rest = rest.split('#').next().unwrap_or_default();
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let authority = Authority::parse(authority.as_bytes()).ok_or_else(|| {
-            invalid("invalid URL: expected a host without credentials, as in https://example.com/a")
-        })?;
+        let authority = parse_authority(authority)?;
         let port = authority.port.unwrap_or(default_port);
         let host = if port == default_port { authority.host } else { authority.text };
         let server_address = authority.host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
@@ -149,6 +147,25 @@ fn split_scheme(url: &str) -> Result<(UrlScheme, u16, &str), CommandError> {
         "tcp" => (UrlScheme::Tcp, 0, rest),
         "udp" => (UrlScheme::Udp, 0, rest),
         _ => return Err(invalid("invalid URL: the scheme must be http, https, tcp, tls or udp")),
+    })
+}
+
+fn parse_authority(text: &str) -> Result<Authority<'_>, CommandError> {
+    Authority::parse(text.as_bytes()).ok_or_else(|| {
+        let host = text.rsplit_once(':').map(|(host, _)| host);
+        let is_host = |host: &str| {
+            Authority::parse(host.as_bytes()).is_some_and(|parsed| parsed.host == host)
+        };
+        let problem = if text.contains('@') {
+            "expected a host without credentials; send them in an Authorization header"
+        } else if host.is_some_and(is_host) {
+            "the port must be a number up to 65535"
+        } else if !text.is_ascii() {
+            "the host is not ASCII; write it in Punycode, as in xn--bcher-kva.example"
+        } else {
+            "expected a host name, an IPv4 address or an IPv6 address in brackets"
+        };
+        invalid(&format!("invalid URL: {problem}"))
     })
 }
 
