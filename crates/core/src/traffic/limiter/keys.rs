@@ -68,6 +68,17 @@ impl Limiter {
         (meter.burst(), duration(meter.until_full(state, now)))
     }
 
+    /// The time until a bucket with `used` tokens admits a request with `cost`. Returns `None` if
+    /// waiting cannot help, because the bucket is too small or this node rejects all requests.
+    #[doc(hidden)]
+    pub fn time_until_admitted(&self, used: f64, cost: u32, now: Instant) -> Option<Duration> {
+        let meter = self.active_meter(&self.meter_since(self.state.origin.at))?;
+        let now = self.ticks(now);
+        meter.take_tokens(meter.full(now), now, cost).ok()?;
+        let state = meter.at_level(meter.burst() - used, now);
+        Some(meter.take_tokens(state, now, cost).map_or_else(duration, |_| Duration::ZERO))
+    }
+
     /// Refills the local bucket of `key`. Its cumulative total stays, because owners rely on it.
     #[doc(hidden)]
     pub fn reset_key(&self, key: KeyHash, now: Instant) {

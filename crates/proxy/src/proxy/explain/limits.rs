@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::report::{DryRun, Explanation, LimitUse};
 use crate::base::time;
 use crate::traffic::request_limits::KeyBucket;
-use crate::traffic::{Action, Algorithm, CapsPlan, LimitScope};
+use crate::traffic::{Action, CapsPlan, LimitScope};
 
 /// Absorbs rounding, because usage travels between nodes as 32-bit floats.
 const MARGIN: f64 = 1e-3;
@@ -28,17 +28,12 @@ pub(in crate::proxy) fn add_rate_limit(
     row.cluster_key = (plan.scope == LimitScope::Cluster).then_some((plan.id, key));
     let elsewhere = run.cluster_usage.get(&(plan.id, key)).copied().unwrap_or_default();
     let used = limiter.tokens_used(key, now).max(elsewhere);
-    let (quota, reset) = limiter.quota_and_reset(used, now);
+    let (quota, _) = limiter.quota_and_reset(used, now);
     let remaining = ((quota - used + MARGIN) as u64).min(row.remaining.unwrap_or(u64::MAX));
     row.remaining = run.is_live.then_some(remaining);
-    let wait = match plan.algorithm {
-        Algorithm::TokenBucket(bucket) => {
-            let missing = f64::from(row.cost) + used - quota;
-            Duration::try_from_secs_f64(missing / bucket.rate).unwrap_or_default()
-        }
-        Algorithm::FixedWindow { .. } => reset,
-    };
-    let is_exceeded = remaining < row.cost.into() && !plan.shadow;
+    let wait = limiter.time_until_admitted(used, row.cost, now);
+    let is_exceeded = (wait.is_none() || remaining < row.cost.into()) && !plan.shadow;
+    let wait = wait.unwrap_or(Duration::MAX);
     let can_wait = matches!(plan.action, Action::Delay { max, .. } if wait <= max);
     if is_exceeded && can_wait {
         out.note(&format!("the limit {} delays the request by {wait:.1?}", row.limit));
