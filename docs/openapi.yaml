@@ -1977,8 +1977,8 @@ components:
         node: {type: [string, 'null']}
         rule: {type: string}
         route: {type: [string, 'null'], description: Empty for the default backends.}
-        action: {type: string, enum: [forward, redirect, respond, reject]}
-        status: {type: [integer, 'null'], description: Null if the request is forwarded or gets no response.}
+        action: {type: string, enum: [forward, cache, redirect, respond, reject]}
+        status: {type: [integer, 'null'], description: Null unless tidegate generates the response.}
         reason: {type: string, description: As in the access log.}
         client: {type: string}
         tls: {type: [string, 'null']}

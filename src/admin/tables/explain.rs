@@ -49,6 +49,7 @@ fn result(steps: &Explanation) -> String {
     let (reason, location) = (&steps.reason, steps.location.as_deref().unwrap_or_default());
     match (steps.action, steps.status) {
         (Verdict::Forward, _) => "forwarded".to_owned(),
+        (Verdict::Cache, _) => "served from the cache".to_owned(),
         (_, None) => format!("rejected without a response ({reason})"),
         (Verdict::Redirect, Some(status)) => format!("{status} redirect to {location}"),
         (Verdict::Respond, Some(status)) => format!("{status} from tidegate"),

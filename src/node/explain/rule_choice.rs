@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::admin::commands::CommandError;
 use crate::admin::explain::UrlScheme;
 use crate::base::text::printable;
-use crate::internal::proxy::explain::DryRun;
+use crate::internal::proxy::explain::{DryRun, listens_on};
 use crate::internal::proxy::{Rule, Snapshot};
 
 /// Maximum number of rules that an error lists.
@@ -26,7 +26,10 @@ pub(super) fn select<'s>(
     if let Some(name) = name {
         let unknown = || format!("unknown rule `{}` ({})", printable(name, 64), list(&all));
         let named = all.iter().find(|rule| *rule.plan.name.0 == *name);
-        return named.copied().ok_or_else(|| CommandError::Invalid(unknown()));
+        return check_transport(
+            named.copied().ok_or_else(|| CommandError::Invalid(unknown()))?,
+            scheme,
+        );
     }
     let listens = |rule: &Rule, accepts: &dyn Fn(&SocketAddr) -> bool| {
         rule.plan.listen.iter().any(|address| address.port() == run.port && accepts(address))
@@ -40,9 +43,10 @@ pub(super) fn select<'s>(
         let has_family = run.server_address.is_some_and(|ip| ip.is_ipv4() == address.is_ipv4());
         has_family && address.ip().is_unspecified()
     };
-    let preferences: [&dyn Fn(&Rule) -> bool; 4] = [
+    let preferences: [&dyn Fn(&Rule) -> bool; 5] = [
         &|rule| listens(rule, &|address| Some(address.ip()) == run.server_address),
         &|rule| listens(rule, &is_wildcard),
+        &|rule| run.server_address.is_some_and(|address| listens_on(rule, address, run.port)),
         &|rule| listens(rule, &|_| true),
         &has_scheme,
     ];
@@ -60,6 +64,19 @@ pub(super) fn select<'s>(
         }
     }
     Err(CommandError::Invalid(format!("no rule has the URL's port or scheme ({})", list(&all))))
+}
+
+/// Returns `rule` if it uses the same transport protocol as `scheme`.
+fn check_transport(rule: &Rule, scheme: UrlScheme) -> Result<&Rule, CommandError> {
+    let problem = match (rule.plan.udp.is_some(), scheme == UrlScheme::Udp) {
+        (true, false) => "is a UDP rule; use a udp:// URL",
+        (false, true) if rule.http.is_some() => {
+            "is not a UDP rule; use an http:// or https:// URL, with `--alpn h3` for HTTP/3"
+        }
+        (false, true) => "is not a UDP rule; use a tcp:// URL",
+        _ => return Ok(rule),
+    };
+    Err(CommandError::Invalid(format!("the rule {} {problem}", rule.plan.name)))
 }
 
 fn list(rules: &[&Rule]) -> String {

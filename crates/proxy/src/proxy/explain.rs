@@ -8,6 +8,8 @@ mod handshake;
 pub(super) mod limits;
 pub(super) mod report;
 
+use std::net::IpAddr;
+
 use super::client_checks::{AddressRole, check_address};
 use super::http::explain_request;
 use super::listener::client::backend_access::{is_usable_backend, routes_to_backend};
@@ -19,7 +21,10 @@ use crate::traffic::LimitSubject;
 use crate::traffic::request_limits::KeyBucket;
 use crate::upstream::SelectionParams;
 
-pub use report::{BackendGroup, Candidate, DryRun, Explanation, GroupMember, LimitUse, Verdict};
+pub use report::{
+    BackendGroup, Candidate, DryRun, Explanation, GroupMember, LimitUse, SUBSTITUTE_EXTENSION,
+    Verdict,
+};
 
 /// Explains how `rule` would handle `run`. The result may contain secrets from the configuration.
 pub fn explain(snapshot: &Snapshot, rule: &Rule, mut run: DryRun) -> Explanation {
@@ -30,6 +35,12 @@ pub fn explain(snapshot: &Snapshot, rule: &Rule, mut run: DryRun) -> Explanation
         reason: Reason::Ok.label().to_owned(),
         ..Explanation::default()
     };
+    if let Some(address) = run.server_address.filter(|ip| !listens_on(rule, *ip, run.port)) {
+        out.note(&format!(
+            "the rule does not listen on {address}; assumes that this address is forwarded to {}",
+            rule.plan.listen[0]
+        ));
+    }
     let admitted = admit(snapshot, rule, &run, &mut out)
         .and_then(|()| handshake::negotiate(rule, &mut run, &mut out));
     let result = match rule.http.as_deref() {
@@ -43,6 +54,15 @@ pub fn explain(snapshot: &Snapshot, rule: &Rule, mut run: DryRun) -> Explanation
         out.conclude(Verdict::Reject, status, reason.label());
     }
     out
+}
+
+/// Whether `rule` receives the traffic for `address` and `port`. `[::]` also accepts IPv4.
+pub fn listens_on(rule: &Rule, address: IpAddr, port: u16) -> bool {
+    let address = address.to_canonical();
+    rule.plan.listen.iter().filter(|bound| bound.port() == port).any(|bound| {
+        let has_family = bound.is_ipv6() || address.is_ipv4();
+        bound.ip() == address || bound.ip().is_unspecified() && has_family
+    })
 }
 
 fn admit(

@@ -17,7 +17,9 @@ pub(in crate::proxy) fn add_groups<'p>(
     out: &mut Explanation,
 ) -> Result<(), Reason> {
     let (mut failure, mut pinned, mut is_unresolved) = (None, None, false);
+    let mut has_last_resort = false;
     for (weight, pool) in pools {
+        has_last_resort |= weight > 0 && pool.is_last_resort();
         let statuses = pool.snapshot().backends;
         let has_names = !run.is_live && statuses.iter().any(|status| status.address.is_none());
         is_unresolved |= has_names;
@@ -44,6 +46,9 @@ pub(in crate::proxy) fn add_groups<'p>(
         out.note("host names and services are not resolved without a node");
     }
     let total: f64 = out.groups.iter().map(|group| group.share).sum();
+    if has_last_resort && total == 0.0 {
+        out.note("all backends are down; they are still tried, and are assumed to fail");
+    }
     for (index, group) in out.groups.iter_mut().enumerate() {
         group.share = match pinned.filter(|_| !is_unresolved) {
             Some(pinned) => u8::from(index == pinned).into(),

@@ -2,7 +2,7 @@
 
 use super::report::{DryRun, Explanation};
 use crate::base::time;
-use crate::net::tls::{Terminator, TlsMode};
+use crate::net::tls::{ServedPlan, Terminator, TlsMode};
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::Rule;
 
@@ -32,12 +32,19 @@ pub(super) fn negotiate(
         out.tls = Some("passthrough; the backend presents the certificate".to_owned());
         return Ok(());
     };
-    if !run.has_substitute_keys && !terminator.accepts_name(run.server_name.as_deref()) {
-        out.tls = Some("no certificate matches the server name, and strict_sni is set".to_owned());
-        return Err(Reason::NoRoute);
+    let is_missing = |served: &&ServedPlan| run.is_substitute(&served.certificate.files.cert);
+    let missing = Vec::from_iter(plan.certificates.iter().filter(is_missing));
+    if !terminator.accepts_name(run.server_name.as_deref()) {
+        if !may_cover_name(&missing, run) {
+            out.tls = Some("no certificate matches the server name, and strict_sni is set".into());
+            return Err(Reason::NoRoute);
+        }
+        out.note("assumes that strict_sni allows the name, which a missing certificate may cover");
     }
-    out.tls = Some(describe_certificate(rule, terminator, run));
-    let protocol = plan.alpn.iter().find(|protocol| run.alpn.contains(protocol));
+    out.tls = Some(describe_certificate(rule, terminator, &missing, run));
+    let serves_http3 = rule.plan.http.as_ref().is_some_and(|http| http.options.http3.is_some());
+    let http3 = serves_http3.then(|| b"h3".to_vec());
+    let protocol = http3.iter().chain(&plan.alpn).find(|protocol| run.alpn.contains(protocol));
     if protocol.is_none() && !plan.alpn.is_empty() && !run.alpn.is_empty() {
         out.note("the client offers none of the rule's ALPN protocols");
         return Err(Reason::TlsIncompatible);
@@ -50,10 +57,17 @@ pub(super) fn negotiate(
     Ok(())
 }
 
-fn describe_certificate(rule: &Rule, terminator: &Terminator, run: &DryRun) -> String {
-    if run.has_substitute_keys {
-        return "terminated; the certificate is unknown, because key files are missing".to_owned();
-    }
+/// Whether the server name could be among the unknown names of the `missing` certificates.
+fn may_cover_name(missing: &[&ServedPlan], run: &DryRun) -> bool {
+    run.server_name.is_some() && missing.iter().any(|served| served.server_name.is_none())
+}
+
+fn describe_certificate(
+    rule: &Rule,
+    terminator: &Terminator,
+    missing: &[&ServedPlan],
+    run: &DryRun,
+) -> String {
     let name = run.server_name.as_deref();
     let certificate = terminator.certificate_for(name, run.server_address);
     let covers = |pattern: &String| match (name, pattern.strip_prefix("*.")) {
@@ -69,6 +83,10 @@ fn describe_certificate(rule: &Rule, terminator: &Terminator, run: &DryRun) -> S
         return format!("ACME certificate for {managed}");
     }
     let Some(info) = certificate else { return "no certificate covers this host".to_owned() };
+    let is_missing = missing.iter().any(|served| served.certificate.facts.serial == info.serial);
+    if is_missing || !is_covered && may_cover_name(missing, run) {
+        return "terminated; the certificate is unknown, because a file is missing".to_owned();
+    }
     let names = match info.identity.dns.is_empty() {
         true => info.subject,
         false => info.identity.dns.join(", "),

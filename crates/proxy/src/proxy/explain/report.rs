@@ -3,10 +3,14 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::{Identity, KeyHash, LimitId};
+
+/// The extension of a file with random content that replaces a missing file.
+pub const SUBSTITUTE_EXTENSION: &str = "substitute";
 
 /// A connection and its first request, which are evaluated but never sent.
 #[derive(Clone)]
@@ -29,7 +33,7 @@ pub struct DryRun {
     pub head: String,
     /// Whether the snapshot belongs to a running node, so that health and usage are known.
     pub is_live: bool,
-    /// Whether certificates and signing keys may be substitutes for missing files.
+    /// Whether any file was replaced. [`SUBSTITUTE_EXTENSION`] marks the individual files.
     pub has_substitute_keys: bool,
     /// The tokens that keys have used according to the cluster.
     pub cluster_usage: HashMap<(LimitId, KeyHash), f64>,
@@ -87,9 +91,11 @@ pub struct Explanation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// A backend or the cache serves the request.
+    /// A backend serves the request.
     #[default]
     Forward,
+    /// The cache returns a stored response.
+    Cache,
     /// The proxy returns a redirect.
     Redirect,
     /// The proxy returns a fixed response, or responds to a CORS preflight or an ACME challenge.
@@ -147,6 +153,13 @@ pub struct GroupMember {
     pub address: String,
     /// The health, on a running node.
     pub state: Option<String>,
+}
+
+impl DryRun {
+    /// Whether `file` replaces a missing file, so that no decision may rely on its content.
+    pub(in crate::proxy) fn is_substitute(&self, file: &Path) -> bool {
+        self.has_substitute_keys && file.extension() == Some(SUBSTITUTE_EXTENSION.as_ref())
+    }
 }
 
 impl Explanation {

@@ -20,6 +20,7 @@ mod owner;
 mod peer_receiver;
 mod peer_sender;
 mod peer_server;
+mod preview;
 mod recording;
 mod refetch;
 mod release;
@@ -30,4 +31,5 @@ mod serve;
 mod sink;
 
 pub(in crate::proxy) use peer_server::accept_peers;
+pub(super) use preview::{CachePreview, preview};
 pub(super) use serve::serve;

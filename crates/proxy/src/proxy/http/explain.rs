@@ -9,6 +9,7 @@ use std::task::{Context, Waker};
 
 use super::client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
 use super::error::{ProxyError, RequestReason};
+use super::filter::Filter;
 use super::reply::Reply;
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::route::Action;
@@ -16,6 +17,7 @@ use super::rule::HttpRule;
 use super::{connection_access, exchange};
 use crate::base::{ClientAddr, View};
 use crate::http::client::{Connection, Scheme};
+use crate::http::sink::FieldSink as _;
 use crate::proxy::explain::report::{DryRun, Explanation, Verdict};
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::{Rule, Snapshot};
@@ -85,6 +87,10 @@ fn dispatch(
     request.rejection.map_or(Ok(()), Err)?;
     let route = request.route.clone().ok_or_else(|| Reply::AcmeChallenge(Box::default()))?;
     admission::admit(reader, &route, request, run, out)?;
+    let forwards_cert = route.filters.iter().any(|filter| matches!(filter, Filter::ClientCert));
+    if forwards_cert && run.identity.is_some() {
+        request.edits.added_headers.add("Client-Cert", b"{client certificate}");
+    }
     match &route.action {
         Action::Forward(groups) => {
             Ok(forwarding::describe(reader, (&route, groups), request, run, out)?)

@@ -14,7 +14,7 @@ use crate::base::time;
 use crate::http::header_list::HeaderList;
 use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
-use crate::proxy::jwt_keys::{KeyRegistry, KeySource};
+use crate::proxy::jwt_keys::{KeyRegistry, KeySource, KeySourcePlan};
 use crate::proxy::jwt_plan::{JwtPlan, TokenLocation};
 
 pub(super) use counters::JwtCounters;
@@ -146,11 +146,33 @@ impl JwtAuth {
         token: &AcceptedToken,
         backend_headers: &mut HeaderList,
     ) -> Result<(), TokenError> {
-        if !self.plan.required_claims.iter().all(|required| required.is_met(token.claims())) {
+        self.authorize_claims(token.issuer, token.claims(), backend_headers)
+    }
+
+    /// Predicts the result of [`Self::authorize`] if the signature is valid, for `tidegate explain`.
+    /// Returns `None` unless `is_unavailable` is true for the keys of one of the token's issuers.
+    pub(in crate::proxy::http) fn preview_without_keys(
+        &self,
+        pending: &PendingToken,
+        is_unavailable: impl Fn(&KeySourcePlan) -> bool,
+        backend_headers: &mut HeaderList,
+    ) -> Option<Result<(), TokenError>> {
+        let mut issuers = pending.issuers.iter().copied();
+        let issuer = issuers.find(|&issuer| is_unavailable(&self.plan.issuers[issuer].keys))?;
+        Some(self.authorize_claims(issuer, pending.token.untrusted_claims(), backend_headers))
+    }
+
+    fn authorize_claims(
+        &self,
+        issuer: usize,
+        claims: &Claims,
+        backend_headers: &mut HeaderList,
+    ) -> Result<(), TokenError> {
+        if !self.plan.required_claims.iter().all(|required| required.is_met(claims)) {
             return Err(TokenError::InsufficientClaims);
         }
-        for (name, path) in &self.plan.issuers[token.issuer].claim_headers {
-            if let Some(value) = token.claims().header_value(path.as_str()) {
+        for (name, path) in &self.plan.issuers[issuer].claim_headers {
+            if let Some(value) = claims.header_value(path.as_str()) {
                 backend_headers.add(name, value.as_bytes());
             }
         }

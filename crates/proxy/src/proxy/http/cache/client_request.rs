@@ -3,7 +3,10 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::cache::{CacheKey, KeyPrefix, resource_url};
+use crate::http::cache::directives::Directives;
 use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
+use crate::http::cache::status::ForwardReason;
+use crate::http::message::Framing;
 use crate::net::HeaderVersion;
 use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::filter::RequestContext;
@@ -12,6 +15,36 @@ use crate::proxy::http::route::{Route, RouteCache};
 use crate::proxy::http::trace::Purpose;
 
 use super::fill_request::{ClientConnection, FillRequest};
+
+/// Why the cache does not handle the request, if it does not.
+pub(super) fn bypass_reason(
+    request: &Request,
+    headers: &RequestHeaders,
+    needs_private_connection: impl FnOnce() -> bool,
+) -> Option<ForwardReason> {
+    if !request.is_head && request.head.method() != "GET" {
+        return Some(ForwardReason::Method);
+    }
+    // A body is not part of the cache key, although a backend might read it.
+    let is_bypassed = request.body.is_some()
+        || request.head.body != Framing::None
+        || request.upgrade.is_some()
+        || request.grpc.is_some()
+        || headers.has_origin_precondition
+        || needs_private_connection();
+    is_bypassed.then_some(ForwardReason::Bypass)
+}
+
+/// The client's `Cache-Control` directives that apply to `cache`.
+pub(super) fn honored_directives(cache: &RouteCache, headers: &RequestHeaders) -> Directives {
+    match cache.settings.honors_client_directives {
+        true => headers.directives,
+        false => Directives {
+            only_if_cached: headers.directives.only_if_cached,
+            ..Directives::default()
+        },
+    }
+}
 
 /// The key has every part of the request from which a backend can derive the URL, exactly as it was
 /// sent. Two spellings that a backend treats differently therefore never share a response.

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::timeout_at;
 
 use crate::base::time;
-use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
 use crate::http::cache::request::RequestHeaders;
 use crate::http::cache::status::{CacheResult, CacheStatus, ForwardReason};
@@ -24,7 +23,9 @@ use crate::proxy::http::route::{Groups, Route, RouteCache};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::Reason;
 
-use super::client_request::{backend_head, cache_key, fill_request, requester};
+use super::client_request::{
+    backend_head, bypass_reason, cache_key, fill_request, honored_directives, requester,
+};
 use super::deliver::deliver;
 use super::fill::{self, Leader};
 use super::fill_request::FillRequest;
@@ -44,7 +45,8 @@ pub(in crate::proxy::http) async fn serve(
 ) -> Result<Option<Disposition>, ProxyError> {
     let Some(cache) = &route.cache else { return Ok(None) };
     let headers = RequestHeaders::read(cx.request.head.fields());
-    if let Some(reason) = bypass_reason(cx, route, groups, &headers) {
+    let bypass = bypass_reason(cx.request, &headers, || cx.private_scope(route, groups).is_some());
+    if let Some(reason) = bypass {
         report(cx, cache, CacheStatus::new(CacheResult::Bypass, Some(reason)));
         return Ok(None);
     }
@@ -74,27 +76,6 @@ pub(in crate::proxy::http) async fn serve(
     Ok(Some(deliver(cx, route, cache, response, &headers).await))
 }
 
-/// Why the cache does not handle the request, if it does not.
-fn bypass_reason(
-    cx: &RequestContext<'_>,
-    route: &Route,
-    groups: &Groups,
-    headers: &RequestHeaders,
-) -> Option<ForwardReason> {
-    let request = &*cx.request;
-    if !request.is_head && request.head.method() != "GET" {
-        return Some(ForwardReason::Method);
-    }
-    // A body is not part of the cache key, although a backend might read it.
-    let is_bypassed = request.body.is_some()
-        || request.head.body != Framing::None
-        || request.upgrade.is_some()
-        || request.grpc.is_some()
-        || headers.has_origin_precondition
-        || cx.private_scope(route, groups).is_some();
-    is_bypassed.then_some(ForwardReason::Bypass)
-}
-
 /// Returns a fresh stored response, or else the state for [`obtain`].
 fn find_fresh(
     cx: &RequestContext<'_>,
@@ -105,13 +86,7 @@ fn find_fresh(
     let (request, now) = (&*cx.request, time::now());
     let key = cache_key(request, route, cache);
     let requester = requester(route, cache, headers);
-    let directives = match cache.settings.honors_client_directives {
-        true => headers.directives,
-        false => Directives {
-            only_if_cached: headers.directives.only_if_cached,
-            ..Directives::default()
-        },
-    };
+    let directives = honored_directives(cache, headers);
     let encode_head = || backend_head(cx, route);
     let head = OnceCell::new();
     if let Some(resource) = cache.store.get(&key.url)

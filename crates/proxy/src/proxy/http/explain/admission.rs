@@ -4,6 +4,7 @@
 
 use crate::auth::jwt::TokenError;
 use crate::base::time;
+use crate::http::sink::FieldSink as _;
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::explain::limits::add_rate_limit;
 use crate::proxy::explain::report::{DryRun, Explanation, LimitUse};
@@ -15,6 +16,7 @@ use crate::proxy::http::filter::auth::principal::Authenticated;
 use crate::proxy::http::filter::auth::user_limits::failed_login_keys;
 use crate::proxy::http::request::{Request, RequestReader};
 use crate::proxy::http::route::Route;
+use crate::proxy::jwt_keys::KeySourcePlan;
 use crate::proxy::outcome::Reason;
 use crate::traffic::request_limits::{RequestKeys, RequestLimits};
 use crate::traffic::{Action, LimitSubject};
@@ -45,6 +47,7 @@ pub(super) fn admit(
         } else if login.is_err() {
             failed
         } else {
+            out.note("limits that depend on the user or a plan are assumed to allow the request");
             limits.keys_without_user_limits(&keys)
         };
     }
@@ -109,7 +112,10 @@ fn authenticate(
             Ok(text) => (format!("JWT; {text}"), Ok(())),
             Err(error) => (format!("JWT; {}", error.description()), Err(token_error(error))),
         }
-    } else if let AuthMethod::Forward(_) = auth.plan().by {
+    } else if let AuthMethod::Forward(plan) = &auth.plan().by {
+        for name in &plan.backend_headers {
+            request.edits.added_headers.add(name, b"{from the auth service}");
+        }
         ("auth service; assumed to allow the request, because it is not queried".to_owned(), Ok(()))
     } else if state.credentials.is_some() {
         ("basic; the password is assumed to be correct".to_owned(), Ok(()))
@@ -127,13 +133,17 @@ fn check_token(
     run: &DryRun,
 ) -> Result<&'static str, TokenError> {
     let pending = request.head.with_head(|head| jwt.parse(head.fields, time::unix_ms()))?;
+    let is_unavailable = |keys: &KeySourcePlan| match keys {
+        KeySourcePlan::File(file) => run.is_substitute(&file.path),
+        KeySourcePlan::Remote(_) => !run.is_live,
+    };
     let token = match jwt.check_signature(&pending) {
-        Err(error)
-            if run.has_substitute_keys || !run.is_live && error == TokenError::KeysUnavailable =>
-        {
-            return Ok("the keys are unavailable, so its signature and claims are assumed valid");
+        Ok(token) => token,
+        Err(error) => {
+            let headers = &mut request.edits.added_headers;
+            jwt.preview_without_keys(&pending, is_unavailable, headers).unwrap_or(Err(error))?;
+            return Ok("the issuer's keys are unavailable, so the signature is assumed valid");
         }
-        result => result?,
     };
     let result = jwt.authorize(&token, &mut request.edits.added_headers);
     request.auth.get_or_insert_default().token = Some(token);

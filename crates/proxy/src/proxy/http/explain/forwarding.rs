@@ -2,8 +2,9 @@
 
 use crate::base::{BackendSocket, Endpoint};
 use crate::proxy::explain::backends::add_groups;
-use crate::proxy::explain::report::{DryRun, Explanation};
-use crate::proxy::http::error::ProxyError;
+use crate::proxy::explain::report::{DryRun, Explanation, Verdict};
+use crate::proxy::http::cache::{self, CachePreview};
+use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::BackendPolicy;
 use crate::proxy::http::filter::sticky_pool;
 use crate::proxy::http::request::{Request, RequestReader};
@@ -13,7 +14,7 @@ use crate::proxy::outcome::Reason;
 use crate::upstream::SelectionParams;
 
 /// # Errors
-/// No backend is available to the client.
+/// Neither the cache nor a backend can serve the request.
 pub(super) fn describe(
     reader: &RequestReader<'_>,
     (route, groups): (&Route, &Groups),
@@ -21,7 +22,8 @@ pub(super) fn describe(
     run: &DryRun,
     out: &mut Explanation,
 ) -> Result<(), ProxyError> {
-    describe_head(route, request, reader.identity, out);
+    let cached = cache::preview(request, route, reader.identity);
+    describe_head(route, request, reader.identity, cached, out);
     out.mirror = route.parts.mirror.as_ref().map(|mirror| describe_mirror(&mirror.plan, request));
     out.sticky = route.options.sticky.as_ref().map(|plan| describe_sticky(plan, request, run));
     let policy = BackendPolicy {
@@ -39,18 +41,34 @@ pub(super) fn describe(
     let params = binding.map_or(params, |binding| binding.apply(params));
     let preferred = binding.and_then(|binding| sticky_pool(binding, route, groups));
     let pools = route.parts.pools.iter().map(|pool| (groups.weight_of(pool), &**pool));
-    add_groups(pools, preferred.map(|pool| &**pool), params, run, out).map_err(
-        |reason| match reason {
-            Reason::NotAuthorized => ProxyError::client(403, reason),
-            _ => ProxyError::upstream(503, reason),
-        },
-    )
+    let selection = add_groups(pools, preferred.map(|pool| &**pool), params, run, out);
+    let is_shared = route.cache().is_some_and(|cache| cache.settings.is_cluster_wide);
+    if !run.is_live && cached != CachePreview::Bypass {
+        out.note("assumes that the cache is empty");
+    } else if is_shared && cached == CachePreview::Miss {
+        out.note("assumes that no other node has stored the response");
+    }
+    match (cached, selection) {
+        (CachePreview::Hit, _) | (CachePreview::StaleIfError, Err(_)) => {
+            out.action = Verdict::Cache;
+            out.groups.iter_mut().for_each(|group| (group.share, group.selected) = (0.0, None));
+            Ok(())
+        }
+        (CachePreview::NotStored, _) => Err(ProxyError::proxy(504, RequestReason::NotCached)),
+        (_, Err(reason @ Reason::NotAuthorized)) => Err(ProxyError::client(403, reason)),
+        (_, result) => result.map_err(|reason| ProxyError::upstream(503, reason)),
+    }
 }
 
-fn describe_head(route: &Route, request: &Request, identity: Option<&str>, out: &mut Explanation) {
+fn describe_head(
+    route: &Route,
+    request: &Request,
+    identity: Option<&str>,
+    cached: CachePreview,
+    out: &mut Explanation,
+) {
     let mut head = Vec::new();
-    if route.cache.is_some() && matches!(request.head.method(), "GET" | "HEAD") {
-        out.note("the route has a cache, so a usable stored response is served without a backend");
+    if cached != CachePreview::Bypass {
         request.write_fill_head(&mut head, route, identity);
     } else {
         request.write_backend_head(&mut head, route, identity, route.keeps_connections);

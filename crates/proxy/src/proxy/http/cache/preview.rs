@@ -1,0 +1,59 @@
+//! Predicts how the cache handles a request, without changing its counters or its eviction order.
+
+use crate::base::time;
+use crate::http::cache::directives::Directives;
+use crate::http::cache::freshness::Usability;
+use crate::http::cache::request::RequestHeaders;
+use crate::proxy::http::backend_head::BackendHead;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::Route;
+
+use super::client_request::{bypass_reason, cache_key, honored_directives, requester};
+
+/// The cache's part in serving a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::proxy::http) enum CachePreview {
+    /// The request is forwarded as on a route without a cache.
+    Bypass,
+    /// A stored response is sent without waiting for a backend.
+    Hit,
+    /// The cache fetches a response.
+    Miss,
+    /// The cache fetches a response, and sends a stale one if that fails.
+    StaleIfError,
+    /// The request has `only-if-cached`, and nothing is usable.
+    NotStored,
+}
+
+/// Looks up the first request of a connection. `identity` comes from the client's certificate.
+pub(in crate::proxy::http) fn preview(
+    request: &Request,
+    route: &Route,
+    identity: Option<&str>,
+) -> CachePreview {
+    let Some(cache) = &route.cache else { return CachePreview::Bypass };
+    let headers = RequestHeaders::read(request.head.fields());
+    let is_login = request
+        .sends_connection_auth(route, |out| request.write_backend_head(out, route, identity, true));
+    if bypass_reason(request, &headers, || is_login).is_some() {
+        return CachePreview::Bypass;
+    }
+    let (key, mut head) = (cache_key(request, route, cache), BackendHead::default());
+    request.write_fill_head(&mut head, route, identity);
+    let resource = cache.store.peek(&key.url);
+    let entry = (resource.iter().flat_map(|resource| resource.variants()))
+        .map(|stored| &stored.entry)
+        .find(|entry| *entry.context() == *key.context && entry.is_selected_by(&head.fields.iter()))
+        .filter(|entry| requester(route, cache, &headers).accepts(&entry.freshness));
+    let (directives, now) = (honored_directives(cache, &headers), time::now());
+    let usability = |directives: &Directives| entry.map(|entry| entry.usability(now, directives));
+    match (usability(&directives), usability(&Directives::default())) {
+        (Some(Usability::Fresh | Usability::AcceptedStale | Usability::WhileRevalidating), _) => {
+            CachePreview::Hit
+        }
+        _ if directives.only_if_cached => CachePreview::NotStored,
+        (None, _) if request.is_head => CachePreview::Bypass,
+        (_, Some(Usability::WhileRevalidating | Usability::OnError)) => CachePreview::StaleIfError,
+        _ => CachePreview::Miss,
+    }
+}
