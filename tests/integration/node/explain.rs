@@ -1,6 +1,7 @@
 //! `tidegate explain`, and the state that a running node adds to it.
 
 mod agreement;
+mod missing_files;
 mod offline;
 
 use serde_json::json;
@@ -12,7 +13,7 @@ use tidegate::admin::operations::Explain;
 
 use crate::node::cluster::start_three_nodes;
 use crate::node::jwt::bearer;
-use crate::node::raw_http::{header, http_backend, send, status};
+use crate::node::raw_http::{header, http_backend, send, send_text, status};
 use crate::node::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
 
@@ -75,6 +76,48 @@ async fn cache_state_is_included() {
     assert_eq!(state().await, UrlState::Absent);
     send(&node, 9, "GET /", &[]).await;
     wait_until("the response is stored", || async { state().await == UrlState::Stored }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_responses_decide_the_verdict() {
+    let backend = named_backend("0").await;
+    let node = start("cache: true", &[&backend]).await;
+    let request = |headers: &[&str]| {
+        let url = "http://a.test";
+        serde_json::from_value::<ExplainRequest>(json!({ "url": url, "headers": headers })).unwrap()
+    };
+    let plain = request(&["Connection: close"]);
+    let only_cached = request(&["Connection: close", "Cache-Control: only-if-cached"]);
+    let bypassing = request(&["Connection: close", "If-Match: *"]);
+    let predict = async |request| json!(explain(&node, request).await);
+    let real_status = async |request: &ExplainRequest| {
+        status(&send_text(&node, 9, &request.parse().unwrap().1.head).await)
+    };
+    assert_eq!(predict(&only_cached).await["status"], 504);
+    assert_eq!(real_status(&only_cached).await, 504);
+    assert_eq!(real_status(&plain).await, 200);
+    wait_until("it is stored", || async { real_status(&only_cached).await == 200 }).await;
+
+    let drain = json!({ "backend": backend.address });
+    admin(&node).run_command(CommandKind::Drain, &drain).await.unwrap();
+    wait_until("the drain applies", || async { real_status(&bypassing).await == 503 }).await;
+    assert_eq!(predict(&bypassing).await["status"], 503);
+    for request in [&plain, &only_cached] {
+        assert_eq!(predict(request).await["action"], "cache");
+        assert_eq!(real_status(request).await, 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cost_above_the_burst_of_an_override_is_rejected() {
+    let keys = "routes: [{ match: { path: / }, cost: 5, respond: 200 }], \
+        rate_limit: { key: 'header:X-Key', requests_per_second: 100, burst: 10, action: delay, \
+        overrides: { small: { requests_per_second: 100, burst: 2 } } }";
+    let node = start(keys, &[&named_backend("0").await]).await;
+    for (key, expected) in [("X-Key: small", 429), ("X-Key: other", 200)] {
+        assert_eq!(explain_get(&node, &[key]).await.explanation.status, Some(expected));
+        assert_eq!(status(&send(&node, 9, "GET /", &[key]).await), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use crate::support::tls::TestCa;
 
 /// Runs each case against `config`. A case has the arguments, and then the expected parts of the
 /// output, all separated by ` | `. No output may contain `s3cret`.
-fn assert_cases(config: &str, cases: &[&str]) {
+pub(super) fn assert_cases(config: &str, cases: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("lb.yaml"), config).unwrap();
     for case in cases {
@@ -106,6 +106,42 @@ rules:
             "https://a.test | status: 1 | several rules",
         ],
     );
+}
+
+const MTLS_RULE: &str = "
+rules:
+  - name: web
+    listen: '127.0.0.1:443'
+    protocol: http
+    http3: true
+    tls: { cert: cert.pem, key: key.pem, client_ca: ca.pem, forward_client_cert: true }
+    auth: { forward: 'http://127.0.0.1:2/', backend_headers: [Remote-User] }
+    backends: ['127.0.0.1:1']
+";
+
+#[test]
+fn urls_that_cannot_reach_the_rule_are_reported() {
+    assert_cases(
+        MTLS_RULE,
+        &[
+            "https://127.0.0.2 | the rule does not listen on 127.0.0.2",
+            "udp://a.test:443 --rule web | status: 1 | is not a UDP rule",
+            "https://a.test:99999 | status: 2 | 65535",
+            "https://b\u{fc}cher.test | status: 2 | Punycode",
+        ],
+    );
+}
+
+#[test]
+fn headers_from_certificates_and_auth_services_are_listed() {
+    assert_cases(MTLS_RULE, &["https://a.test --identity a | Client-Cert: | Remote-User:"]);
+}
+
+#[test]
+fn http3_is_accepted_only_if_it_is_enabled() {
+    let case = |result| format!("https://a.test --identity a --alpn h3 | result {result}");
+    assert_cases(MTLS_RULE, &[&case("forwarded")]);
+    assert_cases(&MTLS_RULE.replace("http3: true", ""), &[&case("rejected")]);
 }
 
 #[test]
