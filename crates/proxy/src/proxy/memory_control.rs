@@ -23,14 +23,16 @@ pub struct MemoryHolder {
 }
 
 impl MemoryControl {
-    /// Reports the node's limit to the workers, which size the budget of mirrors by it.
+    /// Reports the node's limit to the workers, which size the budgets of mirrors and spans by it.
     pub fn set_limit(&self, limit: Option<u64>) {
         self.0.iter().for_each(|worker| worker.memory.set_limit(limit));
+        self.update_span_budget();
     }
 
     /// Tells the workers which steps apply.
     pub fn set_pressure(&self, pressure: MemoryPressure) {
         self.0.iter().for_each(|worker| worker.memory.set_pressure(pressure));
+        self.update_span_budget();
     }
 
     /// The connections that hold at least `min_bytes` and are not closing yet. `with_sockets`
@@ -83,5 +85,13 @@ impl MemoryControl {
         let help = "HTTP requests and TCP connections rejected at the memory limit.";
         let rejected = sum(|memory| &memory.rejected);
         out.counter("tidegate_memory_rejected_requests_total", help, &[], rejected);
+    }
+
+    /// All workers have the same limit and pressure, and share one span budget.
+    fn update_span_budget(&self) {
+        let Some(worker) = self.0.first() else { return };
+        if let Some(tracer) = &worker.snapshot.load().tracer {
+            tracer.budget.update(worker.memory.limit(), worker.memory.is_under_pressure());
+        }
     }
 }

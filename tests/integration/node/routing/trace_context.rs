@@ -1,5 +1,6 @@
 //! Trace headers as backends receive them, and failures of the collector.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::site::{Site, VERSIONS, Version, connect_http2, echo_backend, rule_keys};
+use crate::node::memory::FakeUsage;
+use crate::node::raw_http::send;
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
 
@@ -106,6 +109,30 @@ async fn reload_interrupts_a_hung_export() {
     stalled.wait_for("POST /v1/traces").await;
     reload(&site, &section(&healthy, "")).await;
     wait_for_metric(&site, "spans_exported_total 2").await;
+}
+
+#[tokio::test]
+async fn memory_pressure_drops_queued_and_new_spans() {
+    let (collector, host, usage) = (Stalled::start().await, unique_host(), FakeUsage::default());
+    let rule = web_rule(host, "protocol: http, routes: [{ respond: 200 }]");
+    let config = format!("max_memory: 100MiB\n{rule}{}", section(&collector.server, "timeout: 1h"));
+    let node = &TestNode::start_with_memory(host, &config, Some(Box::new(usage.clone()))).await;
+    let wait_for = |line: &'static str| {
+        wait_until(line, move || async move { node.metrics().await.contains(line) })
+    };
+    send(node, 1, "GET /in-flight", &[]).await;
+    collector.wait_for("/in-flight").await;
+    send(node, 1, "GET /queued", &[]).await;
+
+    usage.0.store(72, SeqCst);
+    wait_for(r#"spans_dropped_total{reason="memory"} 2"#).await;
+    send(node, 1, "GET /new", &[]).await;
+    wait_for(r#"spans_dropped_total{reason="memory"} 3"#).await;
+
+    usage.0.store(0, SeqCst);
+    wait_for(r#"memory_pressure{step="stop_compressing"} 0"#).await;
+    send(node, 1, "GET /recovered", &[]).await;
+    collector.wait_for("/recovered").await;
 }
 
 #[tokio::test]

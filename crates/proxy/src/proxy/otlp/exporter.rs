@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::plan::ExportPlan;
-use super::queue::{self, Batch, SpanQueue};
+use super::queue::{self, Batch, SpanBudget, SpanQueue};
 use super::response::ExportError;
 use super::stats::ExportStats;
 use super::tracer::Tracer;
@@ -35,6 +35,7 @@ const RELOAD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Exporter {
     queues: Vec<Arc<SpanQueue>>,
+    budget: Arc<SpanBudget>,
     plan: watch::Sender<Arc<ExportPlan>>,
     /// Set when the exporter stops. After this time, each batch is retried only once.
     stop_deadline: watch::Sender<Option<Instant>>,
@@ -43,6 +44,7 @@ pub struct Exporter {
 /// The state of the thread.
 struct ExportTask {
     transport: Transport,
+    budget: Arc<SpanBudget>,
     plan: watch::Receiver<Arc<ExportPlan>>,
     stop_deadline: watch::Receiver<Option<Instant>>,
     stats: Arc<ExportStats>,
@@ -59,15 +61,17 @@ impl Exporter {
         resolver: Resolver,
         stats: Arc<ExportStats>,
     ) -> io::Result<Self> {
-        let (queues, full) = queue::channel(workers, &stats);
+        let budget = Arc::default();
+        let (queues, full) = queue::channel(workers, &budget, &stats);
         let (plan, stop_deadline) = (watch::Sender::new(Arc::new(plan)), watch::Sender::new(None));
         let task = ExportTask {
             transport: Transport::new(resolver),
+            budget: Arc::clone(&budget),
             plan: plan.subscribe(),
             stop_deadline: stop_deadline.subscribe(),
             stats,
         };
-        let exporter = Exporter { queues: queues.clone(), plan, stop_deadline };
+        let exporter = Exporter { queues: queues.clone(), budget, plan, stop_deadline };
         thread::Builder::new().name("tidegate-otlp".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(task.run(&queues, full)),
@@ -87,7 +91,7 @@ impl Exporter {
     /// Creates a tracer that feeds this exporter, and masks `secrets`.
     pub fn tracer(&self, sampler: Sampler, secrets: SecretNames) -> Tracer {
         let secret_values = self.plan.borrow().secret_values.clone();
-        Tracer::new(sampler, secrets, secret_values, self.queues.clone())
+        Tracer::new(sampler, secrets, secret_values, Arc::clone(&self.budget), self.queues.clone())
     }
 
     /// Exports the queued spans and ends the thread. An unavailable collector has `retry_period` to
@@ -131,11 +135,21 @@ impl ExportTask {
         }
     }
 
-    /// Exports `batch`. New settings restart its retry period and its backoff.
+    /// Exports `batch`, or drops it under memory pressure. New settings restart its retry period
+    /// and its backoff.
     async fn export(&mut self, batch: Batch) {
+        let budget = Arc::clone(&self.budget);
         loop {
             let plan = Arc::clone(&self.plan.borrow_and_update());
-            if self.export_with(&plan, &batch).await.is_ok() {
+            let result = tokio::select! {
+                biased;
+                () = budget.wait_for_pressure() => {
+                    self.stats.memory.fetch_add(batch.count, Relaxed);
+                    return;
+                }
+                result = self.export_with(&plan, &batch) => result,
+            };
+            if result.is_ok() {
                 return;
             }
         }

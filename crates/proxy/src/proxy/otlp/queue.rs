@@ -2,10 +2,10 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::encoding::{Attributes, Span};
 use super::stats::ExportStats;
@@ -14,6 +14,16 @@ const BATCH_CAPACITY: usize = 512 * 1024;
 /// A batch of this size is full. The margin exceeds the largest span.
 const FULL_BATCH_LEN: usize = BATCH_CAPACITY - 64 * 1024;
 const MAX_FULL_BATCHES: usize = 16;
+/// Full batches may use this fraction of `max_memory`.
+const MEMORY_DIVISOR: u64 = 16;
+
+/// The part of the queue that the node's memory limit allows.
+#[derive(Debug)]
+pub(in crate::proxy) struct SpanBudget {
+    /// Zero under memory pressure.
+    max_full_batches: AtomicUsize,
+    changed: Notify,
+}
 
 /// Encoded spans.
 #[derive(Debug, Default)]
@@ -28,17 +38,23 @@ pub(super) struct Batch {
 pub(in crate::proxy) struct SpanQueue {
     open: Mutex<Batch>,
     full: mpsc::Sender<Batch>,
+    budget: Arc<SpanBudget>,
     stats: Arc<ExportStats>,
 }
 
 /// Returns the ends for `workers` workers, and the receiver of their full batches.
 pub(super) fn channel(
     workers: usize,
+    budget: &Arc<SpanBudget>,
     stats: &Arc<ExportStats>,
 ) -> (Vec<Arc<SpanQueue>>, mpsc::Receiver<Batch>) {
     let (full, receiver) = mpsc::channel(MAX_FULL_BATCHES);
-    let queue =
-        |_| SpanQueue { open: Mutex::default(), full: full.clone(), stats: Arc::clone(stats) };
+    let queue = |_| SpanQueue {
+        open: Mutex::default(),
+        full: full.clone(),
+        budget: Arc::clone(budget),
+        stats: Arc::clone(stats),
+    };
     ((0..workers).map(queue).map(Arc::new).collect(), receiver)
 }
 
@@ -56,16 +72,49 @@ pub(super) fn take_open<'q>(queues: impl Iterator<Item = &'q Arc<SpanQueue>>) ->
     (merged.count > 0).then_some(merged)
 }
 
+impl Default for SpanBudget {
+    fn default() -> Self {
+        SpanBudget { max_full_batches: MAX_FULL_BATCHES.into(), changed: Notify::new() }
+    }
+}
+
+impl SpanBudget {
+    /// Applies the node's memory `limit`. Under pressure, new and queued spans are dropped.
+    pub(in crate::proxy) fn update(&self, limit: Option<u64>, is_under_pressure: bool) {
+        let share = limit.unwrap_or(u64::MAX) / MEMORY_DIVISOR / BATCH_CAPACITY as u64;
+        let batches = match is_under_pressure {
+            true => 0,
+            false => share.clamp(1, MAX_FULL_BATCHES as u64) as usize,
+        };
+        if self.max_full_batches.swap(batches, Relaxed) != batches {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Completes once the node is under memory pressure. Only one task may wait.
+    pub(super) async fn wait_for_pressure(&self) {
+        while self.max_full_batches.load(Relaxed) > 0 {
+            self.changed.notified().await;
+        }
+    }
+}
+
 impl SpanQueue {
-    /// Queues `span`, or counts it as dropped if the queue is full.
+    /// Queues `span`, or counts it as dropped if the queue is full or memory is low.
     pub(in crate::proxy) fn push(
         &self,
         span: &Span<'_>,
         attributes: impl FnOnce(&mut Attributes<'_>),
     ) {
+        let max_full_batches = self.budget.max_full_batches.load(Relaxed);
+        if max_full_batches == 0 {
+            self.stats.memory.fetch_add(1, Relaxed);
+            return;
+        }
         let mut open = self.open.lock();
         if open.bytes.len() >= FULL_BATCH_LEN {
-            let Ok(slot) = self.full.try_reserve() else {
+            let has_room = MAX_FULL_BATCHES - self.full.capacity() < max_full_batches;
+            let Some(Ok(slot)) = has_room.then(|| self.full.try_reserve()) else {
                 self.stats.queue_full.fetch_add(1, Relaxed);
                 return;
             };
@@ -87,8 +136,19 @@ mod tests {
 
     #[test]
     fn spans_beyond_the_bound_are_dropped_and_counted() {
-        let stats = Arc::default();
-        let (queues, mut full) = channel(2, &stats);
+        assert_bound(None, MAX_FULL_BATCHES);
+    }
+
+    #[test]
+    fn small_memory_limit_shortens_the_queue() {
+        assert_bound(Some(16 << 20), 2);
+        assert_bound(Some(1 << 20), 1);
+    }
+
+    fn assert_bound(memory_limit: Option<u64>, full_batches: usize) {
+        let (budget, stats) = (Arc::new(SpanBudget::default()), Arc::default());
+        budget.update(memory_limit, false);
+        let (queues, mut full) = channel(2, &budget, &stats);
         let span = Span {
             context: SpanContext { trace_id: [1; 16], span_id: [1; 8], flags: 1 },
             parent: None,
@@ -101,7 +161,7 @@ mod tests {
         queues.iter().cycle().take(1000).for_each(|queue| queue.push(&span, |_| ()));
         let next = || full.try_recv().ok().or_else(|| take_open(queues.iter()));
         let batches = Vec::from_iter(std::iter::from_fn(next));
-        assert_eq!(batches.len(), MAX_FULL_BATCHES + 2);
+        assert_eq!(batches.len(), full_batches + 2);
         assert!(batches.iter().all(|batch| batch.bytes.capacity() <= BATCH_CAPACITY));
         let queued: u64 = batches.iter().map(|batch| batch.count).sum();
         assert_eq!(queued + stats.queue_full.load(Relaxed), 1000);

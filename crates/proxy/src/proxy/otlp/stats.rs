@@ -13,6 +13,7 @@ const LOG_TARGET: &str = "tidegate::proxy::otlp::stats";
 pub struct ExportStats {
     pub(super) exported: AtomicU64,
     pub(super) queue_full: AtomicU64,
+    pub(super) memory: AtomicU64,
     pub(super) rejected: AtomicU64,
     pub(super) unavailable: AtomicU64,
     failed_requests: AtomicU64,
@@ -45,6 +46,7 @@ impl ExportStats {
         out.counter("tidegate_spans_exported_total", help, &[], self.exported.load(Relaxed));
         for (reason, count) in [
             ("queue_full", &self.queue_full),
+            ("memory", &self.memory),
             ("rejected", &self.rejected),
             ("unavailable", &self.unavailable),
         ] {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::queue::SpanQueue;
+use super::queue::{SpanBudget, SpanQueue};
 use super::secret_values::SecretValues;
 use crate::http::log_options::SecretNames;
 use crate::http::trace_context::Sampler;
@@ -24,6 +24,7 @@ pub struct Tracer {
     pub(in crate::proxy) sampler: Sampler,
     pub(in crate::proxy) secrets: SecretNames,
     pub(in crate::proxy) secret_values: SecretValues,
+    pub(in crate::proxy) budget: Arc<SpanBudget>,
     queues: Vec<Arc<SpanQueue>>,
 }
 
@@ -32,10 +33,11 @@ impl Tracer {
         sampler: Sampler,
         mut secrets: SecretNames,
         secret_values: SecretValues,
+        budget: Arc<SpanBudget>,
         queues: Vec<Arc<SpanQueue>>,
     ) -> Self {
         secrets.parameters.extend(SIGNED_URL_PARAMETERS.map(Box::from));
-        Tracer { sampler, secrets, secret_values, queues }
+        Tracer { sampler, secrets, secret_values, budget, queues }
     }
 
     pub(in crate::proxy) fn queue(&self, worker_index: usize) -> Arc<SpanQueue> {
