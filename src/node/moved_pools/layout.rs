@@ -20,6 +20,9 @@ pub(in crate::node) struct PoolLayout {
     routes: BTreeMap<String, Vec<RuleName>>,
     /// The pool of each TLS route, by rule and then by server name and protocols.
     tls_routes: BTreeMap<RuleName, BTreeMap<String, RuleName>>,
+    /// The mirror pool of each `rule/route`. The route is empty for the rule's own backends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    mirrors: BTreeMap<String, RuleName>,
 }
 
 /// A rule or route reached some backends through `from`, and now reaches them through `to`.
@@ -42,6 +45,10 @@ impl PoolLayout {
                 let keys = groups.map(|group| layout.add_pool(&group.pool)).collect();
                 layout.routes.insert(format!("{}/{}", rule.name, route.name), keys);
             }
+            for (route, mirror) in rule.http.iter().flat_map(|http| &http.mirrors) {
+                let key = layout.add_pool(&mirror.pool);
+                layout.mirrors.insert(format!("{}/{route}", rule.name), key);
+            }
             for (index, route) in rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {
                 let pool = rule.tls_pools.get(index).and_then(Option::as_deref);
                 let key = layout.add_pool(pool.unwrap_or(&rule.pool));
@@ -54,9 +61,10 @@ impl PoolLayout {
     }
 
     /// This layout with every upstream written inline. It stands in for the layout of an older
-    /// version, which has no upstreams. Inline pools that `existed` rejects are left empty.
+    /// version, which has no upstreams or mirrors. Inline pools that `existed` rejects are left empty.
     pub(super) fn inlined(&self, existed: impl Fn(&RuleName) -> bool) -> Self {
         let mut inlined = self.clone();
+        inlined.mirrors.clear();
         inlined.pools.retain(|key, _| !is_upstream(key));
         let mut replace = |key: &mut RuleName, inline: RuleName| {
             if existed(&inline) {
@@ -100,6 +108,12 @@ impl PoolLayout {
         let mut moves = BTreeSet::new();
         for (route, after) in &new.routes {
             if let Some(before) = self.routes.get(route) {
+                moves.extend(self.route_moves(before, new, after));
+            }
+        }
+        for (route, after) in &new.mirrors {
+            if let Some(before) = self.mirrors.get(route) {
+                let [before, after] = [before, after].map(std::slice::from_ref);
                 moves.extend(self.route_moves(before, new, after));
             }
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use tidegate::admin::api_types::Status;
 use tidegate::node::ReloadOutcome;
@@ -250,4 +252,26 @@ async fn drain_warns_if_it_takes_the_last_backend_of_a_route_on_a_peer() {
     .await;
     site.run(&nodes[1], "status", "the merged routes have different overrides").await;
     site.run(&nodes[1], "drain $a", "leave web/x without a backend").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_follows_a_mirror_backend() {
+    let route = |mirror: &str| format!("backends: ['$c'], mirror: {{ {mirror}, timeout: 1h }}");
+    for (before, after) in [(INLINE, UPSTREAM), (UPSTREAM, INLINE)] {
+        let (mut site, copies) = (Site::new().await, Arc::new(AtomicUsize::new(0)));
+        let counter = Arc::clone(&copies);
+        site.0[1] = http_backend(move |head| {
+            counter.fetch_add(head.starts_with("GET /x").into(), SeqCst);
+            "HTTP/1.1 204 No Content\r\n\r\n".to_owned()
+        })
+        .await;
+        let node = site.start(&[&route(before)]).await;
+        site.run(&node, "drain $a", "is drained").await;
+        let app = format!("{INLINE}, health_check: {{ type: none }}");
+        assert!(site.reload(&node, &app, &[&route(after)]).await);
+        for count in 1..=6 {
+            send(&node, 1, "GET /x", &[]).await;
+            wait_until("b receives every copy", || async { copies.load(SeqCst) == count }).await;
+        }
+    }
 }
