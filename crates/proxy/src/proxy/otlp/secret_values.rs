@@ -10,7 +10,7 @@ use crate::base::redact::MASK;
 
 /// A shorter value would match parts of ordinary words.
 const MIN_SECRET_LEN: usize = 4;
-/// This many leading characters identify a secret that was truncated.
+/// This many leading characters identify a secret that was truncated. A path can need more.
 const PREFIX_LEN: usize = 16;
 
 /// Text that must not appear in spans or export errors, longest value first.
@@ -28,8 +28,11 @@ impl SecretValues {
     pub fn new(mut values: Vec<String>) -> Self {
         values.retain(|value| value.len() >= MIN_SECRET_LEN);
         values.sort_by_key(|value| Reverse(value.len()));
+        let directories =
+            Vec::from_iter(values.iter().filter_map(|value| public_directory(value)).flatten());
         let secret = |value: String| {
-            let normalized_prefix = normalize(&value).chars().take(PREFIX_LEN).collect();
+            let len = identifying_len(&value, &directories);
+            let normalized_prefix = normalize(&value).chars().take(len).collect();
             Secret { value, normalized_prefix }
         };
         SecretValues(values.into_iter().map(secret).collect())
@@ -59,6 +62,31 @@ impl fmt::Debug for SecretValues {
     }
 }
 
+/// The leading directories of `value` that are ordinary words, such as `api/v1/hooks/`, spelled as a
+/// path and as a generated route name. Unrelated requests share them.
+fn public_directory(value: &str) -> Option<[String; 2]> {
+    let is_word = |segment: &str| {
+        let stem = segment.strip_suffix(|c: char| c.is_ascii_digit()).unwrap_or(segment);
+        stem.chars().all(|c| c.is_ascii_lowercase() || "-_.:^".contains(c))
+    };
+    let segments = value.trim_end_matches('/').split_inclusive('/');
+    let path: String =
+        segments.take_while(|segment| segment.strip_suffix('/').is_some_and(is_word)).collect();
+    let words = path.split(['/', ':', '^']).filter(|word| !word.is_empty());
+    let name: String = words.flat_map(|word| [word, "-"]).collect();
+    (!name.is_empty()).then_some([path, name])
+}
+
+/// The number of leading characters that identify `value`. After one of the public `directories`,
+/// they include half of the remaining text, up to [`PREFIX_LEN`].
+fn identifying_len(value: &str, directories: &[String]) -> usize {
+    let lengths = directories.iter().filter_map(|directory| {
+        let rest = value.strip_prefix(directory.as_str())?;
+        Some(directory.len() + (rest.len() / 2).clamp(MIN_SECRET_LEN, PREFIX_LEN))
+    });
+    lengths.fold(PREFIX_LEN, usize::max)
+}
+
 fn normalize(text: &str) -> String {
     String::from_utf8_lossy(&percent_decode(text.as_bytes())).to_ascii_lowercase()
 }
@@ -66,6 +94,30 @@ fn normalize(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn public_directories_do_not_identify_a_secret() {
+        let values = [
+            "api/v1/integrations/hook/x7k2m9q4",
+            "api-v1-integrations-hook-x7k2m9q4",
+            "correct-horse-battery-staple",
+            "Zk3Qw9Lp/Xv72RtYb5Nc/8HsD",
+        ];
+        let secrets = SecretValues::new(values.map(str::to_owned).into());
+        for public in
+            ["/api/v1/integrations/list", "/api/v1/integrations/hook/", "api-v1-integrations"]
+        {
+            assert_eq!(secrets.mask(public), public);
+        }
+        for truncated in [
+            "/api/v1/integrations/hook/X7k%32",
+            "GET-api-v1-integrations-hook-x7k2m",
+            "a=correct-horse-battery&b=1",
+            "Zk3Qw9Lp/Xv72RtY",
+        ] {
+            assert_eq!(secrets.mask(truncated), MASK, "{truncated}");
+        }
+    }
 
     #[test]
     fn secrets_are_masked_in_any_spelling() {
