@@ -106,6 +106,19 @@ fn ordinary_values_cause_no_warning() {
 }
 
 #[test]
+fn templates_accept_their_own_placeholders() {
+    let hash_by = "balance: consistent_hash, hash_by: '{host}{path}{query}{client}'";
+    for text in [
+        rule("protocol: http\nbalance: consistent_hash\nhash_by: '{host}{path}'"),
+        route(&format!("backends: ['b:1'], {hash_by}")),
+        route("backends: ['b:1'], rewrite: '/a{path}'"),
+        route("redirect: 'https://{host}{path}'"),
+    ] {
+        assert_eq!(load_valid(&text).warnings, [], "{text}");
+    }
+}
+
+#[test]
 fn warning_omits_credentials() {
     for text in [
         header("$hunter2"),

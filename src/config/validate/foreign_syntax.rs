@@ -43,7 +43,9 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
         (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
-        (_, ["access_log", "add_fields"] | [.., "replace", "with"]) => Context::Header,
+        (_, ["access_log", "add_fields"] | [.., "replace", "with"] | [.., "hash_by"]) => {
+            Context::Header
+        }
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
         (_, [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]) => {
             Context::PathMatch
@@ -96,8 +98,8 @@ fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option
             "write a fixed path; an environment variable is written `${NAME}`".to_owned()
         }
         (Context::Literal, _) => {
-            "write a fixed value; placeholders work only in `rewrite`, `redirect`, \
-             `request_headers` and `response_headers`"
+            "write a fixed value; placeholders work only in templates, such as `rewrite`, \
+             `redirect`, `request_headers` and `response_headers`"
                 .to_owned()
         }
     };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::balance::Policy;
+use crate::config::file::Mirror;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::cache::ignored::IgnoredNames;
@@ -23,7 +24,9 @@ pub(super) fn apply(
     let inherited = context.rule.hash_by.as_deref();
     let inherited =
         inherited.and_then(|text| parse(text, &RouteMatch::default(), &rule_field, diagnostics));
-    let mut rule_conflict = find_conflict(&http.options, [pool]);
+    let rule_mirror = context.rule.mirror.as_deref();
+    let mirror = mirror_upstream(rule_mirror, diagnostics).filter(|_| !pool.backends.is_empty());
+    let mut rule_conflict = find_conflict(&http.options, mirror.into_iter().chain([pool]));
     if inherited.is_some() && rule_conflict.is_none() {
         Arc::make_mut(&mut http.options).hash_by.clone_from(&inherited);
         warn_if_ignored(&http.options, &rule_field, diagnostics);
@@ -31,7 +34,10 @@ pub(super) fn apply(
     let configs = context.rule.routes.iter().enumerate();
     let configs = configs.filter_map(|(index, route)| Some((index, route.as_ref()?)));
     for ((index, config), route) in configs.zip(&mut http.routes) {
-        let pools = route.action.groups().iter().map(|group| &*group.pool);
+        let groups = route.action.groups();
+        let mirror = config.mirror.as_deref().or(rule_mirror).filter(|_| !groups.is_empty());
+        let pools =
+            groups.iter().map(|group| &*group.pool).chain(mirror_upstream(mirror, diagnostics));
         let field = || context.field(&format!("routes[{index}].hash_by"));
         let hash_by = match (&config.hash_by, find_conflict(&route.options, pools)) {
             (Some(text), None) => parse(text, &route.matches, &field(), diagnostics),
@@ -56,6 +62,15 @@ pub(super) fn apply(
     if let (Some(_), Some((message, hint))) = (inherited, rule_conflict) {
         diagnostics.error(&rule_field, message, hint);
     }
+}
+
+/// The upstream that receives the copies of `mirror`. Inline mirror backends never use hashing.
+fn mirror_upstream<'d>(
+    mirror: Option<&Mirror>,
+    diagnostics: &'d Diagnostics<'_>,
+) -> Option<&'d PoolPlan> {
+    let name = mirror.filter(|mirror| mirror.enabled)?.upstream.as_deref()?;
+    Some(&diagnostics.upstreams.get(name)?.plan)
 }
 
 fn warn_if_ignored(options: &HttpOptions, field: &str, diagnostics: &mut Diagnostics<'_>) {
@@ -127,7 +142,8 @@ mod tests {
     /// Whether the rule and its route have a key, or else the errors.
     fn load(rule: &str, route: &str) -> Result<Vec<bool>, String> {
         let text = format!(
-            "rules: [{{ name: web, listen: '127.0.0.1:1', protocol: http, backends: ['b:1'], {rule}, \
+            "upstreams: [{{ name: hashed, balance: consistent_hash, backends: ['m:1'] }}]\n\
+             rules: [{{ name: web, listen: '127.0.0.1:1', protocol: http, backends: ['b:1'], {rule}, \
              routes: [{{ match: {{ path_regex: '^/(a)' }}, backends: ['b:1'], {route} }}] }}]"
         );
         let loaded = config::parse(&text, "lb.yaml", Path::new(""));
@@ -142,6 +158,17 @@ mod tests {
         assert_eq!(load(rule, "name: a").unwrap(), [true, true]);
         assert_eq!(load(rule, "balance: random").unwrap(), [true, false]);
         assert_eq!(load("hash_by: path", "balance: consistent_hash").unwrap(), [false, true]);
+    }
+
+    #[test]
+    fn key_applies_if_only_the_mirror_hashes() {
+        let mirror = "mirror: { upstream: hashed }";
+        let both = format!("{mirror}, hash_by: path");
+        assert_eq!(load(&both, "name: a").unwrap(), [true, true]);
+        assert_eq!(load(&both, "mirror: false").unwrap(), [true, false]);
+        assert_eq!(load("hash_by: path", mirror).unwrap(), [false, true]);
+        assert_eq!(load(mirror, "hash_by: path").unwrap(), [false, true]);
+        assert!(load(mirror, "hash_by: path, mirror: false").is_err());
     }
 
     #[test]
