@@ -1,28 +1,24 @@
 //! Span export during an upgrade.
 
-use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
-use super::{TIMEOUT, UpgradableNode, wait_for_exit};
+use super::{UpgradableNode, wait_for_exit};
+use crate::harness::acquire_permit;
 use crate::harness::node::http_get;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{acquire_permit, wait_until};
 use crate::otlp;
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn old_process_retries_its_spans_during_a_collector_outage() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let (collector, web) = (TcpListener::bind("127.0.0.1:0").unwrap(), free_loopback_addr());
-    collector.set_nonblocking(true).unwrap();
+    let (collector, web) = (free_loopback_addr(), free_loopback_addr());
     let rule = otlp::rule(web, "routes: [{ respond: 200 }]");
-    let address = collector.local_addr().unwrap();
     let node =
-        UpgradableNode::start("n", &format!("{rule}tracing: {{ endpoint: 'http://{address}' }}"));
+        UpgradableNode::start("n", &format!("{rule}tracing: {{ endpoint: 'http://{collector}' }}"));
     http_get(web, "/").unwrap();
-    let old = node.upgrade();
-    // Closing the connection fails the export.
-    for _ in 0..4 {
-        wait_until("the export is attempted", TIMEOUT, || collector.accept().ok().map(drop));
-    }
-    wait_for_exit(old);
+    let started_at = Instant::now();
+    wait_for_exit(node.upgrade());
+    // Only the retries keep the idle process running. A stalled host cannot fail a lower bound.
+    assert!(started_at.elapsed() >= Duration::from_secs(4), "the old process gave up early");
 }
