@@ -12,7 +12,9 @@ use super::api_types::MissingNode;
 use super::commands::{BackendId, CommandError, parse_body, parse_client, sanitize};
 use crate::base::{BackendSocket, Endpoint, parse_duration};
 use crate::http::field_name::is_token;
-use crate::internal::proxy::access_log::tap::{BackendMatch, PathPrefix, TapFilter};
+use crate::internal::proxy::access_log::tap::{
+    BackendAddresses, BackendMatch, PathPrefix, TapFilter,
+};
 
 /// Starts, continues or ends a tail.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -139,7 +141,9 @@ impl TailFilter {
             path: self.path.as_deref().map(parse_path).transpose()?,
             backend: backend.map(|backend| match backend {
                 BackendId::Name(name) => BackendMatch::Name(name),
-                BackendId::Address(endpoint) => BackendMatch::Addresses(resolve(&endpoint)),
+                BackendId::Address(endpoint) => {
+                    BackendMatch::Addresses(BackendAddresses::new(resolve(&endpoint)))
+                }
             }),
             reason: self.reason.clone(),
             slower_than: slower_than

@@ -267,3 +267,22 @@ async fn request_abandoned_during_a_cache_fill_has_its_backend() {
         json!([499, address, 1])
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_to_a_removed_backend_appears() {
+    let backend = Backend::echo().await;
+    let name = format!("localhost:{}", backend.address.port());
+    let node = start_node(&format!("backends: ['{name}']")).await;
+    let mut client = EchoClient::connect(node.address(8001)).await.unwrap();
+    assert!(client.echoes().await);
+    let mut reader = Reader::start(&node, json!({ "backend": name })).await.unwrap();
+    let other = Backend::echo().await;
+    node.reload(&web_rule(node.host, &format!("backends: ['{}']", other.address))).await;
+    wait_until("the tail notices the removal", async || {
+        reader.poll().await.unwrap();
+        reader.warning.is_some()
+    })
+    .await;
+    drop(client);
+    assert_eq!(reader.take(1).await[0]["bytes_up"], 4);
+}

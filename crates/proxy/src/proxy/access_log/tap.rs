@@ -2,6 +2,7 @@
 //!
 //! A worker only filters and queues a record. Each reader formats its records on its own thread.
 
+mod addresses;
 mod filter;
 
 use std::mem;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
+pub use self::addresses::BackendAddresses;
 pub use self::filter::{BackendMatch, PathPrefix, TapFilter};
 use super::fields::FieldWriter;
 use super::format::write_line;
@@ -102,8 +104,18 @@ impl Subscription {
         (records.into_iter().map(encode).collect(), dropped)
     }
 
-    /// Applies `filter` to further records.
-    pub fn set_filter(&self, filter: TapFilter) {
+    /// Applies `filter` to further records. Requests that are in flight to the backend's former
+    /// addresses still match.
+    pub fn set_filter(&self, mut filter: TapFilter) {
+        if let Some(BackendMatch::Addresses(addresses)) = &mut filter.backend {
+            // The read lock does not block the workers.
+            let subscribers = self.tap.subscribers.read();
+            if let Some(entry) = subscribers.iter().find(|entry| Arc::ptr_eq(&entry.1, &self.queue))
+                && let Some(BackendMatch::Addresses(previous)) = &entry.0.backend
+            {
+                addresses.inherit(previous, time::now());
+            }
+        }
         let mut subscribers = self.tap.subscribers.write();
         if let Some(entry) = subscribers.iter_mut().find(|entry| Arc::ptr_eq(&entry.1, &self.queue))
         {

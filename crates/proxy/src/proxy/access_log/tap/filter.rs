@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::base::BackendSocket;
+use super::addresses::BackendAddresses;
 use crate::base::redact::{Syntax, redact_userinfo};
+use crate::base::time;
 use crate::http::path::{normalize, to_comparable};
 use crate::proxy::access_log::format::{reason, redacted_target};
 use crate::proxy::access_log::record::{Record, RequestDetails};
@@ -43,7 +44,7 @@ pub enum BackendMatch {
     /// Its configured name.
     Name(String),
     /// Any of its addresses.
-    Addresses(Vec<BackendSocket>),
+    Addresses(BackendAddresses),
 }
 
 /// Matches a path either literally, or in the form in which routes compare paths.
@@ -102,7 +103,9 @@ impl BackendMatch {
     fn matches(&self, record: &Record) -> bool {
         match self {
             BackendMatch::Name(name) => record.names.backend.as_deref() == Some(name.as_str()),
-            BackendMatch::Addresses(all) => record.backend.iter().any(|used| all.contains(used)),
+            BackendMatch::Addresses(all) => {
+                record.backend.iter().any(|used| all.matches(used, record.total, time::now()))
+            }
         }
     }
 }
