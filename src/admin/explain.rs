@@ -110,7 +110,6 @@ impl ExplainRequest {
             identity: self.identity.clone().map(identity),
             head: self.head(host, target)?,
             is_live: false,
-            has_substitute_keys: false,
             cluster_usage: HashMap::new(),
         };
         Ok((scheme, run))

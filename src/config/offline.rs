@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::error::{ConfigErrors, file_error};
+use super::file::{File, Yaml};
 use super::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use super::plan::Plan;
+use super::shared_rules::is_shared_field;
 use super::source::{FileCopies, is_secret_variable};
 use super::written::PlanSource;
 use substitutes::{SubstituteFiles, random_text};
@@ -20,12 +22,10 @@ pub struct OfflinePlan {
     pub(crate) plan: Plan,
     /// The variables and files that were substituted.
     pub(crate) missing: BTreeSet<String>,
-    /// Whether any file is among them.
-    pub(crate) has_substitute_keys: bool,
 }
 
 impl OfflinePlan {
-    /// Loads the configuration at `path`.
+    /// Loads the configuration at `path`, which is a node's file or the rules for `tidegate apply`.
     ///
     /// # Errors
     /// The configuration has errors other than missing secrets.
@@ -50,12 +50,18 @@ impl OfflinePlan {
                 vec![file_error(message, "set TMPDIR to a writable directory")],
             )
         })?;
+        if !has_node_settings(&draft.written) {
+            draft.file.imply_node_settings();
+        }
         let loaded = draft.into_loaded(&name, dir, &FileCopies::new(), None)?;
         let written = PlanSource::new(source, &name, dir, loaded.fingerprints);
         Ok(OfflinePlan {
             plan: Plan { written, ..loaded.plan },
-            has_substitute_keys: !files.missing.is_empty(),
             missing: unset.into_inner().into_keys().chain(files.missing.drain(..)).collect(),
         })
     }
+}
+
+fn has_node_settings(written: &Yaml) -> bool {
+    File::KEYS.iter().any(|key| !is_shared_field(key.name) && written.get(key.name).is_some())
 }

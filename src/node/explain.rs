@@ -27,11 +27,15 @@ pub fn explain_offline(
     request: &ExplainRequest,
 ) -> Result<RequestExplanation, CommandError> {
     let (scheme, run) = request.parse()?;
-    let run = DryRun { has_substitute_keys: config.has_substitute_keys, ..run };
     let explained = offline::with_snapshot(&config.plan, |snapshot| {
         evaluate((&config.plan, snapshot), request.rule.as_deref(), scheme, run)
     });
     let (mut explanation, mask) = explained.map_err(CommandError::Conflict)??;
+    if config.plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config) {
+        let note = "the rules in this file are used only until the first `tidegate apply`; \
+                    omit --config to use the running rules";
+        explanation.notes.push(note.to_owned());
+    }
     let notes =
         config.missing.iter().map(|name| format!("{name} is unavailable, and was substituted"));
     explanation.notes.extend(notes);

@@ -8,7 +8,7 @@ use super::compose::node_setting_errors;
 use super::{Bundle, Contents, FORMAT_VERSION};
 use crate::config::documents::{self, FileTexts};
 use crate::config::error::{ConfigError, ConfigErrors, file_error};
-use crate::config::file::{Cluster, Scalar};
+use crate::config::file::{Cluster, File, Scalar};
 use crate::config::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use crate::config::schema::Kind;
 use crate::config::schema::walk::for_each_text;
@@ -41,15 +41,7 @@ impl Bundle {
         }
         let (source, draft) = Draft::record(texts, name, environment);
         let mut draft = draft?;
-        // The rules will run in a cluster. Each node checks them against its own ports, state
-        // directory and discovery APIs.
-        let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
-        draft.file.admin.listen = any_port.clone();
-        draft.file.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
-        draft.file.state_dir = Some("state".into());
-        let discovery = draft.file.discovery.get_or_insert_default();
-        discovery.kubernetes.get_or_insert_default();
-        discovery.consul.get_or_insert_default();
+        draft.file.imply_node_settings();
         let mut paths = Vec::new();
         for_each_text(&draft.written, |value| {
             if matches!(value.kind, Kind::Path) {
@@ -79,6 +71,20 @@ impl Bundle {
             files: files.collect(),
         };
         Ok((bundle, loaded.warnings))
+    }
+}
+
+impl File {
+    /// Adds the node settings that shared rules may depend on. Each node later checks the rules
+    /// against its own ports, state directory and discovery APIs.
+    pub(in crate::config) fn imply_node_settings(&mut self) {
+        let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
+        self.admin.listen = any_port.clone();
+        self.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
+        self.state_dir = Some("state".into());
+        let discovery = self.discovery.get_or_insert_default();
+        discovery.kubernetes.get_or_insert_default();
+        discovery.consul.get_or_insert_default();
     }
 }
 

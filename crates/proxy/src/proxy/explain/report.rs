@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::{Identity, KeyHash, LimitId};
 
 /// The extension of a file with random content that replaces a missing file.
-pub const SUBSTITUTE_EXTENSION: &str = "substitute";
+pub const SUBSTITUTE_EXTENSION: &str = "tidegate-substitute";
 
 /// A connection and its first request, which are evaluated but never sent.
 #[derive(Clone)]
@@ -33,8 +33,6 @@ pub struct DryRun {
     pub head: String,
     /// Whether the snapshot belongs to a running node, so that health and usage are known.
     pub is_live: bool,
-    /// Whether any file was replaced. [`SUBSTITUTE_EXTENSION`] marks the individual files.
-    pub has_substitute_keys: bool,
     /// The tokens that keys have used according to the cluster.
     pub cluster_usage: HashMap<(LimitId, KeyHash), f64>,
 }
@@ -158,7 +156,7 @@ pub struct GroupMember {
 impl DryRun {
     /// Whether `file` replaces a missing file, so that no decision may rely on its content.
     pub(in crate::proxy) fn is_substitute(&self, file: &Path) -> bool {
-        self.has_substitute_keys && file.extension() == Some(SUBSTITUTE_EXTENSION.as_ref())
+        !self.is_live && file.extension() == Some(SUBSTITUTE_EXTENSION.as_ref())
     }
 }
 
