@@ -155,3 +155,26 @@ async fn remaining_quota_includes_other_nodes_and_is_not_consumed() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_is_forwarded_to_backends_that_fail_a_tcp_check() {
+    let host = unique_host();
+    let backend = tokio::net::UdpSocket::bind((host, 0)).await.unwrap();
+    let address = backend.local_addr().unwrap();
+    let keys = format!("protocol: udp, backends: ['{address}'], health_check: {{ type: tcp }}");
+    let node = TestNode::start(host, &web_rule(host, &keys)).await;
+    let request = ExplainRequest { url: "udp://a.test".to_owned(), ..ExplainRequest::default() };
+    let predict = async || explain(&node, &request).await.explanation;
+    wait_until("the backend is down and still selected", || async {
+        let predicted = predict().await;
+        predicted.reason == "ok" && predicted.notes.concat().contains("all backends are down")
+    })
+    .await;
+    let client = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    client.send_to(b"ping", node.address(8001)).await.unwrap();
+    wait_until("the datagram arrives", || async { backend.try_recv_from(&mut [0; 4]).is_ok() })
+        .await;
+
+    admin(&node).run_command(CommandKind::Drain, &json!({ "backend": address })).await.unwrap();
+    wait_until("the drain applies", || async { predict().await.reason == "no_backend" }).await;
+}

@@ -21,6 +21,7 @@ use crate::traffic::LimitSubject;
 use crate::traffic::request_limits::KeyBucket;
 use crate::upstream::SelectionParams;
 
+pub use handshake::serves_http3;
 pub use report::{
     BackendGroup, Candidate, DryRun, Explanation, GroupMember, LimitUse, SUBSTITUTE_EXTENSION,
     Verdict,
@@ -123,7 +124,7 @@ fn select_backends(rule: &Rule, run: &DryRun, out: &mut Explanation) -> Result<(
     if !routes.is_empty() || rule.authorization.is_some() {
         params.filter = Some(&is_usable);
     }
-    backends::add_groups([(1, &**pool)], None, params, run, out)
+    backends::add_groups(rule, [(1, &**pool)], None, params, run, out)
 }
 
 /// Names a TLS route by its conditions, as in `*.example.com[h2]`.

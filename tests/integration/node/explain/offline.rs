@@ -139,9 +139,9 @@ fn headers_from_certificates_and_auth_services_are_listed() {
 
 #[test]
 fn http3_is_accepted_only_if_it_is_enabled() {
-    let case = |result| format!("https://a.test --identity a --alpn h3 | result {result}");
-    assert_cases(MTLS_RULE, &[&case("forwarded")]);
-    assert_cases(&MTLS_RULE.replace("http3: true", ""), &[&case("rejected")]);
+    let case = |result| format!("https://a.test --identity a --alpn h3 | {result}");
+    assert_cases(MTLS_RULE, &[&case("result forwarded")]);
+    assert_cases(&MTLS_RULE.replace("http3: true", ""), &[&case("does not serve HTTP/3")]);
 }
 
 #[test]
@@ -178,4 +178,56 @@ rules:
     server.set_nonblocking(true).unwrap();
     server.accept().unwrap_err();
     assert_cases("rules: [{ listen: '${UNSET_ADDRESS}' }]", &["a.test | status: 1 | is not set"]);
+}
+
+#[test]
+fn quic_reaches_only_the_rule_on_the_udp_port() {
+    let others = "
+  - { name: pass, listen: ['127.0.0.1:444', '127.0.0.1:445'], tls: { mode: passthrough }, backends: ['127.0.0.1:1'] }
+  - { name: relay, listen: '127.0.0.1:445', protocol: udp, backends: ['127.0.0.1:1'] }
+";
+    assert_cases(
+        &format!("{MTLS_RULE}{others}"),
+        &[
+            "https://a.test:444 --alpn h3 | status: 1 | pass does not serve HTTP/3",
+            "https://a.test --rule pass --alpn h3 | status: 1 | pass does not serve HTTP/3",
+            "https://a.test:444 --alpn h3,h2 | result forwarded rule pass",
+            "https://a.test:445 --alpn h3 | result forwarded rule relay",
+            "https://a.test:446 --alpn h3 | status: 0 | rule web",
+            "udp://a.test:443 | status: 1 | web is not a UDP rule | --alpn h3",
+            "udp://a.test:446 | result forwarded rule relay",
+        ],
+    );
+}
+
+#[test]
+fn via_header_names_the_negotiated_protocol() {
+    assert_cases(
+        &format!("{MTLS_RULE}    http: {{ forwarded_headers: [Via] }}\n"),
+        &[
+            "https://a.test --identity a --alpn http/1.1 | Via: 1.1",
+            "https://a.test --identity a | Via: 2.0",
+            "https://a.test --identity a --alpn h3 | Via: 3.0",
+        ],
+    );
+}
+
+#[test]
+fn only_a_rules_file_may_omit_node_settings() {
+    let rules = "
+rules:
+  - listen: '127.0.0.1:443'
+    protocol: http
+    tls: { acme: { domains: [a.example.com], directory: 'https://127.0.0.1:1/', dns: { hook: zone } } }
+    backends: [{ consul: web }]
+";
+    assert_cases(rules, &["https://a.example.com | result forwarded | ACME | consul:web"]);
+    assert_cases(&format!("workers: 1{rules}"), &["a.test | status: 1 | requires `"]);
+}
+
+#[test]
+fn rules_that_shared_configuration_replaces_have_a_note() {
+    let node = "cluster: { bind_addr: '127.0.0.1:9090', keys_file: keys, state_dir: state, \
+        shared_config: true }\nadmin: { token_file: token }";
+    assert_cases(&format!("{node}{MTLS_RULE}"), &["a.test | until the first `tidegate apply`"]);
 }

@@ -3,6 +3,7 @@
 use super::report::{BackendGroup, DryRun, Explanation, GroupMember};
 use crate::base::BackendSocket;
 use crate::proxy::outcome::{Outcome, Reason};
+use crate::proxy::rule::Rule;
 use crate::upstream::{BackendStatus, DialError, Pool, SelectionParams};
 
 /// Adds each pool with its weight to `out`. `preferred` is the pool of a sticky session.
@@ -10,6 +11,7 @@ use crate::upstream::{BackendStatus, DialError, Pool, SelectionParams};
 /// # Errors
 /// No group with a weight has a usable backend for the client.
 pub(in crate::proxy) fn add_groups<'p>(
+    rule: &Rule,
     pools: impl IntoIterator<Item = (u32, &'p Pool)>,
     preferred: Option<&Pool>,
     params: SelectionParams<'_>,
@@ -17,13 +19,15 @@ pub(in crate::proxy) fn add_groups<'p>(
     out: &mut Explanation,
 ) -> Result<(), Reason> {
     let (mut failure, mut pinned, mut is_unresolved) = (None, None, false);
+    // A failed connect check predicts that a connection fails, but datagrams need no connection.
+    let is_udp = rule.plan.udp.is_some();
     let mut has_last_resort = false;
     for (weight, pool) in pools {
         has_last_resort |= weight > 0 && pool.is_last_resort();
         let statuses = pool.snapshot().backends;
         let has_names = !run.is_live && statuses.iter().any(|status| status.address.is_none());
         is_unresolved |= has_names;
-        let selection = match pool.preview(params) {
+        let selection = match pool.preview(params, is_udp) {
             Err(DialError::NotAllowed) => Err(Reason::NotAuthorized),
             _ if has_names => Ok(None),
             result => result.map_err(|error| Outcome::from(&error).reason),
@@ -46,7 +50,9 @@ pub(in crate::proxy) fn add_groups<'p>(
         out.note("host names and services are not resolved without a node");
     }
     let total: f64 = out.groups.iter().map(|group| group.share).sum();
-    if has_last_resort && total == 0.0 {
+    if has_last_resort && is_udp {
+        out.note("all backends are down; datagrams are still sent to them");
+    } else if has_last_resort && total == 0.0 {
         out.note("all backends are down; they are still tried, and are assumed to fail");
     }
     for (index, group) in out.groups.iter_mut().enumerate() {

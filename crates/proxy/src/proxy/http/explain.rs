@@ -17,6 +17,7 @@ use super::rule::HttpRule;
 use super::{connection_access, exchange};
 use crate::base::{ClientAddr, View};
 use crate::http::client::{Connection, Scheme};
+use crate::http::message::Version;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::explain::report::{DryRun, Explanation, Verdict};
 use crate::proxy::outcome::Reason;
@@ -50,6 +51,7 @@ pub(in crate::proxy) fn explain_request(
     else {
         return out.conclude(Verdict::Reject, Some(408), RequestReason::HeaderTimeout.label());
     };
+    request.head.version = negotiated_version(run);
     connection_access::enforce(&mut request, &info, rule, snapshot, &worker);
     routing::describe(&reader, &request, out);
     if let Err(reply) = dispatch(&reader, &mut request, run, out) {
@@ -62,6 +64,14 @@ pub(in crate::proxy) fn explain_request(
         for value in values.chain(&mut out.location) {
             *value = value.replace(id, "{request_id}");
         }
+    }
+}
+
+fn negotiated_version(run: &DryRun) -> Version {
+    match run.alpn.first().filter(|_| run.uses_tls).map(Vec::as_slice) {
+        Some(b"h2") => Version::Http2,
+        Some(b"h3") => Version::Http3,
+        _ => Version::Http11,
     }
 }
 

@@ -9,13 +9,15 @@ use crate::upstream::pool::Pool;
 
 impl Pool {
     /// The backend that a sticky cookie or a hash selects while it has room. Returns `None` if the
-    /// choice depends on other traffic.
+    /// choice depends on other traffic. With `allows_last_resort`, backends that are down but still
+    /// tried count as usable.
     ///
     /// # Errors
     /// No allowed backend is usable.
     pub(crate) fn preview(
         &self,
         params: SelectionParams<'_>,
+        allows_last_resort: bool,
     ) -> Result<Option<BackendSocket>, DialError> {
         let (set, policy) = (self.view().load(), self.plan().policy);
         let filter = params.filter.unwrap_or(ALL_BACKENDS);
@@ -39,7 +41,7 @@ impl Pool {
         let seed = PickSeed::new(0, 0, params.hash_key);
         let first = order
             .first_accepted(policy, seed, &[], |backend| Some(backend.counters.address.clone()));
-        match first.filter(|_| !order.last_resort) {
+        match first.filter(|_| allows_last_resort || !order.last_resort) {
             Some(address) => Ok((policy == Policy::ConsistentHash).then_some(address)),
             None if self.has_open_circuit() => Err(DialError::CircuitOpen),
             None => Err(DialError::NoBackend),

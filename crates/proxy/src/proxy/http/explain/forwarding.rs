@@ -41,7 +41,7 @@ pub(super) fn describe(
     let params = binding.map_or(params, |binding| binding.apply(params));
     let preferred = binding.and_then(|binding| sticky_pool(binding, route, groups));
     let pools = route.parts.pools.iter().map(|pool| (groups.weight_of(pool), &**pool));
-    let selection = add_groups(pools, preferred.map(|pool| &**pool), params, run, out);
+    let selection = add_groups(reader.rule, pools, preferred.map(|pool| &**pool), params, run, out);
     let is_shared = route.cache().is_some_and(|cache| cache.settings.is_cluster_wide);
     if !run.is_live && cached != CachePreview::Bypass {
         out.note("assumes that the cache is empty");
