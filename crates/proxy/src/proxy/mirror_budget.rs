@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::net::datagram::socket_limit;
 use crate::traffic::client_network;
+use crate::upstream::IdleQuota;
 
 use super::memory_pressure::WorkerMemory;
 use super::mirror_stats::{DropReason, MirrorStats};
@@ -18,14 +19,21 @@ const MEMORY_DIVISOR: u64 = 16;
 const MAX_BYTES: u64 = 128 << 20;
 /// Copies may use this fraction of the [`socket_limit`], which is at most half of the descriptors.
 const SOCKET_DIVISOR: usize = 8;
+/// Idle connections may use these fractions of the budget's sockets and memory. The rest stays
+/// available to copies for other backends.
+const IDLE_SOCKET_DIVISOR: usize = 2;
+const IDLE_MEMORY_DIVISOR: usize = 4;
+/// The estimated memory of an idle connection, which has TLS and HPACK state but no buffers.
+const IDLE_CONNECTION_BYTES: usize = 16 * 1024;
 /// An IPv6 client controls the remaining bits of its address.
 const CLIENT_IPV6_PREFIX: u8 = 64;
 
-/// The copies in flight on all routes of a node.
+/// The copies in flight and the idle connections of all mirrors of a node.
 #[derive(Debug)]
 pub struct MirrorBudget {
-    max_copies: usize,
+    max_sockets: usize,
     copies: AtomicUsize,
+    pub(super) idle: Arc<IdleQuota>,
     bytes: AtomicUsize,
     /// The part of `bytes` that each client uses for incomplete bodies.
     upload_bytes: Mutex<HashMap<IpAddr, usize>>,
@@ -48,10 +56,11 @@ enum Stage {
 
 impl Default for MirrorBudget {
     fn default() -> Self {
-        let max_copies = socket_limit() as usize / SOCKET_DIVISOR;
+        let max_sockets = socket_limit() as usize / SOCKET_DIVISOR;
         MirrorBudget {
-            max_copies,
+            max_sockets,
             copies: AtomicUsize::new(0),
+            idle: Arc::default(),
             bytes: AtomicUsize::new(0),
             upload_bytes: Mutex::default(),
         }
@@ -86,11 +95,19 @@ impl MirrorBudget {
         if !try_add(&stats.in_flight, 1, max_in_flight) {
             return Err(DropReason::InFlight);
         }
-        if !try_add(&self.copies, 1, self.max_copies) {
+        if !try_add(&self.copies, 1, self.max_sockets.saturating_sub(self.idle.used())) {
             stats.in_flight.fetch_sub(1, Relaxed);
             return Err(DropReason::InFlight);
         }
         Ok(())
+    }
+
+    /// Sizes the idle quota for the node's current `limit`. Returns the bytes that remain for copies.
+    fn apply_memory_limit(&self, limit: Option<u64>) -> usize {
+        let max = limit.map_or(MAX_BYTES, |limit| MAX_BYTES.min(limit / MEMORY_DIVISOR)) as usize;
+        let max_idle = max / IDLE_MEMORY_DIVISOR / IDLE_CONNECTION_BYTES;
+        self.idle.set_max(max_idle.min(self.max_sockets / IDLE_SOCKET_DIVISOR));
+        max.saturating_sub(self.idle.used() * IDLE_CONNECTION_BYTES)
     }
 
     fn release_upload(&self, client: IpAddr, bytes: usize) {
@@ -109,8 +126,8 @@ impl CopyPermit {
         bytes: usize,
         memory: &WorkerMemory,
     ) -> Result<(), DropReason> {
-        let max = memory.limit().map_or(MAX_BYTES, |limit| MAX_BYTES.min(limit / MEMORY_DIVISOR));
-        if memory.is_under_pressure() || bytes > 0 && !self.try_charge(bytes, max as usize) {
+        let max = self.budget.apply_memory_limit(memory.limit());
+        if memory.is_under_pressure() || bytes > 0 && !self.try_charge(bytes, max) {
             return Err(DropReason::Memory);
         }
         self.bytes += bytes;
@@ -166,8 +183,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn idle_connections_use_part_of_the_budget() {
+        let budget = Arc::new(MirrorBudget { max_sockets: 2, ..MirrorBudget::default() });
+        let (stats, memory) = (Arc::<MirrorStats>::default(), WorkerMemory::default());
+        let mut copy = budget.admit(&stats, 9).unwrap();
+        assert_eq!(copy.reserve(0, &memory), Ok(()));
+        let idle = budget.idle.try_acquire().unwrap();
+        assert!(budget.idle.try_acquire().is_none() && budget.admit(&stats, 9).is_err());
+        assert_eq!(copy.reserve(MAX_BYTES as usize, &memory), Err(DropReason::Memory));
+
+        drop(idle);
+        assert!(budget.admit(&stats, 9).is_ok());
+        assert_eq!(copy.reserve(MAX_BYTES as usize, &memory), Ok(()));
+    }
+
+    #[test]
     fn uploads_of_one_client_leave_memory_and_slots_for_others() {
-        let budget = Arc::new(MirrorBudget { max_copies: 2, ..MirrorBudget::default() });
+        let budget = Arc::new(MirrorBudget { max_sockets: 2, ..MirrorBudget::default() });
         let (stats, memory) = (Arc::<MirrorStats>::default(), WorkerMemory::default());
         memory.set_limit(Some(1600));
         let upload = |client: &str, bytes| {
@@ -188,7 +220,7 @@ mod tests {
 
     #[test]
     fn routes_share_the_copies_and_bytes_of_the_node() {
-        let budget = Arc::new(MirrorBudget { max_copies: 2, ..MirrorBudget::default() });
+        let budget = Arc::new(MirrorBudget { max_sockets: 2, ..MirrorBudget::default() });
         let (routes, memory) = (<[Arc<MirrorStats>; 3]>::default(), WorkerMemory::default());
         memory.set_limit(Some(1600));
         let mut first = budget.admit(&routes[0], 1).unwrap();

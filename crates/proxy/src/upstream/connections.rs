@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::backend::Lease;
 use super::idle::{IdleConnections, IdleLimits};
+use super::idle_quota::IdleQuota;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
 use super::private::PrivateScope;
@@ -21,7 +22,7 @@ pub(crate) struct WorkerConnections {
 
 /// A request's requirements for its connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ConnectionRequirements {
+pub(crate) struct ConnectionRequirements<'a> {
     /// The request cannot be retried; see [`IdleConnections::take`].
     pub(crate) non_retryable: bool,
     /// The request may upgrade to a WebSocket.
@@ -32,9 +33,11 @@ pub(crate) struct ConnectionRequirements {
     pub(crate) http1: bool,
     /// The request may share an HTTP/2 connection only with this client's other requests.
     pub(crate) client: ClientKey,
+    /// Limits idle connections. All requests to a pool must have the same quota.
+    pub(crate) idle_quota: Option<&'a Arc<IdleQuota>>,
 }
 
-impl ConnectionRequirements {
+impl ConnectionRequirements<'_> {
     fn new_connection(self) -> ConnectionLookup {
         match self.http1 {
             true => ConnectionLookup::NeedsNewHttp1,
@@ -76,7 +79,7 @@ impl WorkerConnections {
         pool: &Arc<Pool>,
         lease: &Lease,
         now: Instant,
-        requirements: ConnectionRequirements,
+        requirements: ConnectionRequirements<'_>,
     ) -> ConnectionLookup {
         match pool.plan().protocol {
             // Other rules may have left connections without a PROXY header to the same upstream.
@@ -97,7 +100,7 @@ impl WorkerConnections {
         &mut self,
         lease: &Lease,
         now: Instant,
-        requirements: ConnectionRequirements,
+        requirements: ConnectionRequirements<'_>,
         fallback: ConnectionLookup,
     ) -> ConnectionLookup {
         match self.idle.take(lease, now, requirements.non_retryable) {
@@ -115,10 +118,10 @@ impl WorkerConnections {
         pool: &Arc<Pool>,
         lease: &Lease,
         now: Instant,
-        requirements: ConnectionRequirements,
+        requirements: ConnectionRequirements<'_>,
         protocol: BackendProtocol,
     ) -> ConnectionLookup {
-        let Some(shared) = self.shared.for_lease(pool, lease) else {
+        let Some(shared) = self.shared.for_lease(pool, lease, requirements.idle_quota) else {
             return requirements.new_connection();
         };
         let negotiates_protocol = protocol == BackendProtocol::Auto;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::backend::{BackendCounters, Lease, PoolBackend};
 use super::capped_idle::CappedIdle;
+use super::idle_quota::{IdlePermit, IdleQuota};
 use crate::net::MaybeTlsStream;
 
 /// Limits on the number and lifetime of idle connections.
@@ -61,6 +62,7 @@ struct IdleBackend {
 struct IdleConnection {
     stream: IdleStream,
     expires_at: Instant,
+    _permit: Option<IdlePermit>,
 }
 
 #[derive(Debug)]
@@ -93,7 +95,7 @@ impl IdleConnections {
         use_syscall: bool,
     ) -> Option<MaybeTlsStream> {
         let idle = self.by_backend.get_mut(&backend_key(lease.backend()))?;
-        while let Some(IdleConnection { stream, expires_at }) = idle.connections.pop() {
+        while let Some(IdleConnection { stream, expires_at, .. }) = idle.connections.pop() {
             self.total -= 1;
             if now < expires_at
                 && let Some(mut stream) = stream.take(&idle.backend.counters)
@@ -109,8 +111,8 @@ impl IdleConnections {
     /// after it, and both sides must allow keep-alive. `keep_alive_secs` is the time for which the
     /// backend keeps the connection open.
     ///
-    /// The connection is closed instead if the store is full, the backend is no longer in use, or
-    /// it started with a PROXY header and thus belongs to one client.
+    /// The connection is closed instead if the store or `quota` is full, the backend is no longer in
+    /// use, or it started with a PROXY header and thus belongs to one client.
     #[inline]
     pub(crate) fn put(
         &mut self,
@@ -118,6 +120,7 @@ impl IdleConnections {
         stream: MaybeTlsStream,
         now: Instant,
         keep_alive_secs: u8,
+        quota: Option<&Arc<IdleQuota>>,
     ) {
         let backend = lease.backend();
         if self.total >= self.limits.total || !backend.allows_reuse() || keep_alive_secs == 0 {
@@ -127,12 +130,14 @@ impl IdleConnections {
             backend: Arc::clone(backend),
             connections: Vec::new(),
         });
-        if idle.connections.len() >= self.limits.per_backend {
+        let permit = quota.and_then(IdleQuota::try_acquire);
+        if idle.connections.len() >= self.limits.per_backend || quota.is_some() && permit.is_none()
+        {
             return;
         }
         let stream = IdleStream::new(stream, backend);
         let expires_at = now + self.limits.timeout.min(Duration::from_secs(keep_alive_secs.into()));
-        idle.connections.push(IdleConnection { stream, expires_at });
+        idle.connections.push(IdleConnection { stream, expires_at, _permit: permit });
         self.total += 1;
         // Release the slot last, because the next request may look for this very connection.
         drop(lease);

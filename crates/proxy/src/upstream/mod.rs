@@ -42,6 +42,7 @@ mod error;
 mod exclusions;
 mod feedback;
 mod idle;
+mod idle_quota;
 #[cfg(feature = "node")]
 mod inherited;
 mod inner;
@@ -81,6 +82,7 @@ pub use dial::Dialed;
 #[doc(hidden)]
 pub use discovery::{Discovery, Instance, ServiceState};
 pub use error::DialError;
+pub(crate) use idle_quota::IdleQuota;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use inherited::InheritedLoad;

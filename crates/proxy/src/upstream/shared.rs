@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
+use super::idle_quota::IdleQuota;
 use super::pool::Pool;
 use crate::base::time;
 use crate::net::MaybeTlsStream;
@@ -81,6 +82,7 @@ impl SharedConnections {
         &mut self,
         pool: &Arc<Pool>,
         lease: &Lease,
+        idle_quota: Option<&Arc<IdleQuota>>,
     ) -> Option<&Arc<SharedBackend>> {
         let backend = lease.backend();
         if !backend.allows_reuse() {
@@ -89,7 +91,8 @@ impl SharedConnections {
         let key = (Arc::as_ptr(backend).addr(), Arc::as_ptr(pool).addr());
         Some(self.by_backend.entry(key).or_insert_with(|| {
             let (backend, pool) = (Arc::clone(backend), Arc::downgrade(pool));
-            Arc::new(SharedBackend { backend, pool, state: Mutex::default() })
+            let state = State { clients: Clients::new(idle_quota.cloned()), ..State::default() };
+            Arc::new(SharedBackend { backend, pool, state: Mutex::new(state) })
         }))
     }
 

@@ -1,6 +1,7 @@
 //! Request mirroring: which requests are copied, and what the mirror receives.
 
 mod bodies;
+mod budget;
 mod fixture;
 mod isolation;
 mod secrets;

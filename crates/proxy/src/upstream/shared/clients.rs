@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::net::h2::{ClientKey, ClientStream, SharedConnection};
 use crate::upstream::error::DialError;
+use crate::upstream::idle_quota::{IdlePermit, IdleQuota};
 
 use super::StreamGrant;
 
@@ -36,12 +37,22 @@ pub(super) type Waiter = oneshot::Sender<Result<StreamGrant, Arc<DialError>>>;
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     active: BTreeMap<ClientKey, Client>,
-    /// Connections without a client, each with the time at which it became idle. Oldest first.
-    idle: VecDeque<(SharedConnection, Instant)>,
+    /// Oldest first.
+    idle: VecDeque<UnassignedConnection>,
+    /// Limits the connections and connection attempts that no request uses.
+    idle_quota: Option<Arc<IdleQuota>>,
     /// The stream limit of the latest connection.
     stream_limit: Option<usize>,
     /// The connection attempts of all clients.
     pending_connects: usize,
+}
+
+/// An idle connection that any client may take.
+#[derive(Debug)]
+struct UnassignedConnection {
+    connection: SharedConnection,
+    idle_since: Instant,
+    _permit: Option<IdlePermit>,
 }
 
 /// A client that has streams, waiting requests or connection attempts.
@@ -56,6 +67,10 @@ struct Client {
 }
 
 impl Clients {
+    pub(super) fn new(idle_quota: Option<Arc<IdleQuota>>) -> Self {
+        Clients { idle_quota, ..Clients::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.active.is_empty() && self.idle.is_empty()
     }
@@ -111,13 +126,19 @@ impl Clients {
     }
 
     /// Whether a connection attempt for `key` should stop, because no request waits for it and enough
-    /// other attempts are in flight.
-    pub(super) fn is_connect_unwanted(&self, key: ClientKey) -> bool {
-        self.pending_connects > MAX_UNWANTED_CONNECTS
-            && self
-                .active
-                .get(&key)
-                .is_none_or(|client| client.waiters.iter().all(Waiter::is_closed))
+    /// other attempts are in flight. Under a quota, such an attempt continues only with a `permit`.
+    pub(super) fn is_connect_unwanted(
+        &self,
+        key: ClientKey,
+        permit: &mut Option<IdlePermit>,
+    ) -> bool {
+        let client = self.active.get(&key);
+        if client.is_some_and(|client| !client.waiters.iter().all(Waiter::is_closed)) {
+            return false;
+        }
+        let quota = self.idle_quota.as_ref();
+        *permit = permit.take().or_else(|| quota?.try_acquire());
+        self.pending_connects > MAX_UNWANTED_CONNECTS || quota.is_some() && permit.is_none()
     }
 
     /// Counts the end of a connection attempt for `key`.
@@ -157,15 +178,24 @@ impl Clients {
     /// Makes the connections on which `key` has no streams available to all clients.
     pub(super) fn release_unused(&mut self, key: ClientKey, now: impl Fn() -> Instant) {
         let Entry::Occupied(mut client) = self.active.entry(key) else { return };
-        let is_released = |connection: &mut SharedConnection| {
+        let quota = self.idle_quota.as_ref();
+        let is_clean = |connection: &SharedConnection| {
             let limit = || MAX_CANCELLATIONS.min(connection.max_concurrent_streams().div_ceil(2));
-            let is_clean =
-                || connection.cancellations() == 0 || connection.cancellations() < limit();
-            connection.is_idle() && (is_clean() || connection.is_closed())
+            connection.cancellations() == 0 || connection.cancellations() < limit()
+        };
+        // An idle connection that stayed with its client would not count against the quota.
+        let is_released = |connection: &mut SharedConnection| {
+            connection.is_idle()
+                && (is_clean(connection) || connection.is_closed() || quota.is_some())
         };
         for connection in client.get_mut().connections.extract_if(.., is_released) {
-            if !connection.is_closed() {
-                self.idle.push_back((connection, now()));
+            let permit = quota.filter(|_| is_clean(&connection)).and_then(IdleQuota::try_acquire);
+            if !connection.is_closed() && (quota.is_none() || permit.is_some()) {
+                self.idle.push_back(UnassignedConnection {
+                    connection,
+                    idle_since: now(),
+                    _permit: permit,
+                });
             }
         }
         self.idle.drain(..self.idle.len().saturating_sub(MAX_IDLE));
@@ -185,7 +215,7 @@ impl Clients {
             !client.is_unused()
         });
         let mut count = self.idle.len();
-        self.idle.retain(|(connection, idle_since)| {
+        self.idle.retain(|UnassignedConnection { connection, idle_since, .. }| {
             let timeout = if count > MAX_LONG_IDLE { SURPLUS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
             count -= 1;
             is_reusable && !connection.is_closed() && now < *idle_since + timeout
@@ -198,7 +228,7 @@ impl Client {
     /// idle. Otherwise, the client takes the most recently used of the `idle` connections.
     fn take_stream(
         &mut self,
-        idle: &mut VecDeque<(SharedConnection, Instant)>,
+        idle: &mut VecDeque<UnassignedConnection>,
     ) -> Option<(Box<ClientStream>, bool)> {
         let open = |connection: &SharedConnection| {
             // A request must not wait behind an upload that the backend does not read.
@@ -208,7 +238,7 @@ impl Client {
         let mut stream = self.connections.iter().find_map(open);
         while stream.is_none() {
             // An idle connection that provides no stream is closed.
-            let (connection, _) = idle.pop_back()?;
+            let connection = idle.pop_back()?.connection;
             stream = open(&connection);
             self.connections.extend(stream.is_some().then_some(connection));
         }

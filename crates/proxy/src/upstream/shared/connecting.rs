@@ -56,9 +56,10 @@ impl PendingConnect {
     }
 
     async fn until_unwanted(&self) {
+        let mut permit = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            if self.shared.state.lock().clients.is_connect_unwanted(self.client) {
+            if self.shared.state.lock().clients.is_connect_unwanted(self.client, &mut permit) {
                 return;
             }
         }

@@ -22,8 +22,8 @@ use crate::proxy::retry_counts::RetryResult;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::{Authorization, Destination, Pacer, Permission};
 use crate::upstream::{
-    AcquiredConnection, ConnectionOwner, DialError, Lease, Pool, PrivateConnections, PrivateScope,
-    SelectionParams,
+    AcquiredConnection, ConnectionOwner, DialError, IdleQuota, Lease, Pool, PrivateConnections,
+    PrivateScope, SelectionParams,
 };
 
 use super::upload::Upload;
@@ -93,6 +93,11 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
 
     /// The account for the buffered part of the response.
     fn memory(&self) -> Option<&MemoryAccount> {
+        None
+    }
+
+    /// The limit that the backend connection counts against once it is idle.
+    fn idle_quota(&self) -> Option<&Arc<IdleQuota>> {
         None
     }
 

@@ -115,6 +115,7 @@ impl<C: Caller> Fetch<'_, C> {
                     stream,
                     now,
                     reuse.idle_seconds,
+                    self.caller.idle_quota(),
                 );
             }
         } else if connections.keeps_alive {

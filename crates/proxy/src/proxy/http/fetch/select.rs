@@ -219,6 +219,7 @@ impl<C: Caller> Fetch<'_, C> {
             grpc: is_grpc,
             http1: self.needs_http1,
             client: self.caller.client_key(),
+            idle_quota: self.caller.idle_quota(),
         };
         let may_reuse = self.may_reuse;
         move |lease, now| match scope {

@@ -16,6 +16,7 @@ use crate::proxy::mirror_budget::CopyPermit;
 use crate::proxy::mirror_stats::{Comparison, DropReason};
 use crate::proxy::rule::Rule;
 use crate::proxy::worker_context::WorkerContext;
+use crate::upstream::BackendProtocol;
 
 use super::parameters::mask_added_tokens;
 
@@ -23,6 +24,12 @@ use super::parameters::mask_added_tokens;
 const MARKER_HEADER: &str = "X-Tidegate-Mirror";
 /// The estimated memory of a copy's task and backend connection.
 const OVERHEAD_BYTES: usize = 16 * 1024;
+/// The initial receive window of 64 KiB, which never grows for a copy, and the connection's state.
+const HTTP2_BYTES: usize = 96 * 1024;
+/// A TLS session with an incomplete record.
+const TLS_BYTES: usize = 32 * 1024;
+/// The maximum body data that a connection buffers in each of its layers while the socket is full.
+const MAX_SEND_BUFFER_BYTES: usize = 256 * 1024;
 
 /// The request as the primary backend receives it.
 pub(super) struct RequestCopy {
@@ -91,6 +98,22 @@ impl RequestCopy {
             permit,
             comparison: Arc::new(Comparison::new(Arc::clone(&mirror.stats), worker.index)),
         })
+    }
+
+    /// Reserves the buffers of the backend connection for a complete copy. The backend is not selected
+    /// yet, so this assumes the most expensive protocols of the pool.
+    pub(super) fn reserve_buffers(&mut self) -> Result<(), DropReason> {
+        let pool = self.mirror.pool.plan();
+        let has_tls =
+            pool.tls.is_some() || pool.backends.iter().any(|backend| backend.tls.is_some());
+        let has_http2 = match pool.protocol {
+            BackendProtocol::Auto => has_tls,
+            protocol => protocol == BackendProtocol::Http2,
+        };
+        let send_buffer = self.body.len().min(MAX_SEND_BUFFER_BYTES);
+        let tls = if has_tls { TLS_BYTES + send_buffer } else { 0 };
+        let http2 = if has_http2 { HTTP2_BYTES + send_buffer } else { 0 };
+        self.permit.reserve(send_buffer + tls + http2, &self.worker.memory)
     }
 
     /// Appends a frame of the body. Memory is reserved as data arrives, so that declaring a length

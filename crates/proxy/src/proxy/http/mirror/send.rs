@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
+use crate::base::memory::{MemoryAccount, MemoryCharge};
 use crate::base::time;
 use crate::base::timer::Timer;
 use crate::http::connection_auth::is_login;
@@ -28,17 +29,23 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::mirror_stats::{ComparedResponse, DropReason, TRUNCATED};
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
-use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
+use crate::upstream::{ConnectionOwner, IdleQuota, Pool, PrivateConnections, SelectionParams};
 
 use super::copy::RequestCopy;
 use super::credentials;
 
 /// A longer response is cancelled, so that the mirror's downloads take no bandwidth from clients.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+/// An HTTP/2 window grows only while its account has room. This charge fills the account of a copy, so
+/// that the window keeps the size that the budget has reserved.
+const FULL_ACCOUNT_BYTES: usize = 1 << 30;
 const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends a complete `copy` in the background. A shutdown does not wait for it.
-pub(super) fn spawn(copy: RequestCopy) {
+pub(super) fn spawn(mut copy: RequestCopy) {
+    if let Err(reason) = copy.reserve_buffers() {
+        return copy.comparison.set_dropped(reason);
+    }
     tokio::spawn(run(copy, time::now()));
 }
 
@@ -61,6 +68,7 @@ async fn run(mut copy: RequestCopy, request_end: Instant) {
         timeouts: Timeouts { request: copy.mirror.plan.timeout, ..Timeouts::none(request_end) },
         timer: Timer::new(request_end),
         private_connections: PrivateConnections::default(),
+        full_charge: MemoryAccount::default().charge(FULL_ACCOUNT_BYTES),
         response: None,
     };
     tokio::select! {
@@ -85,6 +93,7 @@ struct MirrorCaller<'a> {
     timeouts: Timeouts,
     timer: Timer,
     private_connections: PrivateConnections,
+    full_charge: MemoryCharge,
     response: Option<ComparedResponse>,
 }
 
@@ -157,6 +166,14 @@ impl Caller for MirrorCaller<'_> {
         let mut params = pool.selection_params(self.copy.client);
         params.hash_key = self.copy.hash_key.map_or(params.hash_key, u64::from);
         params
+    }
+
+    fn memory(&self) -> Option<&MemoryAccount> {
+        Some(self.full_charge.account())
+    }
+
+    fn idle_quota(&self) -> Option<&Arc<IdleQuota>> {
+        Some(&self.copy.mirror.budget.idle)
     }
 
     fn proxy_header(&self, _: HeaderVersion) -> Vec<u8> {
