@@ -103,6 +103,11 @@ fn visit_node(plan: &mut Plan, visit: &mut impl FnMut(Material<'_>)) {
     if let Some(certificate) = &mut plan.node.admin.tls {
         visit(Material::Certificate(certificate));
     }
+    if let Some(tracing) = &mut plan.node.tracing
+        && let Some(tls) = &mut Arc::make_mut(tracing).export.tls
+    {
+        visit_backend_tls(tls, &mut VisitedTlsPlans::new(), visit);
+    }
     let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
     for issuer in plan.acme.names.values_mut().filter(|issuer| issuer.ca.is_some()) {
         let updated = visited_issuers.entry(Arc::as_ptr(issuer)).or_insert_with(|| {

@@ -64,6 +64,30 @@ fn health_check_certificates_and_error_pages_are_reloaded() {
 }
 
 #[test]
+fn collector_tls_files_are_watched_reloaded_and_checked_for_expiry() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = rule("")
+        + "\ntracing: { endpoint: 'https://localhost', tls: { ca: ca.crt, cert: a.crt, key: a.key } }";
+    for name in ["a", "ca"] {
+        certs::write(&dir.path().join(name), &["old.example"]);
+    }
+    let load = || parse(&text, "lb.yaml", dir.path()).unwrap().plan;
+    let plan = load();
+    assert_eq!(
+        plan.material_files(),
+        ["a.crt", "a.key", "ca.crt"].map(|name| dir.path().join(name))
+    );
+    assert_eq!(plan.expiring().len(), 2);
+
+    for name in ["a", "ca"] {
+        certs::write(&dir.path().join(name), &["new.example"]);
+    }
+    let (renewed, errors) = plan.reload_material();
+    assert_ne!(renewed.tracing, plan.tracing);
+    assert_eq!((renewed.node.tracing, errors), (load().node.tracing, Vec::new()));
+}
+
+#[test]
 fn equal_pages_from_different_files_are_all_watched() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b] = ["a.txt", "b.txt"].map(|name| dir.path().join(name));
