@@ -22,7 +22,12 @@ impl Service for SpanExport {
     fn metrics(&self, _: &mut dyn Sink) {}
 
     fn problems(&self) -> Vec<ProblemCause> {
-        let error = self.stats.error().filter(|_| self.is_enabled.load(Relaxed));
-        vec![(ProblemKind::Other, "cannot export spans", error, "OTLP")]
+        let is_enabled = self.is_enabled.load(Relaxed);
+        let error = self.stats.error().filter(|_| is_enabled);
+        let drop_cause = self.stats.drop_cause().filter(|_| is_enabled).map(str::to_owned);
+        vec![
+            (ProblemKind::Other, "cannot export spans", error, "OTLP"),
+            (ProblemKind::Other, "dropping spans", drop_cause, "OTLP"),
+        ]
     }
 }

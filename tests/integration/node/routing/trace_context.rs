@@ -128,6 +128,11 @@ async fn memory_pressure_drops_queued_and_new_spans() {
     wait_for(r#"spans_dropped_total{reason="memory"} 2"#).await;
     send(node, 1, "GET /new", &[]).await;
     wait_for(r#"spans_dropped_total{reason="memory"} 3"#).await;
+    wait_until("the drops are reported", || async {
+        let status: serde_json::Value = node.get_json("/api/v1/status").await;
+        status.to_string().contains("dropping spans")
+    })
+    .await;
 
     usage.0.store(0, SeqCst);
     wait_for(r#"memory_pressure{step="stop_compressing"} 0"#).await;

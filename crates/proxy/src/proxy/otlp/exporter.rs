@@ -21,6 +21,7 @@ use crate::net::Resolver;
 
 /// How often batches that are not full are exported.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+const DROP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 /// The backoff of a stopping exporter, which has only seconds left.
@@ -110,6 +111,8 @@ impl Drop for Exporter {
 
 impl ExportTask {
     async fn run(mut self, queues: &[Arc<SpanQueue>], mut full: mpsc::Receiver<Batch>) {
+        // The task ends with this thread's runtime.
+        tokio::spawn(report_drops(Arc::clone(&self.stats)));
         let mut ticks = interval(FLUSH_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.stop_deadline.borrow().is_none() {
@@ -215,6 +218,14 @@ impl ExportTask {
             changed = self.plan.changed() => changed.map_or(Ok(()), |()| Err(Reconfigured)),
             () = delays => Ok(()),
         }
+    }
+}
+
+/// Runs as a separate task, because the queue overflows while an export is waiting.
+async fn report_drops(stats: Arc<ExportStats>) {
+    loop {
+        sleep(DROP_CHECK_INTERVAL).await;
+        stats.check_drops(time::now());
     }
 }
 

@@ -1,12 +1,17 @@
 //! The results of exports, for metrics and `tidegate status`.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::base::metrics::Sink;
 
 const LOG_TARGET: &str = "tidegate::proxy::otlp::stats";
+/// How long drops are reported after the last one. It also limits the rate of log messages.
+const DROP_REPORT_PERIOD: Duration = Duration::from_secs(30);
+const QUEUE_FULL: &str = "the export queue is full; check the collector or lower `tracing.sample`";
+const MEMORY_PRESSURE: &str = "the node is under memory pressure";
 
 /// Counts each span once: as exported, or by the reason why it was dropped.
 #[derive(Debug, Default)]
@@ -18,6 +23,17 @@ pub struct ExportStats {
     pub(super) unavailable: AtomicU64,
     failed_requests: AtomicU64,
     error: Mutex<Option<String>>,
+    drops: Mutex<RecentDrops>,
+}
+
+/// Tracks the spans that are dropped without a failed export request.
+#[derive(Debug, Default)]
+struct RecentDrops {
+    /// The counters at the previous check.
+    queue_full: u64,
+    memory: u64,
+    /// The time and cause of the latest drop.
+    latest: Option<(Instant, &'static str)>,
 }
 
 impl ExportStats {
@@ -40,6 +56,30 @@ impl ExportStats {
         }
     }
 
+    /// The cause of recent drops: a full queue or memory pressure.
+    pub fn drop_cause(&self) -> Option<&'static str> {
+        self.drops.lock().latest.map(|(_, cause)| cause)
+    }
+
+    /// Updates [`ExportStats::drop_cause`], and logs when drops start and end.
+    pub(super) fn check_drops(&self, now: Instant) {
+        let (queue_full, memory) = (self.queue_full.load(Relaxed), self.memory.load(Relaxed));
+        let mut drops = self.drops.lock();
+        let latest = if memory > drops.memory {
+            Some((now, MEMORY_PRESSURE))
+        } else if queue_full > drops.queue_full {
+            Some((now, QUEUE_FULL))
+        } else {
+            drops.latest.filter(|&(at, _)| now < at + DROP_REPORT_PERIOD)
+        };
+        match (drops.latest, latest) {
+            (None, Some((_, error))) => tracing::warn!(target: LOG_TARGET, error, "dropping spans"),
+            (Some(_), None) => tracing::info!(target: LOG_TARGET, "span queue recovered"),
+            _ => {}
+        }
+        *drops = RecentDrops { queue_full, memory, latest };
+    }
+
     /// Reports the metrics.
     pub fn collect(&self, out: &mut dyn Sink) {
         let help = "Spans that the collector accepted.";
@@ -55,5 +95,26 @@ impl ExportStats {
         }
         let (help, count) = ("Failed export requests.", self.failed_requests.load(Relaxed));
         out.counter("tidegate_span_export_failures_total", help, &[], count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time;
+
+    #[test]
+    fn drops_are_reported_for_a_period_even_if_exports_succeed() {
+        let (stats, mut now) = (ExportStats::default(), time::now());
+        for (counter, cause) in [(&stats.queue_full, QUEUE_FULL), (&stats.memory, MEMORY_PRESSURE)]
+        {
+            counter.fetch_add(1, Relaxed);
+            for expected in [Some(cause), Some(cause), None] {
+                stats.check_drops(now);
+                stats.record_success();
+                assert_eq!(stats.drop_cause(), expected);
+                now += DROP_REPORT_PERIOD / 2;
+            }
+        }
     }
 }
