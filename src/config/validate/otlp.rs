@@ -30,7 +30,7 @@ pub(super) fn plan(
 ) -> Option<Arc<TracingPlan>> {
     let variables = Variables(&|name| std::env::var(name).ok());
     for (name, value) in [("OTEL_SDK_DISABLED", "true"), ("OTEL_TRACES_EXPORTER", "none")] {
-        if variables.get(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value)) {
+        if variables.equals(name, value) {
             let message = format!("is disabled by `{name}={value}`");
             diagnostics.warn("tracing", message, "unset the variable to export spans");
             return None;
@@ -58,7 +58,8 @@ pub(super) fn plan(
 /// Builds the plan without its TLS settings.
 fn export_plan(section: &Tracing, variables: &Variables<'_>) -> Result<ExportPlan, Problem> {
     let name = variables.exporter_name("PROTOCOL");
-    let protocol = match (&section.protocol, variables.get(&name).as_deref()) {
+    let value = variables.get(&name).map(|value| value.to_ascii_lowercase());
+    let protocol = match (&section.protocol, value.as_deref()) {
         (Some(OtlpProtocol::Http), _) | (None, None | Some("http/protobuf")) => {
             ExportProtocol::Http
         }
@@ -90,7 +91,12 @@ fn request_url(
         None => {
             let name = variables.exporter_name("ENDPOINT");
             let port = if protocol == ExportProtocol::Grpc { 4317 } else { 4318 };
-            let text = variables.get(&name).unwrap_or_else(|| format!("http://localhost:{port}"));
+            let mut text =
+                variables.get(&name).unwrap_or_else(|| format!("http://localhost:{port}"));
+            if protocol == ExportProtocol::Grpc && !text.contains("://") {
+                let is_insecure = variables.equals(&variables.exporter_name("INSECURE"), "true");
+                text.insert_str(0, if is_insecure { "http://" } else { "https://" });
+            }
             let hint = "set it to an `http://` or `https://` URL without credentials";
             (text.parse().map_err(|_| invalid(&name, hint))?, !name.contains("_TRACES_"))
         }
@@ -161,6 +167,11 @@ impl Variables<'_> {
         (self.0)(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 
+    /// Booleans and enum values are case-insensitive.
+    fn equals(&self, name: &str, value: &str) -> bool {
+        self.get(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value))
+    }
+
     /// The name of the variable for an exporter `setting`. The form for traces takes precedence.
     fn exporter_name(&self, setting: &str) -> String {
         let name = format!("OTEL_EXPORTER_OTLP_TRACES_{setting}");
@@ -205,6 +216,27 @@ mod tests {
             ("http://c/spans", "", "http://c/spans"),
         ] {
             assert_eq!(export(endpoint, assignments).unwrap().url.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn protocol_variable_is_case_insensitive() {
+        assert_eq!(export("", "*PROTOCOL=GRPC").unwrap().protocol, ExportProtocol::Grpc);
+        assert_eq!(export("", "*PROTOCOL=HTTP/Protobuf").unwrap().protocol, ExportProtocol::Http);
+    }
+
+    #[test]
+    fn grpc_endpoint_without_a_scheme_uses_tls_unless_it_is_insecure() {
+        for (assignments, scheme) in [
+            ("*ENDPOINT=a:4317", "https"),
+            ("*ENDPOINT=a:4317 *INSECURE=TRUE", "http"),
+            ("*ENDPOINT=a:4317 *TRACES_INSECURE=true", "http"),
+            ("*ENDPOINT=a:4317 *INSECURE=true *TRACES_INSECURE=false", "https"),
+            ("*ENDPOINT=https://a:4317 *INSECURE=true", "https"),
+            ("*ENDPOINT=http://a:4317 *INSECURE=false", "http"),
+        ] {
+            let url = export("", &format!("*PROTOCOL=grpc {assignments}")).unwrap().url;
+            assert_eq!(url.to_string(), format!("{scheme}://a:4317{GRPC_PATH}"), "{assignments}");
         }
     }
 
