@@ -8,6 +8,7 @@ mod jwt;
 mod jwt_keys;
 mod names;
 mod pages;
+mod regex_limit;
 mod retries;
 mod route;
 mod sticky;
@@ -116,6 +117,7 @@ pub(super) fn plan(
         }
         routes.push(route);
     }
+    regex_limit::check(file_indexes.iter().copied().zip(&matches), context, diagnostics);
     for ShadowedRoute { route, behind, part } in find_shadowed(&matches, &other_conditions) {
         let path = format!("{}.routes[{}]", context.path, file_indexes[route]);
         let other = file_indexes[behind];

@@ -115,3 +115,23 @@ fn reports_connect_method_as_unsupported() {
         load_rule("routes: [{ match: { method: [GET, CONNECT] }, respond: 404 }]").warnings;
     assert_eq!(warnings[0].field, "rules[0].routes[0].match.method");
 }
+
+#[test]
+fn path_regexes_are_limited_per_host() {
+    let regexes = Vec::from_iter((0..100).map(|i| format!("'^/{i}$'"))).join(", ");
+    let routes = |first: &str, second: &str| {
+        format!(
+            "routes: [{{ name: a, match: {{ {first} path_regex: [{regexes}] }}, respond: 200 }}, \
+             {{ name: b, match: {{ {second} path_regex: '^/b$' }}, respond: 200 }}]"
+        )
+    };
+    for (first, second) in [("", ""), ("host: a.test,", "host: [b.test, A.test],")] {
+        let found = errors(&routes(first, second));
+        let expected = "routes[1].match.path_regex: exceeds the limit of 100";
+        assert!(found.len() == 1 && found[0].starts_with(expected), "{found:#?}");
+    }
+    for other in ["", "host: '*.a.test',", "host: 'a.test:81',"] {
+        let text = http_rule(&routes("host: a.test,", other));
+        assert!(parse_http(&text, Path::new("/nowhere")).is_ok(), "{other}");
+    }
+}
