@@ -24,7 +24,7 @@ pub(super) struct ExplainArgs {
     /// Add a request header, as `Name: value`. May be repeated
     #[arg(short = 'H', long = "header", value_name = "HEADER")]
     headers: Vec<String>,
-    /// Connect from this address. For a client behind a proxy, give the proxy's address and add
+    /// Set the connecting address, or the PROXY header's source. Behind an HTTP proxy, also add
     /// `X-Forwarded-For` [default: 192.0.2.1]
     #[arg(long, value_name = "IP")]
     client: Option<IpAddr>,

@@ -73,7 +73,7 @@ fn admit(
     out: &mut Explanation,
 ) -> Result<(), Reason> {
     let role = if rule.plan.proxy_from.is_some() {
-        out.note("assumes that a trusted proxy names the client in a PROXY header");
+        out.note("`--client` is the address in the PROXY header; its sender is assumed trusted");
         AddressRole::Client
     } else {
         AddressRole::of_peer(rule, run.peer)

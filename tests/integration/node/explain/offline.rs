@@ -231,3 +231,12 @@ fn rules_that_shared_configuration_replaces_have_a_note() {
         shared_config: true }\nadmin: { token_file: token }";
     assert_cases(&format!("{node}{MTLS_RULE}"), &["a.test | until the first `tidegate apply`"]);
 }
+
+#[test]
+fn client_is_the_address_in_the_proxy_header() {
+    let config = "
+trusted_proxies: [127.0.0.9]
+rules: [{ listen: '127.0.0.1:8080', proxy_protocol: { accept: true }, backends: ['127.0.0.1:1'] }]
+";
+    assert_cases(config, &["tcp://a.test:8080 | `--client` is the address in the PROXY header"]);
+}
