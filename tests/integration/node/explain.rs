@@ -178,3 +178,17 @@ async fn udp_is_forwarded_to_backends_that_fail_a_tcp_check() {
     admin(&node).run_command(CommandKind::Drain, &json!({ "backend": address })).await.unwrap();
     wait_until("the drain applies", || async { predict().await.reason == "no_backend" }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn auth_service_that_is_down_is_noted() {
+    let host = unique_host();
+    let keys = format!(
+        "protocol: http, auth: {{ forward: 'http://{host}:1/' }}, routes: [{{ respond: 200 }}]"
+    );
+    let node = TestNode::start(host, &web_rule(host, &keys)).await;
+    wait_until("the auth service is down", || async {
+        assert_eq!(status(&send(&node, 9, "GET /", &[]).await), 503);
+        explain_get(&node, &[]).await.explanation.notes.concat().contains("auth service is down")
+    })
+    .await;
+}

@@ -116,6 +116,9 @@ fn authenticate(
         for name in &plan.backend_headers {
             request.edits.added_headers.add(name, b"{from the auth service}");
         }
+        if run.is_live && auth.pool().is_some_and(|pool| !pool.has_available_backend()) {
+            out.note("the auth service is down or drained, so a real request is likely to get 503");
+        }
         ("auth service; assumed to allow the request, because it is not queried".to_owned(), Ok(()))
     } else if state.credentials.is_some() {
         ("basic; the password is assumed to be correct".to_owned(), Ok(()))
