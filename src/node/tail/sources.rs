@@ -202,12 +202,13 @@ async fn poll(
         }
         Location::Peer(address) => {
             let channel = node.upgrade()?.services.tails.channel.clone();
-            Some(poll_peer(channel.as_deref(), address, request).await)
+            Some(poll_peer(node, channel.as_deref(), address, request).await)
         }
     }
 }
 
 async fn poll_peer(
+    node: &Weak<Node>,
     channel: Option<&Channel>,
     address: SocketAddr,
     request: &TailRequest,
@@ -216,6 +217,13 @@ async fn poll_peer(
         channel.ok_or("cannot be followed over plaintext gossip; set `cluster.keys_file`")?;
     match channel.request(address, request, &[], POLL_TIMEOUT).await {
         Ok((result, _)) => result,
-        Err(error) => Err(peer_error::describe(&error, request.after.is_some())),
+        Err(error) => {
+            Err(peer_error::describe(&error, request.after.is_some(), accepts_plaintext(node)))
+        }
     }
+}
+
+fn accepts_plaintext(node: &Weak<Node>) -> bool {
+    let Some(node) = node.upgrade() else { return false };
+    node.cluster.as_ref().is_some_and(|cluster| !cluster.metrics().authenticated)
 }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
+use tidegate::base::time;
 use tidegate::cli::keys;
 use tidegate::cluster::transport::keyring::KeyId;
 use tidegate_test_support::tail::TailCommand;
@@ -102,4 +103,15 @@ async fn only_a_path_is_appended_to_the_host() {
         send(&node, 1, request, &[]).await;
         tail.expect(request);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_without_keys_is_reported_during_a_migration() {
+    let (dir, seed) = (tempfile::tempdir().unwrap(), unique_host());
+    let (file, until) = (dir.path().join("keys"), time::rfc3339(time::unix_ms() + 3_600_000));
+    keys::generate(&file).unwrap();
+    let keys = format!("keys_file: '{}', accept_plaintext_until: '{until}'", file.display());
+    let a = start_member("a", seed, seed, &keys).await;
+    let _b = start_member("b", unique_host(), seed, "").await;
+    start_tail(&a, "").expect("still uses plaintext gossip");
 }
