@@ -34,7 +34,8 @@ pub(super) fn check_rules(filter: &TailFilter, snapshot: &Snapshot) -> Result<()
     }
     if let Some(name) = &filter.route {
         let routes = http_rules().flat_map(|http| http.routes());
-        check_name(&format!("{scope}route"), name, routes.map(|route| route.name.to_string()))?;
+        check_name(&format!("{scope}route"), name, routes.map(|route| route.name.to_string()))
+            .map_err(|problem| describe_label(name, snapshot).unwrap_or(problem))?;
     }
     let backend = match filter.backend.as_deref().map(BackendId::parse) {
         Some(Ok(BackendId::Name(name))) => name,
@@ -47,6 +48,17 @@ pub(super) fn check_rules(filter: &TailFilter, snapshot: &Snapshot) -> Result<()
         [Some(status.name.to_string()), status.address.as_ref().map(ToString::to_string), label]
     });
     check_name(&format!("{scope}backend"), &backend, names.flatten())
+}
+
+/// Suggests the flags for `label`, if it names a route in the `RULE/ROUTE` form of tail's output.
+fn describe_label(label: &str, snapshot: &Snapshot) -> Option<String> {
+    snapshot.rules.iter().find_map(|rule| {
+        let rule_name: &str = &rule.plan.name.0;
+        let name = label.strip_prefix(rule_name)?.strip_prefix('/')?;
+        let is_known = rule.http.as_ref()?.routes().any(|route| *route.name == *name);
+        (is_known && !name.is_empty())
+            .then(|| format!("has no route `{label}`; use `--rule {rule_name} --route {name}`"))
+    })
 }
 
 fn check_name(kind: &str, name: &str, known: impl Iterator<Item = String>) -> Result<(), String> {

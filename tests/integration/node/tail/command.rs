@@ -60,6 +60,7 @@ async fn plaintext_peers_and_unknown_names_are_reported() {
         ("--node c", "cannot follow c: it is not a member"),
         ("--rule wbe", "no node has a rule `wbe`"),
         ("--route god", "check the filter: a has no route `god`"),
+        ("--route web/bad", "use `--rule web --route bad`"),
     ] {
         start_tail(&a, arguments).expect(expected);
     }
