@@ -1,6 +1,6 @@
 //! The counters that compare a route's mirror with its primary backends.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -11,6 +11,8 @@ use crate::http::RequestStats;
 pub(super) const CLIENT_CLOSED: u16 = 499;
 /// The status by which a truncated response is compared.
 pub(super) const TRUNCATED: u16 = 502;
+/// The status by which a response is compared if it did not end in time.
+pub(super) const TIMED_OUT: u16 = 504;
 
 /// The counters of one mirrored route. They persist across reloads.
 #[derive(Debug, Default)]
@@ -44,10 +46,25 @@ impl DropReason {
 /// The result of a request or of its copy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ComparedResponse {
-    /// The HTTP status, or the equivalent of a gRPC status.
-    pub(super) status: u16,
+    /// The status in the headers, or of the error that replaced them.
+    pub(super) head_status: u16,
     /// When the headers or the error arrived.
     pub(super) received_at: Instant,
+    pub(super) end: ResponseEnd,
+    pub(super) ended_at: Instant,
+}
+
+/// How a response ended. The final status is unknown unless the response is `Finished`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ResponseEnd {
+    /// The response completed or failed with this HTTP status, or the equivalent of a gRPC status.
+    Finished(u16),
+    /// The client or this node cancelled the primary's response.
+    Cancelled,
+    /// The mirror's body exceeded the size limit.
+    TooLarge,
+    /// The mirror's body was incomplete when the mirror's `timeout` expired.
+    TooSlow,
 }
 
 /// The results of one request and its copy. Both are counted on drop, so that neither side waits for
@@ -58,8 +75,6 @@ pub(super) struct Comparison {
     worker: usize,
     primary: OnceLock<ComparedResponse>,
     mirror: OnceLock<Result<(Instant, ComparedResponse), DropReason>>,
-    is_primary_truncated: AtomicBool,
-    is_mirror_abandoned: AtomicBool,
 }
 
 impl MirrorStats {
@@ -104,8 +119,7 @@ impl MirrorStats {
 
 impl Comparison {
     pub(super) fn new(stats: Arc<MirrorStats>, worker: usize) -> Self {
-        let (primary, mirror, is_primary_truncated, is_mirror_abandoned) = Default::default();
-        Comparison { stats, worker, primary, mirror, is_primary_truncated, is_mirror_abandoned }
+        Comparison { stats, worker, primary: OnceLock::new(), mirror: OnceLock::new() }
     }
 
     pub(super) fn set_primary(&self, response: ComparedResponse) {
@@ -117,16 +131,6 @@ impl Comparison {
         let _ = self.mirror.set(Ok((request_end, response)));
     }
 
-    pub(super) fn set_primary_truncated(&self) {
-        self.is_primary_truncated.store(true, Relaxed);
-    }
-
-    /// The mirror's response was not read to its end. It might have been truncated too, so a
-    /// truncation of the primary's response is ignored.
-    pub(super) fn set_mirror_abandoned(&self) {
-        self.is_mirror_abandoned.store(true, Relaxed);
-    }
-
     pub(super) fn set_dropped(&self, reason: DropReason) {
         if self.mirror.set(Err(reason)).is_ok() {
             self.stats.count_drop(reason);
@@ -136,21 +140,33 @@ impl Comparison {
 
 impl Drop for Comparison {
     fn drop(&mut self) {
-        let (Some(mut primary), Some(Ok((request_end, mirror)))) =
+        let (Some(primary), Some(Ok((request_end, mirror)))) =
             (self.primary.take(), self.mirror.take())
         else {
             return;
         };
-        if self.is_primary_truncated.load(Relaxed) && !self.is_mirror_abandoned.load(Relaxed) {
-            primary.status = TRUNCATED;
-        }
-        for (stats, response) in [(&self.stats.primary, primary), (&self.stats.mirror, mirror)] {
-            let latency = response.received_at.saturating_duration_since(request_end);
-            stats.observe(self.worker, response.status, latency);
-        }
-        if primary.status != CLIENT_CLOSED && primary.status / 100 != mirror.status / 100 {
+        let (primary_status, mirror_status) = compared_statuses(primary, mirror);
+        let latency =
+            |side: ComparedResponse| side.received_at.saturating_duration_since(request_end);
+        self.stats.primary.observe(self.worker, primary_status, latency(primary));
+        self.stats.mirror.observe(self.worker, mirror_status, latency(mirror));
+        if primary_status != CLIENT_CLOSED && primary_status / 100 != mirror_status / 100 {
             self.stats.mismatches.fetch_add(1, Relaxed);
         }
+    }
+}
+
+/// The statuses under which the primary and the mirror are counted.
+fn compared_statuses(primary: ComparedResponse, mirror: ComparedResponse) -> (u16, u16) {
+    use ResponseEnd::{Cancelled, Finished, TooSlow};
+    let primary_ended_first = primary.ended_at <= mirror.ended_at;
+    match (primary.end, mirror.end) {
+        (Finished(primary_status), Finished(mirror_status)) => (primary_status, mirror_status),
+        (Finished(status), TooSlow) if primary_ended_first => (status, TIMED_OUT),
+        (Cancelled, Finished(status)) if !primary_ended_first => (primary.head_status, status),
+        // One side was abandoned, as with a download or an event stream. It might have ended like the
+        // other side, so only the headers are comparable.
+        _ => (primary.head_status, mirror.head_status),
     }
 }
 
@@ -161,23 +177,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truncation_is_ignored_if_the_mirror_was_not_read_to_its_end() {
-        let (stats, received_at) = (Arc::<MirrorStats>::default(), Instant::now());
-        let comparison = Comparison::new(Arc::clone(&stats), 0);
-        comparison.set_primary(ComparedResponse { status: 200, received_at });
-        comparison.set_mirror(received_at, ComparedResponse { status: 200, received_at });
-        comparison.set_primary_truncated();
-        comparison.set_mirror_abandoned();
-        drop(comparison);
-        assert_eq!((stats.primary.counts().by_class, stats.mismatches()), ([0, 1, 0, 0, 0], 0));
+    fn final_statuses_count_only_if_they_are_comparable() {
+        use ResponseEnd::{Cancelled, Finished, TooLarge, TooSlow};
+        let received_at = Instant::now();
+        let response = |(end, seconds): (ResponseEnd, u64)| ComparedResponse {
+            head_status: 200,
+            received_at,
+            end,
+            ended_at: received_at + Duration::from_secs(seconds),
+        };
+        for (primary, mirror, expected) in [
+            ((Finished(502), 1), (Finished(404), 2), (502, 404)),
+            ((Finished(200), 1), (TooSlow, 2), (200, 504)),
+            ((Finished(502), 3), (TooSlow, 2), (200, 200)),
+            ((Finished(502), 1), (TooLarge, 2), (200, 200)),
+            ((Cancelled, 1), (TooSlow, 2), (200, 200)),
+            ((Cancelled, 1), (Finished(502), 2), (200, 200)),
+            ((Cancelled, 3), (Finished(502), 2), (200, 502)),
+        ] {
+            let statuses = compared_statuses(response(primary), response(mirror));
+            assert_eq!(statuses, expected, "{primary:?}, {mirror:?}");
+        }
     }
 
     #[test]
     fn compares_status_classes_and_latencies_of_the_same_requests() {
         let (stats, start) = (Arc::<MirrorStats>::default(), Instant::now());
         let response = |status, seconds| ComparedResponse {
-            status,
+            head_status: status,
             received_at: start + Duration::from_secs(seconds),
+            end: ResponseEnd::Finished(status),
+            ended_at: start + Duration::from_secs(seconds),
         };
         for (primary, mirror) in
             [(200, Some(204)), (200, Some(500)), (CLIENT_CLOSED, Some(200)), (200, None)]

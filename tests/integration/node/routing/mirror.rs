@@ -3,6 +3,7 @@
 mod bodies;
 mod budget;
 mod fixture;
+mod incomplete;
 mod isolation;
 mod secrets;
 

@@ -6,15 +6,14 @@
 mod capture;
 mod copy;
 mod credentials;
+mod ending;
 mod parameters;
 mod send;
 
 use std::sync::Arc;
 
-use crate::base::time;
 use crate::http::message::Framing;
-use crate::proxy::mirror_stats::{CLIENT_CLOSED, ComparedResponse};
-use crate::proxy::outcome::Reason;
+use crate::proxy::mirror_stats::{CLIENT_CLOSED, ComparedResponse, ResponseEnd};
 
 use super::fetch::BackendPolicy;
 use super::filter::RequestContext;
@@ -51,13 +50,16 @@ pub(super) fn start(cx: &mut RequestContext<'_>, route: &Arc<Route>, mirror: &Ar
 #[cold]
 pub(super) fn finish(cx: &mut RequestContext<'_>) {
     let Some(comparison) = cx.request.comparison.take() else { return };
-    let (status, received_at) =
-        cx.record.response_start().unwrap_or_else(|| (CLIENT_CLOSED, time::now()));
-    let status = send::compared_status(status, cx.request.grpc.as_ref());
-    comparison.set_primary(ComparedResponse { status, received_at });
-    if cx.record.conclude().is_some_and(|(_, reason, _)| reason == Reason::AnswerTruncated.into()) {
-        comparison.set_primary_truncated();
-    }
+    let response_start = cx.record.response_start();
+    let Some((_, reason, side)) = cx.record.conclude() else { return };
+    let ended_at = cx.record.ended_at();
+    let (head_status, received_at) = response_start.unwrap_or((CLIENT_CLOSED, ended_at));
+    let elapsed = ended_at.saturating_duration_since(cx.request.started_at);
+    let end = match cx.request.grpc.as_ref().and_then(|grpc| ending::grpc_status(grpc, elapsed)) {
+        Some(status) => ResponseEnd::Finished(status),
+        None => ending::primary_end(head_status, reason, side),
+    };
+    comparison.set_primary(ComparedResponse { head_status, received_at, end, ended_at });
 }
 
 /// Whether `authorization` lets the client use a primary backend. The client's own request is

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::base::ClientAddr;
 use crate::http::body::Frame;
+use crate::http::grpc::Call;
 use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
 use crate::http::sink::FieldSink as _;
@@ -42,7 +43,7 @@ pub(super) struct RequestCopy {
     pub(super) framing: Framing,
     pub(super) body: Vec<u8>,
     pub(super) trailers: Option<HeaderList>,
-    pub(super) is_grpc: bool,
+    pub(super) grpc: Option<Call>,
     pub(super) client: ClientAddr,
     pub(super) client_key: ClientKey,
     pub(super) hash_key: Option<NonZeroU64>,
@@ -90,7 +91,7 @@ impl RequestCopy {
             framing: request.head.body,
             body: Vec::new(),
             trailers: None,
-            is_grpc: request.grpc.is_some(),
+            grpc: request.grpc.as_ref().map(|grpc| grpc.call),
             client: request.client,
             client_key: request.client_key(&cx.info.private_connections),
             hash_key: request.hash_key,

@@ -26,13 +26,13 @@ use crate::proxy::http::fetch::{
 use crate::proxy::http::grpc_call::GrpcCall;
 use crate::proxy::http::stream::{BodyReader, BodyRules, OutgoingHead, RequestBody};
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::mirror_stats::{ComparedResponse, DropReason, TRUNCATED};
+use crate::proxy::mirror_stats::{ComparedResponse, DropReason, ResponseEnd, TRUNCATED};
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
 use crate::upstream::{ConnectionOwner, IdleQuota, Pool, PrivateConnections, SelectionParams};
 
 use super::copy::RequestCopy;
-use super::credentials;
+use super::{credentials, ending};
 
 /// A longer response is cancelled, so that the mirror's downloads take no bandwidth from clients.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
@@ -49,11 +49,6 @@ pub(super) fn spawn(mut copy: RequestCopy) {
     tokio::spawn(run(copy, time::now()));
 }
 
-/// The status by which a response is compared. A failed gRPC call has the HTTP status 200.
-pub(super) fn compared_status(http_status: u16, grpc: Option<&GrpcCall>) -> u16 {
-    grpc.and_then(GrpcCall::status).map_or(http_status, GrpcStatus::as_http)
-}
-
 async fn run(mut copy: RequestCopy, request_end: Instant) {
     credentials::remove(&mut copy);
     let body = (copy.framing != Framing::None)
@@ -61,15 +56,24 @@ async fn run(mut copy: RequestCopy, request_end: Instant) {
     let mut caller = MirrorCaller {
         copy: &copy,
         body,
-        grpc: copy.is_grpc.then(|| GrpcCall::new(&[])),
+        grpc: copy.grpc.map(|call| {
+            let mut grpc = GrpcCall::new(&[]);
+            grpc.call = call;
+            grpc
+        }),
         // An NTLM or Negotiate login would authenticate later copies on the same connection.
         may_reuse: copy.route.keeps_connections
             && !copy.head.fields.iter().any(|field| is_login(&field)),
-        timeouts: Timeouts { request: copy.mirror.plan.timeout, ..Timeouts::none(request_end) },
+        timeouts: Timeouts {
+            request: copy.mirror.plan.timeout,
+            grpc: copy.grpc.and_then(|call| call.timeout),
+            ..Timeouts::none(request_end)
+        },
         timer: Timer::new(request_end),
         private_connections: PrivateConnections::default(),
         full_charge: MemoryAccount::default().charge(FULL_ACCOUNT_BYTES),
-        response: None,
+        head: None,
+        abandoned: None,
     };
     tokio::select! {
         biased;
@@ -94,7 +98,10 @@ struct MirrorCaller<'a> {
     timer: Timer,
     private_connections: PrivateConnections,
     full_charge: MemoryCharge,
-    response: Option<ComparedResponse>,
+    /// The status in the response headers, and when they arrived.
+    head: Option<(u16, Instant)>,
+    /// Set if a limit of the mirror ended the response.
+    abandoned: Option<ResponseEnd>,
 }
 
 impl MirrorCaller<'_> {
@@ -102,16 +109,28 @@ impl MirrorCaller<'_> {
     async fn send(&mut self, pool: &Arc<Pool>) -> ComparedResponse {
         // Startup and reloads do not wait for these checks.
         let _ = timeout(self.timeouts.request, pool.first_checks()).await;
-        let result = fetch(pool, self, RetryPolicy::Never).await;
-        let head =
-            self.response.unwrap_or(ComparedResponse { status: 502, received_at: time::now() });
-        let status = match result {
-            Ok(_) => compared_status(head.status, self.grpc.as_ref()),
-            Err(error) => error.status,
-        };
+        let error = fetch(pool, self, RetryPolicy::Never).await.err();
         // Timers fire late, which would count a timeout in the next latency bucket.
-        let deadline = self.timeouts.deadline().unwrap_or(head.received_at);
-        ComparedResponse { status, received_at: head.received_at.min(deadline) }
+        let now = time::now();
+        let ended_at = self.timeouts.deadline().map_or(now, |deadline| deadline.min(now));
+        let status = self.final_status(error, ended_at);
+        let (head_status, received_at) = self.head.unwrap_or((status, ended_at));
+        let end = self.abandoned.unwrap_or(ResponseEnd::Finished(status));
+        ComparedResponse { head_status, received_at: received_at.min(ended_at), end, ended_at }
+    }
+
+    fn final_status(&self, error: Option<ProxyError>, ended_at: Instant) -> u16 {
+        if let Some(grpc) = &self.grpc {
+            if let Some(status) = error.and(grpc.reset_status()) {
+                return status.as_http();
+            }
+            let elapsed = ended_at.saturating_duration_since(self.timeouts.started_at);
+            if let Some(status) = ending::grpc_status(grpc, elapsed) {
+                return status;
+            }
+        }
+        let head_status = self.head.map_or(502, |(status, _)| status);
+        error.map_or(head_status, |error| error.status)
     }
 
     fn record_trailers(&self, reader: &BodyReader) {
@@ -188,16 +207,17 @@ impl Caller for MirrorCaller<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
-        self.response = Some(ComparedResponse { status: head.status, received_at });
-        let rules = BodyRules { has_metadata: self.copy.is_grpc, ..BodyRules::default() };
+        let grpc_status = self.copy.grpc.and_then(|_| GrpcStatus::from_fields(head.fields));
+        self.head = Some((grpc_status.map_or(head.status, GrpcStatus::as_http), received_at));
+        let rules = BodyRules { has_metadata: self.grpc.is_some(), ..BodyRules::default() };
         let Some(mut reader) = BodyReader::new(head.body, &body, rules) else { return Ok(None) };
         reader.read_start(cx, body, |_, _| ()).map_err(|_| RequestReason::BadResponseChunk)?;
         self.record_trailers(&reader);
         Ok((!reader.has_ended()).then_some(reader))
     }
 
-    /// Discards the body. A response that is too long or too slow keeps its status, because it may be
-    /// a download or an event stream.
+    /// Discards the body. A response that is too long or too slow does not affect the backend's health,
+    /// because it may be a download or an event stream.
     async fn receive_body(
         &mut self,
         mut reader: BodyReader,
@@ -205,9 +225,16 @@ impl Caller for MirrorCaller<'_> {
     ) -> Result<BodyEnd, ProxyError> {
         let mut transfer = BodyTransfer::until_close().with_pacers(attempt.pacers());
         poll_fn(|cx| {
+            if reader.length() > MAX_RESPONSE_BYTES {
+                self.abandoned = Some(ResponseEnd::TooLarge);
+                return Poll::Ready(Ok(BodyEnd::Abandoned));
+            }
             // The timer still has the deadline of the whole copy.
-            if reader.length() > MAX_RESPONSE_BYTES || self.timer.poll(cx).is_ready() {
-                self.copy.comparison.set_mirror_abandoned();
+            if self.timer.poll(cx).is_ready() {
+                // A gRPC call that exceeds the client's deadline has a final status instead.
+                if self.timeouts.grpc.is_none_or(|grpc| grpc > self.timeouts.request) {
+                    self.abandoned = Some(ResponseEnd::TooSlow);
+                }
                 return Poll::Ready(Ok(BodyEnd::Abandoned));
             }
             if let Some(body) = &mut self.body {
@@ -216,10 +243,13 @@ impl Caller for MirrorCaller<'_> {
             }
             ready!(attempt.poll_discard(cx, &mut reader, &mut transfer));
             self.record_trailers(&reader);
-            Poll::Ready(match reader.has_ended() {
-                true => Ok(BodyEnd::Complete),
-                false => Err(ProxyError::upstream(TRUNCATED, Reason::AnswerTruncated)),
-            })
+            if reader.has_ended() {
+                return Poll::Ready(Ok(BodyEnd::Complete));
+            }
+            if let Some(grpc) = &self.grpc {
+                grpc.record_reset(attempt.backend, self.timeouts.started_at);
+            }
+            Poll::Ready(Err(ProxyError::upstream(TRUNCATED, Reason::AnswerTruncated)))
         })
         .await
     }
