@@ -66,6 +66,31 @@ async fn encoded_credentials_are_masked() {
     }
 }
 
+#[tokio::test]
+async fn ordinary_text_is_distinguished_from_credentials() {
+    let mut mirror = Recorder::start().await;
+    let site = mirror.site("", "").await;
+    for (query, masked) in [
+        ("q=Basic%20T-Shirt&r=token+ring&s=Basic+T-Shirt+XL", None),
+        ("site=http://a.test&to=me@a.test", None),
+        ("q=Basic%20YTpi&r=token+s3cr3t&s=Bearer+word", Some("q=***&r=***&s=***")),
+        ("password=token+ring&q=token+abcdefghijklmnop", Some("password=***&q=***")),
+        ("q=token+ring+eyJh.e30.c2ln&to=ftp://u:p&w@a", Some("q=***&to=ftp://***@a")),
+    ] {
+        site.request(Version::Http1, &format!("GET /?{query}"), "").await;
+        assert_eq!(mirror.next().await.line, format!("GET /?{}", masked.unwrap_or(query)));
+    }
+    for (agent, masked) in [
+        ("bot (+http://a.test; me@a.test)", None),
+        ("bot (http://a.test; mailto:me@a.test)", None),
+        ("bot (+http://a.test; ftp://u:p@a)", Some("bot (+http://a.test; ftp://***@a)")),
+        ("http://j.doe:two words@a.test", Some("http://***@a.test")),
+    ] {
+        site.request(Version::Http1, "GET /", &format!("user-agent: {agent}")).await;
+        assert_eq!(mirror.next().await.fields["user-agent"], masked.unwrap_or(agent));
+    }
+}
+
 #[test]
 fn mirror_of_a_tls_primary_does_not_default_to_plaintext() {
     let load = |primary: &str, mirror: &str| {

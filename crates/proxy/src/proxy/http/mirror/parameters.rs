@@ -11,6 +11,12 @@ use crate::http::message::RequestHead;
 
 /// Maximum number of layers of URL encoding in which credentials are recognized.
 const MAX_ENCODING_LAYERS: usize = 4;
+/// Authentication schemes that also start ordinary phrases. Any word after `Bearer` is a token.
+const AMBIGUOUS_SCHEMES: [&str; 4] = ["basic", "digest", "negotiate", "token"];
+/// A longer word after an authentication scheme is treated as a token.
+const MAX_WORD_LEN: usize = 14;
+/// Up to this length, a word may mix capitals and digits, as in `XL` or `101`.
+const MAX_ABBREVIATION_LEN: usize = 3;
 
 /// Masks the random-looking values that a rewrite of the `original` request has added to `query`.
 pub(super) fn mask_added_tokens(query: &mut String, original: &RequestHead<'_>) {
@@ -25,8 +31,12 @@ pub(super) fn mask_added_tokens(query: &mut String, original: &RequestHead<'_>) 
 }
 
 pub(super) fn mask_query(query: &str, mask: LogMask<'_>) -> String {
-    let query = mask.query_credentials(query);
-    mask_parameters(&redact_userinfo(&query, Syntax::Valid), encodes_credential)
+    let parameters = query.split('&').map(|parameter| {
+        let masked = mask.query_credentials(parameter);
+        let is_false_positive = masked != parameter && is_public_phrase(parameter, mask);
+        if is_false_positive { parameter.to_owned() } else { masked }
+    });
+    mask_parameters(&mask_userinfo(&Vec::from_iter(parameters).join("&")), encodes_credential)
 }
 
 /// Masks the credentials in the value of a header such as `Referer`.
@@ -34,7 +44,7 @@ pub(super) fn mask_url<'t>(text: &'t str, mask: LogMask<'_>) -> Cow<'t, str> {
     if !text.contains(['/', '?', '%', '+']) {
         return text.into();
     }
-    let url = redact_userinfo(text, Syntax::Valid);
+    let url = mask_userinfo(text);
     let (start, query) = url.split_at(url.find(['?', '#']).map_or(url.len(), |index| index + 1));
     match encodes_credential(start) {
         true => MASK.into(),
@@ -54,11 +64,65 @@ fn mask_parameters(query: &str, is_secret: impl Fn(&str) -> bool) -> String {
 
 /// Whether `text` contains a token or URL userinfo once it is decoded like a form field.
 fn encodes_credential(text: &str) -> bool {
-    let is_token = |value: &str| LogMask([SecretNames::NONE; 2]).hides_header("", value);
+    let mask = LogMask([SecretNames::NONE; 2]);
+    let is_token =
+        |value: &str| mask.hides_header("", value.trim_end_matches('=')) && !is_phrase(value);
     let layers = std::iter::successors(form_decode(text), |layer| form_decode(layer));
     layers.take(MAX_ENCODING_LAYERS).any(|layer| {
-        layer.split(['?', '&', '=']).any(is_token)
-            || redact_userinfo(&layer, Syntax::Valid) != layer
+        // `Digest username=a` must not be mistaken for the phrase `Digest username`.
+        layer.split(['?', '&']).flat_map(|pair| pair.split_inclusive('=')).any(is_token)
+            || mask_userinfo(&layer) != layer
+    })
+}
+
+/// Whether the value of `parameter` is an ordinary phrase, and its name does not make it a secret.
+fn is_public_phrase(parameter: &str, mask: LogMask<'_>) -> bool {
+    let Some((name, value)) = parameter.split_once('=') else { return false };
+    let with_neutral_value = format!("{name}=a");
+    form_decode(value).is_some_and(|value| is_phrase(&value))
+        && mask.query_credentials(&with_neutral_value) == with_neutral_value
+}
+
+/// Whether `text` is an authentication scheme followed only by ordinary words, as in `token ring`.
+fn is_phrase(text: &str) -> bool {
+    text.split_once(' ').is_some_and(|(first, rest)| {
+        AMBIGUOUS_SCHEMES.iter().any(|scheme| first.eq_ignore_ascii_case(scheme))
+            && rest.split(' ').all(is_ordinary_word)
+    })
+}
+
+fn is_ordinary_word(word: &str) -> bool {
+    let word = word.trim_end_matches([',', '.', '?']);
+    let length = word.chars().count();
+    if length <= MAX_ABBREVIATION_LEN && word.chars().all(char::is_alphanumeric) {
+        return true;
+    }
+    length <= MAX_WORD_LEN
+        && word.split(['-', '\'']).all(|part| {
+            part.chars().all(char::is_alphabetic) && !part.chars().skip(1).any(char::is_uppercase)
+        })
+}
+
+/// Masks the userinfo of each URL in `text`. A space or `&` ends a URL only after a host name, because
+/// a password may contain both characters.
+fn mask_userinfo(text: &str) -> String {
+    let (mut masked, mut start, mut end) = (String::new(), 0, 0);
+    for word in text.split_inclusive([' ', '&']) {
+        end += word.len();
+        if end == text.len() || ends_with_url_host(word) {
+            masked.push_str(&redact_userinfo(&text[start..end], Syntax::Valid));
+            start = end;
+        }
+    }
+    masked
+}
+
+/// Whether `word` ends with `://`, a host name and optional punctuation.
+fn ends_with_url_host(word: &str) -> bool {
+    let word = word.trim_end_matches([' ', '&', ';', ',', ')', '>']);
+    word.split_once("://").is_some_and(|(_, host)| {
+        host.contains('.')
+            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
     })
 }
 
