@@ -240,3 +240,13 @@ rules: [{ listen: '127.0.0.1:8080', proxy_protocol: { accept: true }, backends: 
 ";
     assert_cases(config, &["tcp://a.test:8080 | `--client` is the address in the PROXY header"]);
 }
+
+#[test]
+fn closest_anchored_regex_is_listed_first() {
+    let route =
+        |name| format!("{{ name: {name}, match: {{ path_regex: '^/{name}$' }}, respond: 200 }}");
+    let routes = ["users", "orders"].map(route).join(", ");
+    let config =
+        format!("rules: [{{ listen: '127.0.0.1:8080', protocol: http, routes: [{routes}] }}]");
+    assert_cases(&config, &["a.test/orders/ | other routes orders:"]);
+}

@@ -78,7 +78,7 @@ impl Candidate {
         }
         let unmet = plan.header_and_query_conditions().filter(|test| !test.matches(head));
         mismatches.extend(unmet.map(|condition| describe_unmet(&condition, head)));
-        let pairs = pattern.bytes().zip(path.bytes());
+        let pairs = pattern.trim_start_matches('^').bytes().zip(path.bytes());
         let shared_prefix = pairs.take_while(|(a, b)| is_distant && a.eq_ignore_ascii_case(b));
         let (rank, shared_prefix) = (Rank::new(index, plan), shared_prefix.count());
         Candidate { index, rank, mismatches, is_distant, shared_prefix }
