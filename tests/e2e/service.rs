@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::harness::certs::Certs;
+use crate::harness::host::Host;
 use crate::harness::{
     Requirement, acquire_permit, manual_pages, repo_root, run, static_binary, try_run, wait_until,
 };
+use crate::http3::{NGTCP2, download};
 use crate::pages::fenced_blocks;
 
 const IMAGE: &str = "tidegate-e2e:systemd";
@@ -106,7 +109,7 @@ fn build_package(kind: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs docker, root and debootstrap: run with cargo test --test e2e -- --ignored"]
+#[ignore = "needs docker, root, debootstrap and ngtcp2: run with cargo test --test e2e -- --ignored"]
 fn packages_work_from_install_to_purge() {
     let requirements = [
         Requirement::Root,
@@ -114,6 +117,7 @@ fn packages_work_from_install_to_purge() {
         Requirement::Tool("debootstrap", "debootstrap"),
         Requirement::Tool("lintian", "lintian"),
         Requirement::StaticBinary,
+        NGTCP2,
     ];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let deb = build_package("deb");
@@ -150,6 +154,7 @@ fn packages_work_from_install_to_purge() {
     container.copy(&tarball, "/root/");
     container.copy(&tarball.with_added_extension("sha256"), "/root/");
     check_tarball_install(&container);
+    check_http3(&container);
 }
 
 /// The second and third commands in docs/install.md join the node to a cluster. Here, the seed
@@ -328,4 +333,23 @@ fn check_tarball_install(container: &SystemdContainer) {
     container.exec(&format!("cd /root; {}", commands.join("\n")));
     assert!(container.property("StatusText").starts_with("ready, "));
     container.exec("systemctl stop tidegate");
+}
+
+/// The unit serves HTTP/3 on a privileged port, before and after an upgrade.
+fn check_http3(container: &SystemdContainer) {
+    let certs = Certs::generate();
+    for name in ["server.crt", "server.key"] {
+        container.copy(certs.path(name).as_ref(), "/etc/tidegate/");
+    }
+    let config = "rules: [{ listen: '0.0.0.0:443', protocol: http, http3: true,
+  tls: { cert: server.crt, key: server.key, handshake_timeout: 60s },
+  routes: [{ respond: { status: 200, body: hello } }] }]";
+    container.exec(&format!("chown tidegate /etc/tidegate/server.*; echo \"{config}\" > {CONFIG}"));
+    let inspect = ["inspect", "--format", "/proc/{{.State.Pid}}/ns/net", CONTAINER];
+    let host = Host::from_netns(run(Command::new("docker").args(inspect), COMMAND_TIMEOUT).trim());
+    for command in ["systemctl start tidegate", "tidegate upgrade"] {
+        container.exec(command);
+        let body = host.run_inside(|| download(([127, 0, 0, 1], 443).into(), "page", ""));
+        assert_eq!(body, b"hello", "after `{command}`");
+    }
 }
