@@ -67,6 +67,7 @@ pub(in crate::node) fn merge(
             };
             !group.seen_by.contains(&node)
                 && failure.is_none_or(is_ongoing)
+                && backend_change(group.first) == backend_change(event)
                 && group.with_cause.and_then(cause).zip(event_cause).is_none_or(|(a, b)| a == b)
         });
         if let Some(kind) = failure {
@@ -120,6 +121,13 @@ fn failure_kind(event: &NodeEvent) -> Option<EventKind> {
     FAILURE_KINDS.into_iter().find(has_event).map(|[failure, _]| failure)
 }
 
+/// The text of an event about a backend override. The kind and subject do not identify such an event:
+/// they are equal for adding and removing a backend, or for draining it in different rules.
+fn backend_change(event: &NodeEvent) -> Option<&str> {
+    let kinds = [EventKind::BackendChanged, EventKind::BackendDrained, EventKind::BackendUndrained];
+    kinds.iter().any(|kind| kind.name() == event.kind).then_some(&event.text)
+}
+
 /// The cause of a failure that the node observed itself, such as `status 503`. It is read from the
 /// text, because released versions send no separate field.
 fn cause(event: &NodeEvent) -> Option<&str> {
@@ -158,9 +166,10 @@ fn delivered_by_absent_node(
         })
 }
 
-/// A short hash of the kind and subject that is equal on every node.
+/// A short hash of the event's identity that is equal on every node.
 fn event_hash(event: &NodeEvent) -> u64 {
-    stable_hash(0, format!("{} {}", event.kind, event.subject).as_bytes()) >> 32
+    let change = backend_change(event).unwrap_or_default();
+    stable_hash(0, format!("{} {}{change}", event.kind, event.subject).as_bytes()) >> 32
 }
 
 fn api_event(group: EventGroup<'_>) -> Event {

@@ -98,6 +98,23 @@ fn identical_events_are_merged_and_list_their_observers() {
     assert_eq!(summaries(&nodes.read(&mut other))[0], "backend_down web/b n1+n2+n3");
 }
 
+#[test]
+fn different_changes_of_one_subject_are_not_merged() {
+    for reachable in [vec!["n1", "n2", "n3"], vec!["n2", "n3"]] {
+        let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
+        let mut cursor_text = initial_cursor();
+        nodes.emit_text("n1", EventKind::BackendChanged, "web", "split".to_owned());
+        nodes.advance_ms(600);
+        assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_changed web n1"]);
+        nodes.reachable = reachable;
+        for node in ["n2", "n3"] {
+            nodes.emit_text(node, EventKind::BackendChanged, "web", "split ended".to_owned());
+        }
+        nodes.advance_ms(600);
+        assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_changed web n2+n3"]);
+    }
+}
+
 /// An event is delivered 500 ms after the first node reports it. A node that reported it only 60 ms
 /// before the read must still be listed, and must not cause a duplicate later.
 #[test]
