@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::admin::commands::CommandError;
 use crate::admin::explain::UrlScheme;
 use crate::base::text::printable;
-use crate::internal::proxy::explain::{DryRun, listens_on, serves_http3};
+use crate::internal::proxy::explain::{DryRun, listens_on};
 use crate::internal::proxy::{Rule, Snapshot};
 
 /// Maximum number of rules that an error lists.
@@ -37,7 +37,7 @@ pub(super) fn select<'s>(
             && rule.plan.listen.iter().any(|address| address.port() == run.port && accepts(address))
     };
     let has_scheme = |rule: &Rule| match scheme {
-        _ if transport == Transport::Quic => serves_http3(rule),
+        _ if transport == Transport::Quic => rule.plan.has_http3(),
         UrlScheme::Http => rule.http.is_some() && rule.tls.is_none(),
         UrlScheme::Https | UrlScheme::Tls => rule.tls.is_some(),
         UrlScheme::Tcp => rule.plan.udp.is_none(),
@@ -99,7 +99,7 @@ impl Transport {
     fn reaches(self, rule: &Rule) -> bool {
         match self {
             Transport::Tcp => rule.plan.udp.is_none(),
-            Transport::Udp | Transport::Quic => rule.plan.udp.is_some() || serves_http3(rule),
+            Transport::Udp | Transport::Quic => rule.plan.udp.is_some() || rule.plan.has_http3(),
         }
     }
 }
@@ -112,7 +112,7 @@ fn check_transport(rule: &Rule, transport: Transport) -> Result<&Rule, CommandEr
             "is not a UDP rule; use an http:// or https:// URL, with `--alpn h3` for HTTP/3"
         }
         (false, Transport::Udp) => "is not a UDP rule; use a tcp:// URL",
-        (false, Transport::Quic) if !serves_http3(rule) => {
+        (false, Transport::Quic) if !rule.plan.has_http3() => {
             "does not serve HTTP/3, because it listens only on TCP; omit `--alpn h3`"
         }
         _ => return Ok(rule),

@@ -21,7 +21,6 @@ use crate::traffic::LimitSubject;
 use crate::traffic::request_limits::KeyBucket;
 use crate::upstream::SelectionParams;
 
-pub use handshake::serves_http3;
 pub use report::{
     BackendGroup, Candidate, DryRun, Explanation, GroupMember, LimitUse, SUBSTITUTE_EXTENSION,
     Verdict,

@@ -6,11 +6,6 @@ use crate::net::tls::{ServedPlan, Terminator, TlsMode};
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::Rule;
 
-/// Whether `rule` also accepts QUIC on its ports.
-pub fn serves_http3(rule: &Rule) -> bool {
-    rule.plan.http.as_ref().is_some_and(|http| http.options.http3.is_some())
-}
-
 /// Describes the handshake, and leaves only the negotiated protocol and identity in `run`.
 ///
 /// # Errors
@@ -47,7 +42,7 @@ pub(super) fn negotiate(
         out.note("assumes that strict_sni allows the name, which a missing certificate may cover");
     }
     out.tls = Some(describe_certificate(rule, terminator, &missing, run));
-    let http3 = serves_http3(rule).then(|| b"h3".to_vec());
+    let http3 = rule.plan.has_http3().then(|| b"h3".to_vec());
     let protocol = http3.iter().chain(&plan.alpn).find(|protocol| run.alpn.contains(protocol));
     if protocol.is_none() && !plan.alpn.is_empty() && !run.alpn.is_empty() {
         out.note("the client offers none of the rule's ALPN protocols");
