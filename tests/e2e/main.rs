@@ -26,6 +26,7 @@ mod databases;
 mod discovery;
 mod doc_commands;
 mod drain;
+mod earlier_releases;
 mod faults;
 mod floating_ips;
 mod gossip;

@@ -25,7 +25,7 @@ mod site;
 
 pub(crate) use self::ca::{Ca, CaOptions};
 pub(crate) use self::client::Connection;
-pub(crate) use self::site::{Site, TIMEOUT};
+pub(crate) use self::site::{GATEWAY, Site, TIMEOUT, https, ip, served};
 use crate::harness::{Requirement, acquire_permit};
 use crate::namespace::isolated;
 
@@ -40,7 +40,7 @@ const REQUIREMENTS: [Requirement; 4] = [
 const SLOW: Requirement = Requirement::Exclusive("slow ACME tests");
 
 /// Runs `test` in new namespaces, unless a requirement is missing.
-fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
+pub(crate) fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
     let Some(_permit) = acquire_permit(&[&REQUIREMENTS, extra].concat()) else { return };
     isolated(test);
 }

@@ -35,9 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that was started through a symbolic link, which tests can point at another program. All of
 /// its processes share a process group, and are killed on drop.
-struct UpgradableNode {
+pub(crate) struct UpgradableNode {
     node: Node,
-    process_group: u32,
+    process_group: Option<u32>,
 }
 
 impl UpgradableNode {
@@ -51,25 +51,42 @@ impl UpgradableNode {
         config_text: &str,
         command: impl FnOnce(PathBuf) -> Command,
     ) -> UpgradableNode {
-        // This configuration is invalid, so only the relaunch below starts a node.
-        let mut node = Node::launch(Host::local(), name, "rules: none");
-        node.kill();
+        let mut node = UpgradableNode::stopped(Host::local(), name, &binary());
         node.rewrite_config(config_text);
-        let link = node.config_path().with_file_name("tidegate");
-        symlink(binary(), &link).unwrap();
-        let mut command = command(link);
-        command.process_group(0);
-        let node = UpgradableNode { process_group: node.relaunch_with(command), node };
+        node.spawn(command);
         wait_until("the node is ready", TIMEOUT, || (node.get("/readyz")?.0 == 200).then_some(()));
         node
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// Creates the node's directory and installs `program`. The caller writes the configuration.
+    pub(crate) fn stopped(host: Host, name: &str, program: &Path) -> UpgradableNode {
+        // This configuration is invalid, so only `spawn` starts a node.
+        let mut node = Node::launch(host, name, "rules: none");
+        node.kill();
+        symlink(program, node.config_path().with_file_name("tidegate")).unwrap();
+        UpgradableNode { node, process_group: None }
+    }
+
+    /// Kills any remaining processes and starts the installed binary. Does not wait for readiness.
+    pub(crate) fn spawn(&mut self, command: impl FnOnce(PathBuf) -> Command) {
+        self.kill_process_group();
+        let mut command = command(self.path("tidegate"));
+        command.process_group(0);
+        self.process_group = Some(self.node.relaunch_with(command));
+    }
+
+    fn kill_process_group(&mut self) {
+        let Some(group) = self.process_group.take() else { return };
+        // SAFETY: killpg takes no pointers. The group's leader has not been reaped, so its ID is valid.
+        unsafe { libc::killpg(group as libc::pid_t, libc::SIGKILL) };
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.config_path().with_file_name(name)
     }
 
     /// Makes `program` the binary that the next upgrade starts.
-    fn install(&self, program: &Path) {
+    pub(crate) fn install(&self, program: &Path) {
         fs::remove_file(self.path("tidegate")).unwrap();
         symlink(program, self.path("tidegate")).unwrap();
     }
@@ -158,13 +175,12 @@ impl DerefMut for UpgradableNode {
 
 impl Drop for UpgradableNode {
     fn drop(&mut self) {
-        // SAFETY: killpg takes no pointers. The group's leader has not been reaped, so its ID is valid.
-        unsafe { libc::killpg(self.process_group as libc::pid_t, libc::SIGKILL) };
+        self.kill_process_group();
     }
 }
 
 #[track_caller]
-fn wait_for_exit(pid: u32) {
+pub(crate) fn wait_for_exit(pid: u32) {
     wait_until(&format!("process {pid} exits"), TIMEOUT, || {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         // The main thread can be a zombie while other threads still keep sockets and locks open.

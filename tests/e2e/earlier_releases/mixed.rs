@@ -1,0 +1,111 @@
+//! One node of each release in a cluster. The rules are TCP rules, because c80ac89 has no others.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tidegate::cli::keys;
+
+use super::{RELEASES, cli, is_admitted, release_binary, wait_for_value};
+use crate::harness::backend::Backend;
+use crate::harness::host::Host;
+use crate::harness::server::{free_loopback_addr, temp_dir};
+use crate::harness::{Requirement, acquire_permit, binary};
+use crate::upgrade::UpgradableNode;
+
+const LIMIT: usize = 20;
+
+struct Member {
+    node: UpgradableNode,
+    open_port: u16,
+    limited_port: u16,
+}
+
+#[test]
+#[ignore = "needs earlier binaries in TIDEGATE_RELEASES"]
+fn all_releases_share_membership_bans_and_a_rate_limit() {
+    let programs: Option<Vec<_>> =
+        RELEASES.into_iter().map(|name| Some((name, release_binary(name)?))).collect();
+    let Some(mut programs) = programs else { return };
+    programs.push(("current", binary()));
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let (backend, dir) = (Backend::http("b"), temp_dir());
+    let keys_file = dir.path().join("cluster.keys");
+    keys::generate(&keys_file).unwrap();
+    let peers: Vec<_> = programs.iter().map(|_| free_loopback_addr().to_string()).collect();
+    let mut members = Vec::new();
+    for ((name, program), address) in programs.iter().zip(&peers) {
+        let cluster = json!({
+            "enabled": true, "node_name": name, "bind_addr": address, "peers": peers,
+            "keys_file": keys_file,
+        });
+        members.push(start_member(name, program, &cluster, &backend));
+    }
+    check_membership(&members);
+    check_bans(&members);
+    check_rate_limit(&members);
+    check_membership(&members);
+}
+
+fn start_member(name: &str, program: &Path, cluster: &Value, backend: &Backend) -> Member {
+    let (open, limited, backend) = (free_loopback_addr(), free_loopback_addr(), backend.address());
+    let mut node = UpgradableNode::stopped(Host::local(), name, program);
+    node.rewrite_config(&format!(
+        "workers: 1
+cluster: {cluster}
+rules:
+  - {{ name: open, listen: '{open}', backends: ['{backend}'] }}
+  - name: limited
+    listen: '{limited}'
+    backends: ['{backend}']
+    rate_limit: {{ limit: {LIMIT}, window: 1h, consistency: strict }}
+"
+    ));
+    node.spawn(Command::new);
+    Member { node, open_port: open.port(), limited_port: limited.port() }
+}
+
+fn check_membership(members: &[Member]) {
+    let alive: Value = members.iter().map(|member| (member.node.name.as_str(), "alive")).collect();
+    for Member { node, .. } in members {
+        node.wait_ready();
+        wait_for_value(node, &alive, || json!(node.members()));
+    }
+}
+
+/// Each node issues a ban and the next node lifts it. All nodes must enforce both changes.
+fn check_bans(members: &[Member]) {
+    for index in 0..members.len() {
+        let client = Ipv4Addr::new(127, 0, 1, index as u8 + 1);
+        for (offset, command, admitted) in [(0, "ban", false), (1, "unban", true)] {
+            let issuer = &members[(index + offset) % members.len()].node;
+            println!("{}: {command} {client}", issuer.name);
+            cli(issuer, &format!("{command} {client}"));
+            for Member { node, open_port, .. } in members {
+                let observe = || json!(is_admitted(node, client, *open_port));
+                wait_for_value(node, &json!(admitted), observe);
+                assert!(is_admitted(node, Ipv4Addr::LOCALHOST, *open_port), "{}", node.name);
+            }
+        }
+    }
+}
+
+/// Each client offers the whole limit to every node, so a node that counted alone would double the
+/// total. Several clients are needed because each key has its own owner.
+fn check_rate_limit(members: &[Member]) {
+    for client in (1..=12).map(|number| Ipv4Addr::new(127, 0, 2, number)) {
+        let mut admitted = vec![0_usize; members.len()];
+        for _ in 0..LIMIT {
+            for (member, count) in members.iter().zip(&mut admitted) {
+                *count += usize::from(is_admitted(&member.node, client, member.limited_port));
+                thread::sleep(Duration::from_millis(10));
+            }
+        }
+        // The total is not exact, because c80ac89 decides alone if the owner takes over 10 ms.
+        let is_shared = admitted.iter().sum::<usize>().abs_diff(LIMIT) <= LIMIT / 4;
+        assert!(is_shared && !admitted.contains(&0), "{client}: {admitted:?}, limit {LIMIT}");
+    }
+}
