@@ -19,7 +19,6 @@ impl UpgradeOffer {
 
     #[cold]
     fn new(first: &[u8], fields: &[Field<'_>]) -> UpgradeOffer {
-        // An HTTP/2 request offers only the first protocol and has no `Upgrade` header.
         let protocols: Vec<&[u8]> = once(first).chain(offered(fields).skip(1)).collect();
         UpgradeOffer(protocols.join(&b","[..]).into())
     }

@@ -61,6 +61,9 @@ pub fn read<'b>(
     if protocol.is_some() {
         fields.retain(|field| field.name != "sec-websocket-key");
         fields.push(Field { name: "Sec-WebSocket-Key", value: state.websocket_key.as_bytes() });
+        // Routes must see the headers that the backend receives.
+        fields.push(Field { name: "Connection", value: b"Upgrade" });
+        fields.push(Field { name: "Upgrade", value: websocket::PROTOCOL.as_bytes() });
     }
     let fields: &[Field<'_>] = fields;
     let length = fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
@@ -190,7 +193,15 @@ mod tests {
         assert_eq!((head.method, head.path, head.body), ("GET", "/", Framing::None));
         assert_eq!(head.upgrade, Some(&b"websocket"[..]));
         let sent: Vec<_> = head.fields.iter().map(|field| (field.name, field.value)).collect();
-        assert_eq!(sent, [("origin", &b"b"[..]), ("Sec-WebSocket-Key", b"k")]);
+        assert_eq!(
+            sent,
+            [
+                ("origin", &b"b"[..]),
+                ("Sec-WebSocket-Key", b"k"),
+                ("Connection", b"Upgrade"),
+                ("Upgrade", b"websocket")
+            ]
+        );
         assert_eq!(error(&connect("connect-udp")), Some(HeadError::Protocol));
     }
 

@@ -3,6 +3,7 @@
 use h2::ext::Protocol;
 use tidegate::http::websocket;
 
+use super::super::route_bypass::restricted_route;
 use super::*;
 
 fn connect_request(protocol: &'static str) -> Request<()> {
@@ -145,4 +146,19 @@ async fn disconnect_ends_a_half_closed_websocket() {
     client.0.set_zero_linger().unwrap();
     drop(client);
     proxy.wait_for_outcome("client_gone", 1).await;
+}
+
+#[tokio::test]
+async fn routes_match_the_upgrade_headers() {
+    let backend = Backend::echo().await;
+    for (name, value) in [("upgrade", "websocket"), ("connection", "Upgrade")] {
+        let mut route = restricted_route("/", &backend);
+        route.matches.headers = vec![(name.into(), vec![value.into()])];
+        let mut plan = http_plan(&[backend.address]);
+        plan.http.as_mut().unwrap().routes = vec![route];
+        let proxy = Proxy::start(plan).await;
+        let mut client = websocket_client(&proxy).await;
+        let (response, _send_stream) = client.start_request(connect_request("websocket")).await;
+        assert_eq!(read_response(response).await.unwrap().head.status(), 403, "{name}");
+    }
 }
