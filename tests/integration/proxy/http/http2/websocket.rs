@@ -1,6 +1,7 @@
 //! WebSockets over HTTP/2 (RFC 8441), proxied to HTTP/1.1 backends.
 
 use h2::ext::Protocol;
+use tidegate::health::BreakerPlan;
 use tidegate::http::websocket;
 
 use super::super::route_bypass::restricted_route;
@@ -161,4 +162,24 @@ async fn routes_match_the_upgrade_headers() {
         let (response, _send_stream) = client.start_request(connect_request("websocket")).await;
         assert_eq!(read_response(response).await.unwrap().head.status(), 403, "{name}");
     }
+}
+
+#[tokio::test]
+async fn ignored_upgrade_is_not_a_backend_failure() {
+    let first = Backend::with_handler(|_| ok("first")).await;
+    let second = Backend::with_handler(|_| ok("second")).await;
+    let mut plan = http_plan(&[first.address, second.address]);
+    let open_for = std::time::Duration::from_secs(3600);
+    plan.pool.breaker = Some(BreakerPlan { failures: 2, open_for, ..BreakerPlan::default() });
+    let proxy = Proxy::start(plan).await;
+    for _ in 0..8 {
+        let mut client = websocket_client(&proxy).await;
+        let (response, _send_stream) = client.start_request(connect_request("websocket")).await;
+        assert_eq!(read_response(response).await.unwrap().head.status(), 502);
+    }
+    let (mut client, mut responses) = (Client::connect(&proxy).await, String::new());
+    for _ in 0..4 {
+        responses += &client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    }
+    assert!(responses.contains("first") && responses.contains("second"), "{responses}");
 }
