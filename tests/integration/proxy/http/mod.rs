@@ -46,6 +46,7 @@ mod reuse;
 mod route_bypass;
 mod sticky;
 mod timeouts;
+mod url_parsers;
 
 /// A backend that reads complete requests and responds with the result of a handler.
 pub(crate) struct Backend {

@@ -1,7 +1,8 @@
 //! Rejects requests that the route does not accept: by method, client address, path or body size.
 
-use crate::http::message::Framing;
-use crate::http::path::interpretations;
+use crate::base::percent::percent_decode;
+use crate::http::message::{Framing, RequestHead};
+use crate::http::path::{Interpretation, interpretations, normalize};
 use crate::http::route::{Alternative, RoutedRequest};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::route::Route;
@@ -53,20 +54,48 @@ impl AccessFilter {
 /// Whether the backend may interpret the request as one for another route, and that route enforces
 /// something that the matched route does not.
 fn is_ambiguous(cx: &HeadersContext<'_>) -> bool {
-    let HeadersContext { http: rule, route, origin, .. } = *cx;
+    let HeadersContext { http: rule, route, .. } = *cx;
     if rule.routes.is_empty() && route.prefix.is_none() {
         return false;
     }
     let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.replacement));
     let Some(interpretations) = interpretations(cx.forwarded_path, prefix) else { return true };
-    let (head, normal_path, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
-    let request = RoutedRequest {
-        head,
-        origin,
-        normalized_path: normal_path,
-        interpretations: &interpretations,
-        edits,
+    has_stricter_alternative(cx, &interpretations)
+}
+
+/// Whether a backend could bypass a protection by reading the path `//name/rest` as a host and a
+/// path, as URL parsers do.
+#[cold]
+pub(super) fn is_unsafe_as_url(cx: &HeadersContext<'_>) -> bool {
+    // The auth service evaluates only `/name/rest`.
+    if cx.route.has_forward_auth() {
+        return true;
+    }
+    let url = cx.forwarded_path.trim_start_matches('/');
+    let (authority, rest) = url.find('/').map_or((url, "/"), |index| url.split_at(index));
+    let (Ok(path), Some(mut paths)) = (normalize(rest), interpretations(rest, None)) else {
+        return true;
     };
+    let route_for =
+        |host: &str| cx.http.router.find(&RequestHead { host, ..*cx.routed_head }, &path);
+    let host = percent_decode(authority.rsplit('@').next().unwrap_or_default().as_bytes());
+    if let Some(index) = route_for(&String::from_utf8_lossy(&host))
+        && Some(index) != route_for("")
+        && cx.http.routes[index].is_stricter_than(cx.route, cx.origin.client)
+    {
+        return true;
+    }
+    paths.push(Interpretation { path: path.into_owned(), keeps_dot_segments: false });
+    has_stricter_alternative(cx, &paths)
+}
+
+/// Whether a lenient reading of the request, with these paths, selects a stricter route.
+#[inline]
+fn has_stricter_alternative(cx: &HeadersContext<'_>, interpretations: &[Interpretation]) -> bool {
+    let HeadersContext { http: rule, route, origin, .. } = *cx;
+    let (head, normal_path, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
+    let request =
+        RoutedRequest { head, origin, normalized_path: normal_path, interpretations, edits };
     let Some(alternatives) = rule.alternatives.find(&rule.router, &request) else { return true };
     let is_stricter = |other: &Route| other.is_stricter_than(route, origin.client);
     alternatives.into_iter().any(|alternative| match (alternative, &rule.fallback) {

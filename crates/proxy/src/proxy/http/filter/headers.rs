@@ -10,6 +10,7 @@ use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 
+use super::access::is_unsafe_as_url;
 use super::context::HeadersContext;
 use super::response::{Response, ResponseSource};
 
@@ -32,9 +33,14 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Resu
         (request.edits.path, request.edits.query) = (Some(target.path), Some(target.query));
         return Ok(());
     }
+    let mut path = cx.forwarded_path;
+    // Clients often send `//` by accident, so the slashes are merged rather than rejected.
+    if path.starts_with("//") && is_unsafe_as_url(cx) {
+        path = &path[path.len() - path.trim_start_matches('/').len() - 1..];
+    }
     let path = match &cx.route.prefix {
-        Some(prefix) => prefix.replace(cx.forwarded_path),
-        None => cx.forwarded_path.into(),
+        Some(prefix) => prefix.replace(path),
+        None => path.into(),
     };
     request.edits.path = (path != cx.head.path).then(|| path.into_owned());
     Ok(())

@@ -1,0 +1,34 @@
+//! Backends that pass the host and the path to a URL parser cannot be led to a protected route.
+
+use super::auth::{forward_auth_plan, forward_plan, get_request};
+use super::route_bypass::{open_route, restricted_route};
+use super::*;
+
+/// Restricts `/admin` and the host `admin.example`, and puts `/sso` behind forward auth.
+async fn start_proxy(backend: &Backend) -> Proxy {
+    let mut by_host = restricted_route("/", backend);
+    by_host.matches.hosts = vec!["admin.example".into()];
+    let mut sso = open_route("/sso", backend);
+    sso.options.auth = Some(Arc::new(forward_auth_plan(forward_plan(backend.address))));
+    let mut plan = http_plan(&[backend.address]);
+    plan.http.as_mut().unwrap().routes = vec![restricted_route("/admin", backend), by_host, sso];
+    Proxy::start(plan).await
+}
+
+#[tokio::test]
+async fn leading_slashes_are_merged_only_if_they_could_bypass_a_protection() {
+    let backend = Backend::echo().await;
+    let proxy = start_proxy(&backend).await;
+    for (path, forwarded) in [
+        ("//public/admin", "/public/admin"),
+        ("///public/ADMIN;x//a", "/public/ADMIN;x//a"),
+        ("//u@%61dmin.example/a", "/u@%61dmin.example/a"),
+        ("//sso/a//b", "/sso/a//b"),
+        ("//public/a", "//public/a"),
+        ("/public//admin", "/public//admin"),
+        ("//", "//"),
+    ] {
+        let response = Client::connect(&proxy).await.request(&get_request(path, "")).await;
+        assert!(response.contains(&format!("GET {forwarded} HTTP/1.1")), "{path}: {response}");
+    }
+}
