@@ -32,3 +32,18 @@ async fn leading_slashes_are_merged_only_if_they_could_bypass_a_protection() {
         assert!(response.contains(&format!("GET {forwarded} HTTP/1.1")), "{path}: {response}");
     }
 }
+
+#[tokio::test]
+async fn encoded_host_name_is_ambiguous() {
+    let backend = Backend::echo().await;
+    let proxy = start_proxy(&backend).await;
+    for (host, status) in [
+        ("%61dmin.example", "400"),
+        ("admin%2eexample:80", "400"),
+        ("%EF%BD%81dmin.example", "400"),
+        ("run%2Fapp.sock", "200"),
+    ] {
+        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
+        assert_eq!(&Client::connect(&proxy).await.request(&request).await[9..12], status, "{host}");
+    }
+}

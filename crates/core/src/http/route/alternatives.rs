@@ -14,7 +14,7 @@ use super::super::message::{Field, RequestHead};
 use super::super::overrides;
 use super::super::path::{Interpretation, interpretations, normalize, to_comparable};
 use super::header_readings::HeaderNames;
-use super::host::{MAX_HOST_LEN, RequestHost, split_port};
+use super::host::{MAX_HOST_LEN, RequestHost, has_encoded_name, split_port};
 use super::query_readings::QueryNames;
 use super::rank::{HostRank, Rank};
 use super::table::Conditions;
@@ -293,7 +293,7 @@ impl Alternatives {
         found
     }
 
-    /// The other hosts that a backend may serve the request for, or `None` if there are too many.
+    /// The other hosts that a backend may serve the request for, or `None` if they cannot be listed.
     /// These are the hosts that a trusted proxy passes on in `X-Forwarded-Host` or `Forwarded`, and
     /// the request's host with other ports that routes name, because backends ignore the port.
     fn other_hosts(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<OtherHost>> {
@@ -305,6 +305,12 @@ impl Alternatives {
             if hosts.len() > MAX_OVERRIDES {
                 return None;
             }
+        }
+        if self.has_host
+            && (has_encoded_name(head.host)
+                || hosts.iter().any(|host: &String| has_encoded_name(host)))
+        {
+            return None;
         }
         let mut buffer = [0; MAX_HOST_LEN];
         if self.has_port

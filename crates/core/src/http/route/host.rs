@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::Write;
 use std::net::Ipv6Addr;
 
+use super::super::path::{decode, is_unreserved};
+
 /// Maximum length of a host name (RFC 1035).
 pub(super) const MAX_HOST_LEN: usize = 253;
 
@@ -145,4 +147,13 @@ pub(in super::super) fn split_port(host: &str) -> (&str, Option<&str>) {
 
 fn parse_ipv6_literal(name: &str) -> Option<Ipv6Addr> {
     name.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
+}
+
+/// Whether a URL parser may decode `host` to another name. IDNA maps some non-ASCII characters to
+/// ASCII, so the result cannot be predicted. Encoded delimiters, as in socket paths, are harmless.
+pub(super) fn has_encoded_name(host: &str) -> bool {
+    host.as_bytes().contains(&b'%')
+        && (0..host.len())
+            .filter_map(|index| decode(&host.as_bytes()[index..]))
+            .any(|byte| is_unreserved(byte) || !byte.is_ascii())
 }
