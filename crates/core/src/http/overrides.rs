@@ -6,6 +6,7 @@ use super::field_name::is_alias;
 use super::head::elements;
 use super::message::{Field, RequestHead};
 use super::path::decode;
+use super::query::{decode_component, php_name};
 
 const METHOD_HEADERS: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The headers that override the path.
@@ -24,8 +25,7 @@ pub fn methods<'b>(head: &RequestHead<'b>) -> impl Iterator<Item = Cow<'b, [u8]>
     let parameters = query.into_iter().flat_map(|query| query.split(['&', ';']));
     headers.chain(parameters.filter_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;
-        // PHP converts the dot to an underscore.
-        matches!(&*percent_decode(name), b"_method" | b".method").then(|| percent_decode(value))
+        php_name(&decode_component(name)).eq(*b"_method").then(|| percent_decode(value))
     }))
 }
 

@@ -39,3 +39,15 @@ pub fn decode_component(text: &str) -> Cow<'_, [u8]> {
     }
     Cow::Owned(decoded)
 }
+
+/// The name under which PHP stores the parameter with the decoded `name`. PHP ignores leading spaces
+/// and everything from a NUL byte, and replaces spaces, dots and unclosed brackets with underscores.
+pub(super) fn php_name(name: &[u8]) -> impl Iterator<Item = u8> {
+    let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    let is_array = name.contains(&b']');
+    name.iter().skip_while(|byte| **byte == b' ').map(move |byte| match *byte {
+        b' ' | b'.' => b'_',
+        b'[' if !is_array => b'_',
+        other => other,
+    })
+}

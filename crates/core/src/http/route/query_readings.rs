@@ -1,25 +1,33 @@
 //! The ways in which backends read a query. They use the first or the last of repeated parameters,
-//! and some split at `;` or ignore the case of names.
+//! and some split at `;`, ignore the case of names or replace punctuation in them.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::super::path::{encode, is_unreserved};
-use super::super::query::{decode_component, parameters};
+use super::super::query::{decode_component, parameters, php_name};
 
-/// The parameter names that the routes of a rule match on, indexed by their lowercase form.
+/// The parameter names that the routes of a rule match on, indexed by [`fold`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryNames(HashMap<Vec<u8>, Vec<String>>);
 
 /// A configured name with an encoded value.
 type Pair<'a> = (&'a str, &'a str);
 
+/// How a backend compares parameter names.
+#[derive(Clone, Copy)]
+enum Comparison {
+    Exact,
+    IgnoreCase,
+    Php,
+}
+
 impl QueryNames {
     pub(super) fn new(names: Vec<String>) -> Self {
-        let mut by_lowercase: HashMap<_, Vec<_>> = HashMap::new();
+        let mut by_folded: HashMap<_, Vec<_>> = HashMap::new();
         for name in names {
-            by_lowercase.entry(name.as_bytes().to_ascii_lowercase()).or_default().push(name);
+            by_folded.entry(fold(name.as_bytes())).or_default().push(name);
         }
-        QueryNames(by_lowercase)
+        QueryNames(by_folded)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -32,13 +40,13 @@ impl QueryNames {
         if self.is_empty() || query.is_empty() {
             return Vec::new();
         }
-        let mut routed = self.select(query, &['&'], false);
+        let mut routed = self.select(query, &['&'], Comparison::Exact);
         routed.sort_unstable();
         let mut found: Vec<Vec<Pair<'_>>> = Vec::new();
         let separator_sets: [&'static [char]; 2] = [&['&'], &['&', ';']];
         for separators in separator_sets.into_iter().take(1 + usize::from(query.contains(';'))) {
-            for ignores_case in [false, true] {
-                let all = self.select(query, separators, ignores_case);
+            for comparison in [Comparison::Exact, Comparison::IgnoreCase, Comparison::Php] {
+                let all = self.select(query, separators, comparison);
                 for reading in [last_of_each(all.iter().rev()), last_of_each(all.iter())] {
                     if reading != routed && !found.contains(&reading) {
                         found.push(reading);
@@ -54,19 +62,30 @@ impl QueryNames {
         &'a self,
         query: &'a str,
         separators: &'static [char],
-        ignores_case: bool,
+        comparison: Comparison,
     ) -> Vec<Pair<'a>> {
         let mut selected = Vec::new();
         for parameter in parameters(query, separators) {
             let name = decode_component(parameter.name);
-            let similar = self.0.get(&name.to_ascii_lowercase()).map_or(&[][..], Vec::as_slice);
+            let similar = self.0.get(&fold(&name)).map_or(&[][..], Vec::as_slice);
             // Spellings that are both configured are distinct on purpose.
             let exact = similar.iter().find(|known| known.as_bytes() == &*name);
-            let known = exact.or(similar.first().filter(|_| ignores_case));
+            let known = exact.or_else(|| {
+                similar.iter().find(|known| match comparison {
+                    Comparison::Exact => false,
+                    Comparison::IgnoreCase => known.as_bytes().eq_ignore_ascii_case(&name),
+                    Comparison::Php => php_name(known.as_bytes()).eq(php_name(&name)),
+                })
+            });
             selected.extend(known.map(|known| (known.as_str(), parameter.value)));
         }
         selected
     }
+}
+
+/// A key that is equal for all names that any [`Comparison`] treats as equal.
+fn fold(name: &[u8]) -> Vec<u8> {
+    php_name(name).map(|byte| byte.to_ascii_lowercase()).collect()
 }
 
 /// The last value of each name, sorted by name.
@@ -95,6 +114,15 @@ fn join(pairs: &[Pair<'_>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn php_spellings_are_read_as_the_configured_name() {
+        let names = QueryNames::new(vec!["a_b".to_owned()]);
+        for text in ["a.b=1", "a+b=1", "a[b=1", "+a_b=1", "a_b%00c=1", "a_b=0&a.b=1&A_B=0"] {
+            assert!(names.other_readings(text).contains(&"a_b=1&".to_owned()), "{text}");
+        }
+        assert!(names.other_readings("a[b]=1&a-b=1&a_b+=1").is_empty());
+    }
 
     #[test]
     fn lists_other_readings_of_a_query() {

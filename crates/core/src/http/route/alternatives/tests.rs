@@ -80,6 +80,8 @@ fn lenient_spellings_reach_the_route() {
         (&["/admin", "=/admin/health"], "GET /ADMIN/health/"),
         (&["GET /admin", "GET,HEAD /"], "HEAD /admin"),
         (&["GET /admin"], "head /admin"),
+        (&["DELETE /a"], "POST /a?+_method=DELETE"),
+        (&["DELETE /a"], "POST /a?.method%00b=DELETE"),
         (&["DELETE /a"], "POST /a;x?b=c&%5Fmethod=d%65lete"),
         (&["DELETE /a"], "GET /a\nHost: a\nX_HTTP.Method: PUT, delete"),
         (&["/admin"], "GET /\nHost: a\nX-Rewrite-URL: /admin;x?y"),
