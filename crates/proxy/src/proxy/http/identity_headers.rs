@@ -44,6 +44,8 @@ pub(super) struct IdentityHeaders {
     names: Vec<String>,
     /// The subset that identifies a user. The others carry only the client address.
     user_names: Vec<String>,
+    /// The name of `client_ip_header`, which is verified only as a header, not as a trailer.
+    pub(super) client_ip_name: Option<String>,
 }
 
 impl IdentityHeaders {
@@ -67,7 +69,9 @@ impl IdentityHeaders {
         }
         let user_names = reservable_names(names.clone());
         names.extend(address_names);
-        Self { names: reservable_names(names), user_names }
+        let client_ip_name =
+            plan.options.client_ip_header.as_ref().map(|header| header.name.clone());
+        Self { names: reservable_names(names), user_names, client_ip_name }
     }
 
     /// Also withholds the certificate headers of every peer, including trusted proxies.

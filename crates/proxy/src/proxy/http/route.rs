@@ -52,6 +52,8 @@ pub struct Route {
     /// The edits for a request from a trusted proxy, which may report the client address in a header
     /// that another route sets to `{client}`.
     pub(super) trusted_edits: Edits,
+    /// Request trailers that these edits replace are dropped.
+    pub(super) trailer_edits: Arc<Edits>,
     pub(super) response_edits: RouteEdits,
     /// Restricts the backends by client identity, in addition to the rule's policy.
     pub(super) authorization: Option<Authorization>,
@@ -108,6 +110,10 @@ impl Route {
         trusted_edits.also_remove(identity_headers.user_names().iter().map(String::as_str));
         let reserved = identity_headers.names().iter().map(String::as_str);
         Arc::make_mut(&mut request_edits.edits).also_remove(reserved);
+        let mut trailer_edits = Arc::clone(&request_edits.edits);
+        if let Some(name) = &identity_headers.client_ip_name {
+            Arc::make_mut(&mut trailer_edits).also_remove([name.as_str()]);
+        }
         let sticky = options.sticky.as_ref().zip(pools.first());
         let cache = options.cache.clone().zip(rule_filters.cache.as_ref());
         let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
@@ -138,6 +144,7 @@ impl Route {
             }),
             request_edits,
             trusted_edits,
+            trailer_edits,
             response_edits,
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky.map(|(sticky, pool)| {

@@ -255,7 +255,7 @@ impl RequestReader<'_> {
             max_header: self.http.options.max_header,
             has_metadata: false,
             meter: None,
-            edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
+            edits: route.map(|route| Arc::clone(&route.trailer_edits)),
             // Most backends use HTTP/1, and which one gets the request is not known yet. A
             // buffered or mirrored body is stored without its chunk framing.
             keeps_chunks: route
