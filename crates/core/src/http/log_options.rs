@@ -8,7 +8,7 @@ use super::field_name::{is_alias, is_token};
 use super::header_list::HeaderList;
 use super::key_values::{mask_query, mask_query_if};
 use super::message::RequestHead;
-use super::path::normalize;
+use super::path::{interpretations, normalize};
 use super::route::{MatchPlan, Router, RouterError};
 use super::template::{TemplateError, Values, named_placeholders};
 use super::trace_context::{TraceId, with_trace_id_text};
@@ -80,13 +80,16 @@ pub struct SkipMatch {
 }
 
 impl LogOptions {
-    /// Whether the request is left out of the log.
+    /// Whether the request is left out of the log. Every interpretation of its path must match, so
+    /// that a client cannot hide a request for another resource.
     #[inline]
     pub fn skips(&self, head: &RequestHead<'_>) -> bool {
+        let matches =
+            |path: &str| self.skip.iter().any(|entry| entry.router.find(head, path).is_some());
         !self.skip.is_empty()
-            && normalize(head.path).is_ok_and(|path| {
-                self.skip.iter().any(|entry| entry.router.find(head, &path).is_some())
-            })
+            && normalize(head.path).is_ok_and(|path| matches(&path))
+            && interpretations(head.path, None)
+                .is_some_and(|all| all.iter().all(|other| matches(&other.path)))
     }
 
     /// Whether an added field uses the request or response header `name`.
