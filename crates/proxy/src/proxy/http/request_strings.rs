@@ -1,5 +1,7 @@
 //! The parts of a request that appear in the access log.
 
+use std::borrow::Cow;
+
 use crate::http::log_options::LogMask;
 use crate::http::owned_head::OwnedRequestHead;
 
@@ -26,7 +28,8 @@ impl RequestStrings {
         let query = head.query().map(|query| mask.query(query));
         // The path of a malformed request may contain parameters too.
         let path = mask.url(head.path());
-        let referer = referer.map(|referer| mask.url(utf8_prefix(referer)));
+        let (user_agent, referer) = (user_agent.map(to_text), referer.map(to_text));
+        let referer = referer.as_deref().map(|referer| mask.url(referer));
         let parts = [
             head.request_id(),
             head.method(),
@@ -34,7 +37,7 @@ impl RequestStrings {
             &*path,
             if query.is_some() { "?" } else { "" },
             query.as_deref().unwrap_or_default(),
-            user_agent.map_or("", utf8_prefix),
+            user_agent.as_deref().unwrap_or_default(),
             referer.as_deref().unwrap_or_default(),
         ];
         let mut text = String::with_capacity(parts.iter().map(|part| part.len()).sum());
@@ -83,11 +86,10 @@ impl RequestStrings {
     }
 }
 
-/// Cuts `value` at its first byte that is not UTF-8.
-fn utf8_prefix(value: &[u8]) -> &str {
+/// Replaces the bytes of `value` that are not UTF-8 with U+FFFD.
+fn to_text(value: &[u8]) -> Cow<'_, str> {
     // `from_utf8` is several times as fast for ASCII.
-    str::from_utf8(value)
-        .unwrap_or_else(|_| value.utf8_chunks().next().map_or("", |chunk| chunk.valid()))
+    str::from_utf8(value).map_or_else(|_| String::from_utf8_lossy(value), Cow::Borrowed)
 }
 
 #[cfg(test)]
@@ -99,7 +101,7 @@ mod tests {
 
     #[test]
     fn every_part_can_be_read_back() {
-        let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: d\xff\r\nReferer: e\r\n\
+        let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: \xffd\r\nReferer: e\r\n\
                       user-agent: f\r\nreferer: g\r\n\r\n";
         let mut space = FieldStorage::new();
         let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
@@ -111,7 +113,7 @@ mod tests {
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
         assert_eq!(
             [strings.target(), strings.user_agent(), strings.referer()],
-            ["/a?b=1", "d", "e"]
+            ["/a?b=1", "\u{fffd}d", "e"]
         );
     }
 }
