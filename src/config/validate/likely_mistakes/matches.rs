@@ -82,8 +82,8 @@ fn check_path(path: &PathMatch) -> Option<Problem> {
     (!has_modifier && PathPattern::regex(text).ok()?.matches_no_path()).then(|| {
         Problem::new(
             format!("{} never matches a normalized path", quote(text)),
-            "a path starts with `/` and has no `//`; write a space as `%20`, and test the rest of \
-             the URL with `host` and `query`",
+            "a path starts with `/` and has no `//`; write a space as `%20`, use uppercase in \
+             escapes, and test the rest of the URL with `host` and `query`",
         )
     })
 }

@@ -513,3 +513,12 @@ proptest! {
         router.find(&head("GET", &host, &[]), &path);
     }
 }
+
+#[test]
+fn regex_with_a_lowercase_escape_matches_no_path() {
+    for (text, expected) in
+        [("^/b%c3%bc", true), ("%2f", true), ("^/b%C3%BCa", false), ("(?i)%c3", false)]
+    {
+        assert_eq!(PathPattern::regex(text).unwrap().matches_no_path(), expected, "{text}");
+    }
+}

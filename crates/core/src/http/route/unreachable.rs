@@ -50,8 +50,14 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
 impl PathPattern {
     /// Whether the pattern provably matches neither a normalized path nor the `*` of OPTIONS.
     pub fn matches_no_path(&self) -> bool {
-        matches!(self, PathPattern::Regex(regex) if !regex.0.is_match(b"*"))
-            && PathSearch::default().find("/", &[self], &[]) == Ok(None)
+        let PathPattern::Regex(regex) = self else { return false };
+        // Escapes in a normalized path are uppercase.
+        let lowercase_escape = match regex.0.as_str().contains('%') {
+            true => PathPattern::regex("%[0-9A-F]?[a-f]").ok(),
+            false => None,
+        };
+        let excluded = Vec::from_iter(&lowercase_escape);
+        !regex.0.is_match(b"*") && PathSearch::default().find("/", &[self], &excluded) == Ok(None)
     }
 }
 
