@@ -1,8 +1,13 @@
 //! `require` and `client_ip_header`, over HTTP/1 and HTTP/2.
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
 use super::client::{Client, SOURCE, VERSIONS};
 use super::{ALWAYS_200, http_rule};
 use crate::node::world::{TestNode, unique_host};
+use crate::support::TEST_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_copy_of_a_required_header_must_be_valid() {
@@ -80,4 +85,32 @@ async fn placeholder_of_config_show_is_not_a_valid_secret() {
         let mut client = Client::plain(version, node.address(8001)).await;
         assert_eq!(client.get("/", &[("x-cdn", "(hidden 1)")]).await, Some(403));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_ip_header_is_removed_from_trailers() {
+    let (host, backend) = (unique_host(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let keys = format!(
+        "client_ip_header: {{ name: C-IP, from: [10.0.0.0/8] }}, backends: ['{}']",
+        backend.local_addr().unwrap()
+    );
+    let node = TestNode::start(host, &http_rule(host, &keys)).await;
+    let mut client = TcpStream::connect(node.address(8001)).await.unwrap();
+    let request = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
+                    1\r\na\r\n0\r\nc-ip: forged\r\nc_ip: forged\r\nx-sum: 1\r\n\r\n";
+    client.write_all(request).await.unwrap();
+    let receive = async {
+        // A health check may connect first.
+        loop {
+            let (mut stream, mut text) = (backend.accept().await.unwrap().0, String::new());
+            while let Ok(byte) = stream.read_u8().await {
+                text.push(char::from(byte));
+                if text.ends_with("x-sum: 1") {
+                    return text;
+                }
+            }
+        }
+    };
+    let received = timeout(TEST_TIMEOUT, receive).await.unwrap();
+    assert!(!received.contains("forged"), "{received}");
 }

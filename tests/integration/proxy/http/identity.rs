@@ -1,7 +1,6 @@
 //! Client-supplied values never affect access decisions or the headers that backends trust.
 
 use http::{HeaderMap, HeaderName, Request};
-use tidegate::http::client_ip_header::ClientIpHeader;
 use tidegate::proxy::auth_plan::ForwardPlan;
 use tidegate::proxy::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
 
@@ -236,19 +235,4 @@ async fn route_does_not_match_client_supplied_privilege_header() {
     let response =
         Client::connect(&proxy).await.request(&get_request("/", "X-Is-Admin: 1\r\n")).await;
     assert!(response.starts_with("HTTP/1.1 200 ") && !response.ends_with("special"), "{response}");
-}
-
-#[tokio::test]
-async fn client_ip_header_is_removed_from_trailers() {
-    let backend = ManualBackend::new().await;
-    let header = ClientIpHeader { name: "C-IP".into(), from: Vec::new() };
-    let options = HttpOptions { client_ip_header: Some(Arc::new(header)), ..Default::default() };
-    let http = Some(HttpPlan { options, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[backend.address]) }).await;
-    let mut client = Client::connect(&proxy).await;
-    let head = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
-    client.send(&format!("{head}1\r\na\r\n0\r\nc-ip: ::7\r\nc_ip: ::7\r\nx-sum: 1\r\n\r\n")).await;
-    let mut upstream = backend.accept().await;
-    upstream.read_head().await;
-    assert_eq!(upstream.read_head().await, "1\r\na\r\n0\r\nx-sum: 1\r\n\r\n");
 }
