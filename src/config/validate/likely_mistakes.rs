@@ -25,6 +25,7 @@ pub(super) fn check(
             access::check(&route.access, &path, diagnostics);
             matches::check(route, &path, diagnostics);
         }
+        matches::check_identity_headers(http, &rule_path, diagnostics);
         matches::check_letter_case(&http.routes, &rule_path, diagnostics);
     }
 }

@@ -319,6 +319,20 @@ mod tests {
     }
 
     #[test]
+    fn identity_condition_behind_a_trusted_proxy_gets_a_warning() {
+        for (header, count) in [("Remote-User", 1), ("X-Other", 0)] {
+            let text = format!(
+                "trusted_proxies: [10.0.0.1/32]\n\
+                 rules: [{{ listen: '127.0.0.1:8080', protocol: http, {AUTH}, \
+                 routes: [{{ match: {{ headers: {{ {header}: root }} }}, respond: 200 }}] }}]"
+            );
+            let loaded =
+                parse(&text, "lb.yaml", Path::new("/nowhere")).unwrap_or_else(|e| panic!("{e}"));
+            assert_eq!(loaded.warnings.len(), count, "{header}");
+        }
+    }
+
+    #[test]
     fn user_limit_requires_an_authenticated_user() {
         for (keys, expected) in [
             (LIMIT.to_owned(), "the rule has none"),

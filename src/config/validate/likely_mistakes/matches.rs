@@ -4,8 +4,8 @@
 use crate::config::error::{Problem, quote};
 use crate::config::validate::Diagnostics;
 use crate::http::route::{Condition, PathPattern, Subject, ValueTest};
-use crate::internal::proxy::http::find_shadowed;
-use crate::internal::proxy::http_plan::{PathMatch, RouteMatch, RoutePlan};
+use crate::internal::proxy::http::{find_shadowed, matched_identity_headers};
+use crate::internal::proxy::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
 
 /// Warns about each such condition of the route at `path`.
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
@@ -64,6 +64,22 @@ pub(super) fn check_letter_case(
         );
         let field = format!("{rule_path}.routes[{}].match", indexes[shadowed.route]);
         diagnostics.warn(&field, message, "keep one of the routes");
+    }
+}
+
+/// Warns about conditions that appear to test the authenticated user, although routing comes first.
+pub(super) fn check_identity_headers(
+    http: &HttpPlan,
+    rule_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    for name in matched_identity_headers(http) {
+        let message = format!(
+            "a condition on {name} reads the value from a trusted proxy, before authentication"
+        );
+        let hint =
+            "make every trusted proxy overwrite or remove the header, or clients can forge it";
+        diagnostics.warn(&format!("{rule_path}.routes"), message, hint);
     }
 }
 

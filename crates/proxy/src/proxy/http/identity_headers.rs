@@ -113,6 +113,16 @@ impl IdentityHeaders {
     }
 }
 
+/// The user identity headers that routes match on, if a trusted proxy can supply their values.
+pub fn matched_identity_headers(plan: &HttpPlan) -> Vec<String> {
+    if plan.trusted_proxies.is_empty() {
+        return Vec::new();
+    }
+    let mut names = IdentityHeaders::from_plan(plan).user_names;
+    names.retain(|name| plan.matched_headers().any(|matched| is_alias(matched, name)));
+    names
+}
+
 /// Sorts and deduplicates `names`, keeping only headers that may be stripped from client requests.
 fn reservable_names(mut names: Vec<&String>) -> Vec<String> {
     names.sort();

@@ -61,6 +61,7 @@ pub(super) use client_info::{ClientCertificate, ClientInfo, ProxyProtocolInfo};
 pub use error::reason_labels;
 pub(super) use explain::explain_request;
 pub(super) use h3::serve_http3;
+pub use identity_headers::matched_identity_headers;
 pub use matches::ShadowedRoute;
 pub use matches::{capture_patterns, find_shadowed, match_plans};
 pub use plan_error::HttpPlanError;
