@@ -67,7 +67,7 @@ fn replace_binaries(cluster: &Cluster, state: &mut State, program: &Path) {
         println!("{}: upgrade to {}", node.name, program.display());
         let mut held = EchoConnection::open(SocketAddr::new(ip(index), ECHO_PORT)).unwrap();
         node.install(program);
-        // `check` rejects ACME rules without the node's `state_dir`, so it gets both files in one.
+        // As in the manual, `check` gets both files, because ACME rules need the node's `state_dir`.
         let settings = fs::read_to_string(node.config_path()).unwrap();
         let rules = fs::read_to_string(&state.rules_file).unwrap();
         fs::write(node.path("complete.yaml"), settings + &rules).unwrap();
