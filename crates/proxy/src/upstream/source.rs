@@ -177,9 +177,10 @@ impl Sources {
 
     /// Every listed backend in order, with the addresses that it serves.
     ///
-    /// An address is assigned to one entry only. It stays with its current `owner` while that
-    /// endpoint still has it, so that an update of one source cannot change the name or weight of
-    /// another source's backend. Otherwise it goes to the first entry that has it.
+    /// An address is assigned to one entry only: the first with the lowest rank. Among equal ranks,
+    /// a host name or IP address that is the current `owner` keeps it, so that a DNS update cannot
+    /// change the name or weight of another backend. Services often overlap by design, so their
+    /// settings must not depend on the order of the responses.
     pub(super) fn merge<'a>(
         &self,
         owner: impl Fn(&BackendSocket) -> Option<&'a Endpoint>,
@@ -195,11 +196,14 @@ impl Sources {
         claims.sort();
         let mut duplicates = HashSet::new();
         for claims in claims.chunk_by(|a, b| a.0 == b.0).filter(|claims| claims.len() > 1) {
-            let (address, first) = claims[0];
+            let address = claims[0].0;
             let positions = || claims.iter().map(|(_, position)| *position);
-            let owned =
-                positions().find(|(index, _)| owner(address) == Some(&merged[*index].0.address));
-            duplicates.extend(positions().filter(|position| *position != owned.unwrap_or(first)));
+            let incumbent = owner(address).filter(|name| name.service().is_none());
+            let winner = positions().min_by_key(|&(index, offset)| {
+                let (plan, targets) = &merged[index];
+                (targets[offset].rank, incumbent != Some(&plan.address))
+            });
+            duplicates.extend(positions().filter(|position| Some(*position) != winner));
         }
         for (index, (_, targets)) in merged.iter_mut().enumerate() {
             let mut offsets = 0..;

@@ -200,3 +200,14 @@ async fn added_backend_serves_queued_dials() {
     pool.update(Source::Admin, vec![backend(added.address)]);
     assert_eq!(waiter.await.unwrap(), added.address);
 }
+
+#[tokio::test]
+async fn backup_is_a_primary_while_a_primary_name_resolves_to_it() {
+    let shared = dead_backend();
+    let backup = BackendPlan { backup: true, ..backend(shared.1) };
+    let (pool, _server) = start_without_dns(ejecting_plan(vec![backup, backend(host_name())]));
+    pool.update(dns_source(), vec![backend(shared.1)]);
+    assert!(!backend_status(&pool, shared.1).backup);
+    pool.update(dns_source(), Vec::new());
+    assert!(backend_status(&pool, shared.1).backup);
+}
