@@ -1,4 +1,4 @@
-//! Rejects a configuration that replaces backends with a service that has no known instances.
+//! Rejects a configuration that replaces backends with a service that has no usable instance.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Node {
     pub(super) fn empty_services(&self) -> Option<EmptyServices> {
         let mut by_service = BTreeMap::new();
         for feed in self.services.discovery.feeds() {
-            if !feed.read(Tracker::has_instances) {
+            if !feed.read(Tracker::has_usable_instance) {
                 by_service.insert(feed.service.clone(), feed.read(cause));
             }
         }
@@ -88,21 +88,25 @@ fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
 
 /// Uses a temporary watch, so that `plan` has no effect if it is rejected.
 async fn prefetch(watches: &Watches, service: Service, plan: &DiscoveryPlan) -> Result<(), String> {
-    if watches.has_instances(&service, plan) {
-        return Ok(());
-    }
+    // A known list may be outdated, so it counts only if the query fails.
+    let has_fallback = watches.has_fallback(&service, plan);
+    let uses_fallback = |tracker: &Tracker| has_fallback && !tracker.has_result();
+    let is_done = |tracker: &Tracker| is_conclusive(tracker) || uses_fallback(tracker);
     let (api, tracker) =
         (plan.api(&service).cloned(), Tracker::new(None, plan.empty_grace, time::now()));
     let feed = Feed::new(service, api, tracker, Arc::clone(&watches.deps));
     let mut updates = feed.state.subscribe();
-    let response = async { while updates.changed().await.is_ok() && !feed.read(is_conclusive) {} };
+    let response = async { while updates.changed().await.is_ok() && !feed.read(is_done) {} };
     tokio::select! {
         biased;
         () = watcher::run(&feed) => {}
         () = response => {}
         () = sleep(TIMEOUT) => {}
     }
-    if !feed.read(Tracker::has_instances) {
+    if feed.read(uses_fallback) {
+        return Ok(());
+    }
+    if !feed.read(Tracker::has_usable_instance) {
         return Err(rejection(&feed.service.to_string(), &feed.read(cause)));
     }
     watches.retain_list(&feed);
@@ -111,13 +115,17 @@ async fn prefetch(watches: &Watches, service: Service, plan: &DiscoveryPlan) -> 
 
 /// An error can be temporary, and the hostname of an ignored instance may still resolve.
 fn is_conclusive(tracker: &Tracker) -> bool {
-    tracker.has_instances() || (tracker.error().is_none() && tracker.ignored.count == 0)
+    tracker.has_usable_instance() || (tracker.error().is_none() && tracker.ignored.count == 0)
 }
 
-/// Why a service has no instances.
+/// Why a service has no usable instance.
 fn cause(tracker: &Tracker) -> String {
     let cause = tracker.error().or(tracker.ignored.example.as_deref());
-    cause.or_else(|| tracker.problem()).unwrap_or("the API did not respond").to_owned()
+    let default = match tracker.has_result() {
+        true => "all of its instances are draining or have weight 0",
+        false => "the API did not respond",
+    };
+    cause.or_else(|| tracker.problem()).unwrap_or(default).to_owned()
 }
 
 fn rejection(service: &str, cause: &str) -> String {

@@ -33,6 +33,10 @@ impl KnownList {
         }
     }
 
+    pub(super) fn has_usable_instance(&self) -> bool {
+        self.instances.iter().any(|instance| !instance.draining && instance.weight > 0)
+    }
+
     pub(super) fn age(&self, now: Instant) -> Duration {
         self.age_when_added + (now - self.added)
     }
@@ -184,8 +188,15 @@ impl Tracker {
         self.list.as_ref().or(self.fallback.as_ref())
     }
 
-    pub(super) fn has_instances(&self) -> bool {
-        self.list_to_save().is_some_and(|list| !list.instances.is_empty())
+    /// Whether an instance accepts new traffic. A list in its grace period does not count.
+    pub(super) fn has_usable_instance(&self) -> bool {
+        !matches!(self.latest, Latest::EmptySince(_))
+            && self.list_to_save().is_some_and(KnownList::has_usable_instance)
+    }
+
+    /// Whether the API has returned a result, even an empty or unusable one.
+    pub(super) fn has_result(&self) -> bool {
+        !matches!(self.latest, Latest::Pending | Latest::Overdue)
     }
 
     fn is_empty(&self) -> bool {

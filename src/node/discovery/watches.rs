@@ -109,14 +109,14 @@ impl Watches {
         table.feeds.values().for_each(|feed| feed.hosts.changed.notify_one());
     }
 
-    /// Whether a pool that subscribes to `service` gets instances even if the API fails.
-    pub(super) fn has_instances(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
+    /// Whether a pool that subscribes to `service` gets a usable instance even if the API fails.
+    pub(super) fn has_fallback(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
         let table = self.table.lock();
         if let Some(feed) = table.feeds.get(service) {
-            return feed.read(Tracker::has_instances);
+            return feed.read(Tracker::has_usable_instance);
         }
         let saved = table.unused.get(&list_id(service, plan.api(service)));
-        saved.is_some_and(|(list, expiry)| !list.instances.is_empty() && *expiry > time::now())
+        saved.is_some_and(|(list, expiry)| list.has_usable_instance() && *expiry > time::now())
     }
 
     /// Keeps the list of `feed` for a later watch.

@@ -1,0 +1,37 @@
+//! Reloads that replace running backends with a service.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_list_permits_a_switch_back_only_if_the_api_fails() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let config = api.consul_config(host, "1h");
+    let node = TestNode::start(host, &config).await;
+    wait_for_traffic(&node).await;
+    node.reload(&config.replace(CONSUL, &format!("backends: ['{}']", backend.address))).await;
+    wait_until_async("the watch ends", async || view(&node).await.services.is_empty()).await;
+    api.respond("/v1/catalog/services", 200, &json!({}));
+    for (status, outcome) in [(200, ReloadOutcome::Rejected), (500, ReloadOutcome::Applied)] {
+        api.respond(HEALTH, status, &json!([]));
+        assert_eq!(node.reload(&config).await, outcome);
+        wait_for_traffic(&node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn draining_or_zero_weight_instance_cannot_replace_backends() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    let fixed = web_rule(host, &format!("backends: ['{}']", backend.address));
+    let node = TestNode::start(host, &fixed).await;
+    for (id, status) in [("_service_maintenance:web", "critical"), ("load", "warning")] {
+        let instance = json!({
+            "Node": { "Address": backend.address.ip() },
+            "Service": { "Port": backend.address.port(), "Weights": { "Passing": 1, "Warning": 0 } },
+            "Checks": [{ "CheckID": id, "Status": status }],
+        });
+        api.respond(HEALTH, 200, &json!([instance]));
+        let outcome = node.reload(&api.consul_config(host, "0s")).await;
+        assert_eq!(outcome, ReloadOutcome::Rejected, "{id}");
+    }
+}
