@@ -51,15 +51,32 @@ impl BackendScopes {
         resolved: &HashSet<String>,
     ) -> BTreeSet<String> {
         let mut added = BTreeSet::new();
+        let candidates = self.replaceable(next, resolved);
         for (scope, new) in &next.0 {
             let Some(old) = self.0.get(scope) else { continue };
             if old
                 .iter()
-                .any(|(name, count)| resolved.contains(name) && new.get(name) < Some(count))
+                .any(|(name, count)| candidates.contains(name) && new.get(name) < Some(count))
             {
                 added.extend(new.keys().filter(|name| !old.contains_key(*name)).cloned());
             }
         }
         added
+    }
+
+    /// The `resolved` backends, except for those that only leave pools that are scaled down. Such a
+    /// pool gains no backend and keeps a resolved one, so its traffic does not move elsewhere.
+    fn replaceable(&self, next: &BackendScopes, resolved: &HashSet<String>) -> HashSet<&String> {
+        let mut names = HashSet::new();
+        for (scope, old) in self.0.iter().filter(|(scope, _)| scope.starts_with("pool ")) {
+            let remaining = next.0.get(scope).filter(|new| {
+                new.keys().all(|name| old.contains_key(name))
+                    && new.keys().any(|name| resolved.contains(name))
+            });
+            names.extend(old.keys().filter(|name| {
+                resolved.contains(*name) && remaining.is_none_or(|new| new.contains_key(*name))
+            }));
+        }
+        names
     }
 }

@@ -35,3 +35,16 @@ async fn draining_or_zero_weight_instance_cannot_replace_backends() {
         assert_eq!(outcome, ReloadOutcome::Rejected, "{id}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_service_in_a_new_route_does_not_block_scaling_down() {
+    let (api, host) = (Api::start().await, unique_host());
+    let (kept, removed) = (Backend::echo().await, Backend::echo().await);
+    let config = |rest: &str| {
+        let keys = format!("protocol: http, backends: ['{}'{rest}", kept.address);
+        api.consul_config(host, "0s").replace(CONSUL, &keys)
+    };
+    let node = TestNode::start(host, &config(&format!(", '{}']", removed.address))).await;
+    let route = format!("], routes: [{{ name: new, match: {{ path_prefix: /new }}, {CONSUL} }}]");
+    assert_eq!(node.reload(&config(&route)).await, ReloadOutcome::Applied);
+}
