@@ -46,12 +46,18 @@ impl Node {
         SplitRoute::all(&plan).filter_map(warning).collect()
     }
 
-    /// Fails if `next` would end a split although its groups keep their backends and weights. Such
-    /// a change is not meant to shift traffic, but it would restart a stopped canary.
+    /// Fails if `next` would end a split or swap its weights by moving its groups. Such a change is
+    /// not meant to shift traffic, but it would restart a stopped canary.
     pub(super) fn check_moved_splits(&self, next: &Plan) -> Result<(), String> {
         let (plan, splits) = (self.plan(), self.splits());
         for route in SplitRoute::all(&plan) {
             let Some(split) = splits.get(&route.name).map(|issued| &issued.split) else { continue };
+            let swaps_weights = |moved: SplitRoute<'_>| {
+                moved.name == route.name && moved.swaps_weights(split, &route.layout())
+            };
+            if route.accepts(split) && SplitRoute::all(next).any(swaps_weights) {
+                return Err(swap_error(&route.name));
+            }
             let ends_split = |moved: SplitRoute<'_>| {
                 moved.name == route.name && !moved.accepts(split) && moved.has_groups_of(&route)
             };
@@ -71,6 +77,11 @@ impl Node {
         let (plan, splits) = (self.plan(), self.splits());
         for route in SplitRoute::all(&plan) {
             let name = &route.name;
+            if let Some(issued) = splits.get(name)
+                && route.swaps_weights(&issued.split, &previous.groups(name))
+            {
+                return Err(swap_error(name));
+            }
             if let Some(issued) = splits.get(name)
                 && route.fingerprint() != issued.split.fingerprint
                 && route.fingerprint_as(&previous.groups(name)) == Some(issued.split.fingerprint)
@@ -136,6 +147,13 @@ impl Node {
         }
         Some(ids)
     }
+}
+
+fn swap_error(route: &RuleName) -> String {
+    format!(
+        "reordering the inline groups of {route} would swap the weights of its split; keep their \
+         order, or write the weights that `tidegate split {route}` shows into the configuration"
+    )
 }
 
 fn route_ids(plan: &Plan) -> HashSet<u64> {

@@ -5,6 +5,7 @@
 //! service does not undo a rollback.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::base::{RuleName, stable_hash};
@@ -75,6 +76,27 @@ impl<'a> SplitRoute<'a> {
             }))
         });
         left == right
+    }
+
+    /// The upstream name and the backends of each group.
+    pub(super) fn layout(&self) -> Vec<(Option<&str>, BTreeSet<String>)> {
+        Vec::from_iter(self.plan.action.groups().iter().map(|group| {
+            let addresses = group.pool.backends.iter().map(|backend| backend.address.to_string());
+            (group.pool.upstream.as_deref(), BTreeSet::from_iter(addresses))
+        }))
+    }
+
+    /// Whether `split` would shift traffic between backends of the `previous` inline groups, which
+    /// it identifies only by position. Promoting a canary is no swap, because no remaining backend
+    /// loses weight.
+    pub(super) fn swaps_weights(
+        &self,
+        split: &Split,
+        previous: &[(Option<&str>, BTreeSet<String>)],
+    ) -> bool {
+        let (old, new) = (inline_weights(split, previous), inline_weights(split, &self.layout()));
+        let changes = || old.iter().filter_map(|(name, weight)| Some(new.get(name)?.cmp(weight)));
+        self.accepts(split) && changes().any(Ordering::is_lt) && changes().any(Ordering::is_gt)
     }
 
     /// Builds the split that sets `requested`. No weights, or the configured ones, give a reset.
@@ -171,6 +193,22 @@ pub(super) fn backend_weight_note(plan: &Plan, is_changed: impl Fn(&RuleName) ->
             route.group_names().join("=WEIGHT ")
         )
     })
+}
+
+/// For each backend, the total weight that `split` gives to the inline `groups` that list it.
+fn inline_weights(
+    split: &Split,
+    groups: &[(Option<&str>, BTreeSet<String>)],
+) -> HashMap<String, u32> {
+    let mut weights = HashMap::<String, u32>::new();
+    // A split stores the weights of inline groups first.
+    let inline = groups.iter().filter(|(upstream, _)| upstream.is_none());
+    for ((_, backends), weight) in inline.zip(&split.weights) {
+        for backend in backends {
+            *weights.entry(backend.clone()).or_default() += u32::from(*weight);
+        }
+    }
+    weights
 }
 
 fn routes(rule: &RuleSpec) -> impl Iterator<Item = &RoutePlan> {

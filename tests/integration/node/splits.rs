@@ -7,6 +7,7 @@ use serde_json::json;
 use tidegate::admin::api_types::{Backends, Status};
 use tidegate::admin::commands::CommandKind;
 use tidegate::admin::tables::render_reload_result;
+use tidegate::node::ReloadOutcome;
 
 use crate::node::overrides::{run_command, wait_for_convergence};
 use crate::node::raw_http::{header, http_backend, send};
@@ -215,4 +216,21 @@ async fn split_ends_permanently_once_every_node_has_new_weights() {
         node.reload(&config(node.host, 1)).await;
         assert_eq!(responder(node, 1, "/", &[]).await, "old");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_blocks_reordering_inline_groups_but_not_promoting_the_canary() {
+    let ([old, new], host) = (backends().await, unique_host());
+    let config = |first: &Backend, second: &Backend| {
+        format!(
+            "rules: [{{ name: site, listen: '{host}:8001', protocol: http, routes: [{{ name: shop, \
+             groups: [{{ backends: ['{}'] }}, {{ backends: ['{}'] }}] }}] }}]",
+            first.address, second.address
+        )
+    };
+    let node = TestNode::start(host, &config(&old, &new)).await;
+    expect_output(&node, "split site 100 0", "is split").await;
+    assert_eq!(node.reload(&config(&new, &old)).await, ReloadOutcome::Rejected);
+    assert_eq!(responder(&node, 1, "/", &[]).await, "old");
+    assert_eq!(node.reload(&config(&new, &new)).await, ReloadOutcome::Applied);
 }
