@@ -52,6 +52,9 @@ pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     max_header_bytes: Option<usize>,
 ) -> hyper::Result<(Sender, Connection<TokioIo<S>, Full<Bytes>>)> {
     let mut builder = Builder::new();
+    // A health check must accept the responses that the proxy accepts.
+    builder.allow_spaces_after_header_name_in_responses(true);
+    builder.allow_obsolete_multiline_headers_in_responses(true);
     if let Some(max) = max_header_bytes {
         builder.max_buf_size(max);
     }

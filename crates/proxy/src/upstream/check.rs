@@ -364,6 +364,22 @@ impl std::fmt::Display for Millis {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn http_check_accepts_obsolete_header_syntax() {
+        let check =
+            HttpCheck { path: "/", host: "a", expect_status: &[(200, 200)], expect_body: None };
+        for field in ["X : y", "X: y\r\n z"] {
+            let (client, mut server) = tokio::io::duplex(4096);
+            let response = format!("HTTP/1.1 200 OK\r\n{field}\r\nContent-Length: 0\r\n\r\n");
+            let respond = async {
+                server.read_u8().await.unwrap();
+                server.write_all(response.as_bytes()).await.unwrap();
+            };
+            let (result, ()) = tokio::join!(check.run(client), respond);
+            assert_eq!(result, Ok("status 200".to_owned()), "{field}");
+        }
+    }
+
     #[test]
     fn check_is_inconclusive_without_descriptors_or_ports() {
         let outcome_for = |code| CheckOutcome::from(io::Error::from_raw_os_error(code));
