@@ -153,9 +153,15 @@ fn pick_ports() -> std::io::Result<Ports> {
         routed: pick_port(8082, |address| TcpListener::bind(address)?.local_addr())?,
         cached: pick_port(8083, |address| TcpListener::bind(address)?.local_addr())?,
         admin: pick_port(9900, |address| TcpListener::bind(address)?.local_addr())?,
-        gossip: pick_port(9090, |address| UdpSocket::bind(address)?.local_addr())?,
+        gossip: pick_port(9090, bind_cluster_port)?,
         cache_peers: pick_port(9091, |address| TcpListener::bind(address)?.local_addr())?,
     })
+}
+
+/// The cluster uses its port for both UDP and TCP.
+fn bind_cluster_port(address: SocketAddr) -> std::io::Result<SocketAddr> {
+    UdpSocket::bind(address)?;
+    TcpListener::bind(address)?.local_addr()
 }
 
 /// A port that is free on every node's address: `preferred`, or whatever the system offers.
@@ -341,4 +347,16 @@ Try these commands in another terminal:
 ",
     );
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_port_avoids_a_tcp_listener() {
+        let listener = TcpListener::bind(SocketAddr::from((node_ip(0), 0))).unwrap();
+        let occupied = listener.local_addr().unwrap().port();
+        assert_ne!(pick_port(occupied, bind_cluster_port).unwrap(), occupied);
+    }
 }
