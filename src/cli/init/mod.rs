@@ -7,7 +7,7 @@ mod discovery;
 mod text;
 mod token;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -198,14 +198,16 @@ fn render_validated(
 /// Warns about a local backend on a port that the generated rules occupy. Validation accepts this
 /// for a host name or for another rule's listener, which can be intended in a handwritten file.
 fn loop_warning(options: &InitOptions) -> Option<String> {
+    let listen = options.listen.ip();
+    let is_on_localhost = listen == Ipv4Addr::LOCALHOST || listen == Ipv6Addr::LOCALHOST;
     let is_local = |host: &Host| match host {
-        Host::Ip(ip) => ip.is_loopback(),
-        Host::Name(name) => name.eq_ignore_ascii_case("localhost"),
+        Host::Ip(ip) => *ip == listen || listen.is_unspecified() && ip.is_loopback(),
+        Host::Name(name) => {
+            name.eq_ignore_ascii_case("localhost") && (listen.is_unspecified() || is_on_localhost)
+        }
     };
-    let is_occupied = |port: u16| {
-        options.listen.ip().is_unspecified()
-            && (port == options.listen.port() || port == 80 && !options.domains.is_empty())
-    };
+    let is_occupied =
+        |port: u16| port == options.listen.port() || port == 80 && !options.domains.is_empty();
     let mut backends = options.backends.iter();
     let backend = backends.find(|backend| is_local(&backend.host) && is_occupied(backend.port))?;
     Some(format!(

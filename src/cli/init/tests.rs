@@ -360,3 +360,16 @@ fn local_backend_on_an_occupied_port_gets_a_warning() {
         assert_eq!(warnings.iter().any(|text| text.contains("cause a loop")), warns, "{backend}");
     }
 }
+
+#[test]
+fn localhost_backend_of_a_localhost_listener_gets_a_warning() {
+    for (listen, warns) in [("127.0.0.1:8080", true), ("127.0.0.2:8080", false)] {
+        let options = InitOptions {
+            listen: listen.parse().unwrap(),
+            backends: endpoints(&["localhost:8080"]),
+            ..options(Path::new("."))
+        };
+        let (_, warnings) = render_for_stdout(&options).unwrap();
+        assert_eq!(warnings.iter().any(|text| text.contains("cause a loop")), warns, "{listen}");
+    }
+}
