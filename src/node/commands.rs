@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use self::backend_names::display_name;
 pub(super) use self::backend_names::resolve_name;
+use self::consequences::Reach;
 use self::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
 use self::undrain::plan_undrain;
 use super::backend_overrides;
@@ -215,7 +216,7 @@ impl Node {
                 OverrideValue::Drain { fingerprint, close_connections },
             )
         };
-        let warning = self.check_last_backend(&pools, backend, keep_last)?;
+        let warning = self.check_last_backend(&pools, backend, Reach::AllAddresses, keep_last)?;
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let pool_list = join_pool_names(&pools);
         let name = display_name(backend, &pools);
@@ -231,7 +232,8 @@ impl Node {
         // from the file.
         let mut entries = self.backend_overrides();
         entries.retain(|entry| scope.includes(&entry.target.rule));
-        let result = plan_undrain(backend, entries, &file_plan, &self.resolved_names());
+        let result =
+            plan_undrain(backend, entries, &file_plan, &self.resolved_names_with_aliases());
         let mut configured = scope.pools().unwrap_or_default();
         let backend = display_name(backend, &configured);
         configured.retain(|pool| result.pools.contains(&*pool.plan.rule.0));
@@ -365,7 +367,7 @@ impl Node {
             };
             (OverrideKey::Backend(pool.backend_ref(backend)), value)
         };
-        let warning = self.check_last_backend(&pools, backend, keep_last)?;
+        let warning = self.check_last_backend(&pools, backend, Reach::Entry, keep_last)?;
         let message = format!(
             "{} was removed from {}; its open connections continue{warning}",
             display_name(backend, &pools),
@@ -398,7 +400,7 @@ impl Node {
             (OverrideKey::Backend(pool.backend_ref(backend)), value)
         };
         let warning = match weight {
-            0 => self.check_last_backend(&pools, backend, keep_last)?,
+            0 => self.check_last_backend(&pools, backend, Reach::Entry, keep_last)?,
             _ => String::new(),
         };
         let message = format!(

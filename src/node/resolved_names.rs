@@ -29,6 +29,20 @@ impl Node {
         });
         ResolvedNames(names.collect())
     }
+
+    /// Like [`Node::resolved_names`], but lists a shared address under every name that can drain it.
+    pub(super) fn resolved_names_with_aliases(&self) -> ResolvedNames {
+        let (mut names, snapshot) = (self.resolved_names(), self.snapshot.current());
+        for pool in snapshot.pools() {
+            for (_, socket) in pool.members() {
+                names.0.extend(pool.aliases(&socket).into_iter().filter_map(|name| {
+                    let address = socket.endpoint().filter(|address| *address != name)?;
+                    Some(ResolvedName { pool: pool.plan().rule.clone(), name, address })
+                }));
+            }
+        }
+        names
+    }
 }
 
 impl ResolvedNames {

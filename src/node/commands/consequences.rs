@@ -11,6 +11,15 @@ use crate::cluster::Cluster;
 use crate::internal::upstream::{BackendStatus, Pool, PoolMemo};
 use crate::node::listed_pools::listed_groups;
 
+/// The addresses of a name that a command takes out of service.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reach {
+    /// The addresses that use the settings of its entry.
+    Entry,
+    /// Also the addresses that are assigned to other entries.
+    AllAddresses,
+}
+
 impl Node {
     /// Returns a warning to append to the response if neither the disk nor a peer would preserve
     /// overrides across a restart.
@@ -33,9 +42,10 @@ impl Node {
         &self,
         pools: &[NamedPool<'_>],
         backend: &Endpoint,
+        reach: Reach,
         keep_last: bool,
     ) -> Result<String, CommandError> {
-        let affected = self.pools_left_unserved(pools, backend);
+        let affected = self.pools_left_unserved(pools, backend, reach);
         match affected.is_empty() {
             true => Ok(String::new()),
             false if keep_last => Err(CommandError::LastUsableBackend(affected)),
@@ -49,12 +59,24 @@ impl Node {
     }
 
     /// The rules and routes that would have no usable backend if `backend` left `pools`.
-    fn pools_left_unserved(&self, pools: &[NamedPool<'_>], backend: &Endpoint) -> Vec<String> {
+    fn pools_left_unserved(
+        &self,
+        pools: &[NamedPool<'_>],
+        backend: &Endpoint,
+        reach: Reach,
+    ) -> Vec<String> {
         let snapshot = self.snapshot.current();
         let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
         let in_scope = |pool: &Pool| scope.contains(&pool.plan().rule);
+        let has_alias = |pool: &Pool, status: &BackendStatus| {
+            reach == Reach::AllAddresses
+                && status.address.as_ref().is_some_and(|at| pool.aliases(at).contains(backend))
+        };
         let remains = |pool: &Pool, status: &BackendStatus| {
-            !in_scope(pool) || status.name != *backend && !has_address(status, backend)
+            !in_scope(pool)
+                || status.name != *backend
+                    && !has_address(status, backend)
+                    && !has_alias(pool, status)
         };
         let groups = listed_groups(&snapshot).into_iter().map(|(_, group)| group);
         let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());

@@ -38,7 +38,7 @@ pub(super) fn plan_undrain(
     for OverrideEntry { target, value, inactive_reason, .. } in entries {
         let OverrideValue::Drain { close_connections, .. } = value else { continue };
         let (rule, drained) = (&target.rule, &target.backend);
-        let drained_by_hostname = names.hostname_of(rule, backend) == Some(drained);
+        let drained_by_hostname = names.addresses(rule, drained).any(|address| address == backend);
         if drained != backend && !drained_by_hostname && !names.resolves_to(backend, drained) {
             continue;
         }

@@ -264,3 +264,19 @@ async fn udp_rule_follows_a_service() {
             .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_service_that_lists_an_instance_can_drain_it() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let both = "{ consul: web }, { consul: web, tag: canary }";
+    let config = api.consul_config(host, "0s").replace("{ consul: web }", both);
+    let node = TestNode::start(host, &config).await;
+    wait_for_text(&node, "belong to other backends").await;
+    for name in ["consul:web", "consul:web:canary"] {
+        wait_for_traffic(&node).await;
+        expect_output(&node, &format!("drain {name} --force"), "no other backend").await;
+        wait_until_async("the drain", async || !is_served(node.address(8001)).await).await;
+        expect_output(&node, &format!("undrain {}", backend.address), "back in service").await;
+    }
+}

@@ -263,9 +263,8 @@ impl Pool {
     /// Closes the open connections of a drained backend, given as a configured name or an address.
     pub fn cut_drained(&self, backend: &Endpoint) {
         let state = self.inner.state.lock();
-        let is_match = |entry: &&BackendEntry| {
-            entry.backend.name == *backend || entry.address().endpoint().as_ref() == Some(backend)
-        };
+        let backends = HashSet::from([backend.clone()]);
+        let is_match = |entry: &&BackendEntry| state.is_listed(&backends, entry);
         for entry in state.backends().filter(is_match) {
             self.inner.cut_sessions(&entry.backend.counters, CutReason::Drained, time::now());
         }
@@ -295,6 +294,12 @@ impl Pool {
         let unspecified =
             |port| BackendSocket::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
         resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
+    }
+
+    /// The other entries that list the backend at `address`. Draining one of them also drains it.
+    #[doc(hidden)]
+    pub fn aliases(&self, address: &BackendSocket) -> Vec<Endpoint> {
+        self.inner.state.lock().aliases.get(address).cloned().unwrap_or_default()
     }
 
     /// Adds the names that this pool has resolved to `lookups`.

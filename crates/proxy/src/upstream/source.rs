@@ -11,7 +11,7 @@
 //! name whose records also supply ports, weights and priorities, and a Unix socket is treated like
 //! an IP address. A service is a name whose addresses come from [`super::discovery`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,6 +39,9 @@ pub enum Source {
     /// settings come from the entry that lists the name.
     Lookup(Endpoint),
 }
+
+/// For each address that several entries list, the entries to which it was not assigned.
+pub(super) type Aliases = BTreeMap<BackendSocket, Vec<Endpoint>>;
 
 /// The latest report of every source. Reports are boxed, because most slots of the map are empty.
 #[derive(Debug, Default)]
@@ -184,7 +187,7 @@ impl Sources {
     pub(super) fn merge<'a>(
         &self,
         owner: impl Fn(&BackendSocket) -> Option<&'a Endpoint>,
-    ) -> Vec<(BackendPlan, Vec<Target>)> {
+    ) -> (Vec<(BackendPlan, Vec<Target>)>, Aliases) {
         let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
         let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
         // Large lists arrive sorted, so sorting finds duplicates faster than hashing would.
@@ -194,7 +197,7 @@ impl Sources {
             claims.extend(numbered.map(|(offset, target)| (&target.address, (index, offset))));
         }
         claims.sort();
-        let mut duplicates = HashSet::new();
+        let (mut duplicates, mut aliases) = (HashSet::new(), Aliases::new());
         for claims in claims.chunk_by(|a, b| a.0 == b.0).filter(|claims| claims.len() > 1) {
             let address = claims[0].0;
             let positions = || claims.iter().map(|(_, position)| *position);
@@ -203,13 +206,16 @@ impl Sources {
                 let (plan, targets) = &merged[index];
                 (targets[offset].rank, incumbent != Some(&plan.address))
             });
-            duplicates.extend(positions().filter(|position| Some(*position) != winner));
+            let others = || positions().filter(|position| Some(*position) != winner);
+            duplicates.extend(others());
+            let names = others().map(|(index, _)| merged[index].0.address.clone());
+            aliases.insert(address.clone(), names.collect());
         }
         for (index, (_, targets)) in merged.iter_mut().enumerate() {
             let mut offsets = 0..;
             targets.retain(|_| offsets.next().is_some_and(|at| !duplicates.contains(&(index, at))));
         }
-        merged
+        (merged, aliases)
     }
 
     /// The listed host names, SRV names and services.

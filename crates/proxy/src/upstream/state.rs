@@ -12,7 +12,7 @@ use super::checker::Subscription;
 use super::exclusions::Exclusions;
 use super::plan::{BackendPlan, PoolPlan};
 use super::probe_permit::ProbePermit;
-use super::source::Sources;
+use super::source::{Aliases, Sources};
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendSocket, Endpoint};
@@ -37,6 +37,7 @@ pub(super) struct PoolState {
     pub(super) listed: Vec<ListedBackend>,
     /// Each address in sorted order, with its index in `listed` and among the entries there.
     pub(super) positions: Vec<(BackendSocket, (usize, usize))>,
+    pub(super) aliases: Aliases,
     /// `sources` has DNS results that the next batch will add to `listed`.
     pub(super) has_unmerged_lookups: bool,
     /// Counted on first use in each batch.
@@ -280,9 +281,18 @@ impl PoolState {
         self.batch_interval().is_some()
     }
 
+    /// Whether `entry` is among `backends`, by its address or by any name that lists it.
+    pub(super) fn is_listed(&self, backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
+        let aliases = || self.aliases.get(entry.address()).into_iter().flatten();
+        !backends.is_empty()
+            && (backends.contains(&entry.backend.name)
+                || aliases().any(|name| backends.contains(name))
+                || entry.address().endpoint().is_some_and(|address| backends.contains(&address)))
+    }
+
     /// Whether a backend is drained.
     pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
-        entry.is_draining || is_listed(&self.drained, entry)
+        entry.is_draining || self.is_listed(&self.drained, entry)
     }
 
     /// Returns the weight, backup flag and usability of each backend, in listed order. If no
@@ -292,7 +302,7 @@ impl PoolState {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
             backup: entry.backend.is_backup(),
-            condition: match is_listed(&self.dismissed, entry) && self.is_drained(entry) {
+            condition: match self.is_listed(&self.dismissed, entry) && self.is_drained(entry) {
                 true => Condition::Out,
                 false => entry.condition(plan, now),
             },
@@ -465,13 +475,6 @@ impl PoolState {
         let total = backends.len();
         PoolStatus { backends, usable, total, ..PoolStatus::default() }
     }
-}
-
-/// Whether `entry` is among `backends`, by its name or its address.
-fn is_listed(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
-    !backends.is_empty()
-        && (backends.contains(&entry.backend.name)
-            || entry.address().endpoint().is_some_and(|address| backends.contains(&address)))
 }
 
 /// The state that a pool passes to its replacement.

@@ -123,9 +123,10 @@ impl PoolInner {
         let _runtime = self.runtime.enter();
         self.carryover.lock().lookups.fill(&mut state.sources);
         self.sync_lookup_tasks(state);
-        let merged = state.sources.merge(|address| {
+        let (merged, aliases) = state.sources.merge(|address| {
             state.owner(address).or_else(|| Some(&inherited.get(address)?.backend.name))
         });
+        state.aliases = aliases;
         let mut current = PreviousEntries::take_from(state);
         state.has_unmerged_lookups = false;
         state.positions = Vec::with_capacity(merged.iter().map(|(_, targets)| targets.len()).sum());
