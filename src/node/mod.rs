@@ -27,6 +27,7 @@ mod connections;
 mod connectivity;
 pub mod discovery;
 mod disk_writes;
+mod dns_failures;
 mod drain;
 mod events;
 mod expiry;

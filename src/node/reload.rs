@@ -139,9 +139,11 @@ impl Node {
         let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
         let mut changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
         changes.warnings = self.split_warnings(&plan);
+        let name_warning = self.new_name_warning(&plan).await;
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
+                changes.warnings.extend(name_warning.or_else(|| self.dns_failure()));
                 log_changes(&changes);
                 Box::pin(self.end_obsolete_splits()).await;
                 let summary = match changes.rules.len() {

@@ -32,6 +32,7 @@ pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
         ),
         (Keys, "the key file was rejected", keys, "TidegateGossipDropped"),
         (Disk, "cannot write the cluster state", state, "TidegateStateNotWritten"),
+        (Other, "DNS lookup failed", node.dns_failure(), "TidegateBackendDown"),
         (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
         (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
     ];

@@ -112,7 +112,10 @@ impl Context<'_> {
         self.node.check_new_services(&staged.plan).await.map_err(Objection::Rejected)?;
         self.node.check_moves(&staged.plan).map_err(Objection::Rejected)?;
         self.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
-        let warnings = [self.node.split_warnings(&staged.plan), staged.warnings.clone()].concat();
+        let mut warnings =
+            [self.node.split_warnings(&staged.plan), staged.warnings.clone()].concat();
+        let name_warning = self.node.new_name_warning(&staged.plan).await;
+        warnings.extend(name_warning);
         // Writing now finds a full disk before any node activates the revision, also in a dry run.
         self.write_store(move |store| store.prepare(&payload))
             .await

@@ -47,3 +47,30 @@ rules:
         }
     });
 }
+
+#[test]
+#[ignore = "needs root and dnsmasq: run with cargo test --test e2e -- --ignored"]
+fn unresolvable_name_is_applied_with_a_warning_and_reported_as_a_problem() {
+    let tools = [Requirement::Tool("dnsmasq", "dnsmasq-base"), Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&[Requirement::Root, tools[0], tools[1]]) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        let resolv_conf = path_string(&directory.path().join("resolv.conf"));
+        fs::write(&resolv_conf, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n").unwrap();
+        run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
+        let _dnsmasq = start_dnsmasq(&[]);
+        let (backend, listen) = (Backend::http("b"), free_loopback_addr());
+        let rule = format!("listen: '{listen}', backends: ['{}']", backend.address());
+        let config = format!("workers: 1\nrules: [{{ {rule} }}]");
+        let node = UpgradableNode::start("n", &config);
+        node.replace_config(&config.replace("backends: [", "backends: ['typo.app.test:1', "));
+        let output = node.command("reload").unwrap();
+        assert!(
+            output.contains("warning: backend typo.app.test:1 receives no traffic"),
+            "{output}"
+        );
+        node.wait_for_metric("tidegate_backend_states", &[("state", "down")], 1.0);
+        let status = node.command("status --json").unwrap();
+        assert!(status.contains("DNS lookup failed: backend typo.app.test:1"), "{status}");
+    });
+}

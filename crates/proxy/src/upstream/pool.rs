@@ -302,6 +302,12 @@ impl Pool {
         self.inner.state.lock().aliases.get(address).cloned().unwrap_or_default()
     }
 
+    /// Describes each host name and SRV name whose last lookup failed.
+    #[doc(hidden)]
+    pub fn dns_failures(&self) -> Vec<String> {
+        self.inner.state.lock().sources.dns_failures()
+    }
+
     /// Adds the names that this pool has resolved to `lookups`.
     #[doc(hidden)]
     pub fn export_lookups(&self, lookups: &mut Lookups) {

@@ -158,6 +158,19 @@ impl Sources {
         self.lookup(endpoint)?.error.as_deref()
     }
 
+    /// Describes each host name and SRV name whose last lookup failed.
+    pub(super) fn dns_failures(&self) -> Vec<String> {
+        let failures = self.0.iter().filter_map(|(source, report)| {
+            let (Source::Lookup(name), Some(error)) = (source, &report.error) else { return None };
+            let effect = match report.backends.is_empty() && report.srv_records.is_empty() {
+                true => "receives no traffic",
+                false => "keeps its last known addresses",
+            };
+            name.service().is_none().then(|| format!("backend {name} {effect}: {error}"))
+        });
+        failures.collect()
+    }
+
     /// The known addresses of the host name `endpoint`.
     pub(super) fn addresses(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
         let records = self.lookup(endpoint).into_iter().flat_map(|report| &report.backends);

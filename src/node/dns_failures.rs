@@ -1,0 +1,56 @@
+//! Reports backend names that do not resolve. They never cause a configuration to be rejected,
+//! because a name may be registered after the node has started.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::instance::Node;
+use crate::base::Endpoint;
+use crate::config::Plan;
+use crate::net::Resolver;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of names that are looked up ahead of one configuration change.
+const MAX_LOOKUPS: usize = 64;
+
+impl Node {
+    /// Summarizes the names in the running pools whose last lookup failed.
+    pub(super) fn dns_failure(&self) -> Option<String> {
+        let snapshot = self.snapshot.current();
+        summarize(&snapshot.pools().flat_map(|pool| pool.dns_failures()).collect())
+    }
+
+    /// Summarizes the host names that `next` adds and that do not resolve.
+    pub(super) async fn new_name_warning(&self, next: &Plan) -> Option<String> {
+        let (current, next) = (host_names(&self.plan()), host_names(next));
+        let mut lookups = Vec::new();
+        for name in next.difference(&current).take(MAX_LOOKUPS) {
+            lookups.push(Box::pin(lookup_failure(&self.rule_deps.resolver, name)));
+        }
+        summarize(&join_all(lookups).await.into_iter().flatten().collect())
+    }
+}
+
+fn host_names(plan: &Plan) -> BTreeSet<Endpoint> {
+    let names = plan.rules.pools().flat_map(|pool| &pool.backends).map(|backend| &backend.address);
+    names.filter(|name| name.has_port() && name.fixed_address().is_none()).cloned().collect()
+}
+
+async fn lookup_failure(resolver: &Resolver, name: &Endpoint) -> Option<String> {
+    let error = match timeout(LOOKUP_TIMEOUT, resolver.resolve(&name.host)).await {
+        Ok(result) => result.err()?.to_string(),
+        Err(_) => "the lookup timed out".to_owned(),
+    };
+    Some(format!("backend {name} receives no traffic until it resolves: {error}"))
+}
+
+fn summarize(failures: &BTreeSet<String>) -> Option<String> {
+    let first = failures.first()?;
+    Some(match failures.len() - 1 {
+        0 => first.clone(),
+        more => format!("{first} (and {more} more)"),
+    })
+}
