@@ -49,7 +49,7 @@ struct AdminAccess {
 }
 
 /// The listener's URL for clients on the same host. It always accepts plaintext on loopback.
-fn local_url(mut listen: SocketAddr, has_tls: bool) -> String {
+pub(crate) fn local_url(mut listen: SocketAddr, has_tls: bool) -> String {
     if listen.ip().is_unspecified() {
         listen.set_ip(match listen {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),

@@ -1,5 +1,6 @@
 //! Shared arguments and helpers for commands that call a node's admin API.
 
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use crate::admin::tables::Width;
 use crate::admin::{Client, Target, TargetError, access_file, tables};
 use crate::base::file::{open_typed, read_text};
 use crate::base::parse_duration;
+use crate::config;
 use crate::net::tls::{Roots, Trust};
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
@@ -146,10 +148,7 @@ pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
 /// Builds an admin API client from the command-line options and their environment variables.
 pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
     let target = admin_target(&args.admin)?;
-    let file = args
-        .token_file
-        .clone()
-        .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
+    let file = token_file(args);
     let has_url = args.admin.admin.is_some() || non_empty_env_var("TIDEGATE_ADMIN").is_some();
     // The file is missing if the node was started without the variable.
     if !has_url
@@ -164,6 +163,31 @@ pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
         None => default_token(&target, Path::new(DEFAULT_TOKEN_FILE)),
     };
     Ok(Client::new(target, token).with_trust(load_trust_roots(&args.admin)?))
+}
+
+/// Builds a client for the admin API in the configuration at `path`. Returns `None` if the options
+/// or the environment select a node, or if the address belongs to another host.
+pub(super) fn configured_client(args: &NodeArgs, path: &Path) -> Option<Client> {
+    let is_selected = args.admin.admin.is_some()
+        || non_empty_env_var("TIDEGATE_ADMIN").is_some()
+        || access_file::path().is_some_and(|path| path.exists());
+    // A pipe can be read only once.
+    if is_selected || !(path.is_file() || path.is_dir()) {
+        return None;
+    }
+    let loaded = config::load(path).ok()?;
+    let admin = &loaded.plan.admin;
+    UdpSocket::bind((admin.listen.ip(), 0)).ok()?;
+    let target: Target = access_file::local_url(admin.listen, admin.tls.is_some()).parse().ok()?;
+    let token = match token_file(args) {
+        Some(file) => Some(read_token(&file).ok()?),
+        None => admin.token.clone(),
+    };
+    Some(Client::new(target, token).with_trust(load_trust_roots(&args.admin).ok()?))
+}
+
+fn token_file(args: &NodeArgs) -> Option<PathBuf> {
+    args.token_file.clone().or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into))
 }
 
 /// The local node's token, which must not be sent to any other address. An unusable file is not an

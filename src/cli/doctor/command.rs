@@ -8,7 +8,7 @@ use crate::admin::{Client, ClientError};
 use crate::cli::doctor::{self, Facts, NodeViews};
 use clap::Args;
 
-use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client};
+use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client, configured_client};
 use crate::cli::console::{CliError, block_on, failed, print};
 
 /// Configuration files to try, in order, if `--config` is absent.
@@ -38,7 +38,13 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
         || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
     let file = args.file.as_ref().or(args.config.as_ref()).cloned().or_else(default_path);
     let client = admin_client(&args.node)?;
-    let node = block_on(fetch_views(&client))?.map_err(|error| error.to_string());
+    let configured = file.as_deref().and_then(|file| configured_client(&args.node, file));
+    let mut node = block_on(fetch_views(configured.as_ref().unwrap_or(&client)))?;
+    if node.is_err() && configured.is_some() {
+        // The file may have an address or a token that the running node does not use yet.
+        node = block_on(fetch_views(&client))?.or(node);
+    }
+    let node = node.map_err(|error| error.to_string());
     let report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
     print(&match args.format {
         Format::Table => report.to_text(),

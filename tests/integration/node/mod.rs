@@ -15,6 +15,7 @@ mod cluster;
 mod commands;
 mod connections;
 mod cors;
+mod diagnosis;
 mod discovery;
 mod docs;
 mod events;

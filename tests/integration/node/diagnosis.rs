@@ -1,0 +1,24 @@
+//! `tidegate doctor` and `tidegate check` with a node's configuration file.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::node::world::{TestNode, unique_host, web_rule};
+use crate::support::backend::Backend;
+
+async fn output_of(args: &[&str], file: &Path) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+    command.args(args).arg(file).env_remove("TIDEGATE_ADMIN");
+    let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_queries_the_admin_address_in_the_file() {
+    let (backend, host) = (Backend::echo().await, unique_host());
+    let rule = web_rule(host, &format!("backends: ['{}']", backend.address));
+    let node = TestNode::start(host, &rule).await;
+    let output = output_of(&["doctor", "--json"], &node.file).await;
+    let report: serde_json::Value = serde_json::from_str(&output).unwrap();
+    assert!(report["node"].is_string(), "{output}");
+}
