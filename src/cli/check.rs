@@ -30,6 +30,7 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     match config::load(path) {
         Ok(mut loaded) => {
             loaded.warnings.extend(floating_ip_warnings(&loaded.plan));
+            loaded.warnings.extend(state_dir_warning(&loaded.plan));
             let path_errors = unwritable_path_errors(&loaded.plan, user);
             if !path_errors.is_empty() {
                 // A warning may name the cause, such as a syslog URL that is used as a path.
@@ -60,6 +61,19 @@ fn floating_ip_warnings(plan: &Plan) -> Vec<ConfigError> {
         ConfigError { file: None, line: None, column: None, field, message: cause, hint: fix }
     };
     ip_problems::find(plan).into_iter().map(warning).collect()
+}
+
+/// Reports a file in the path of the state directory. The node still starts, so this is no error.
+fn state_dir_warning(plan: &Plan) -> Option<ConfigError> {
+    let existing = plan.acme.state_dir.as_ref()?.ancestors().find(|path| path.exists())?;
+    (!existing.is_dir()).then(|| ConfigError {
+        file: None,
+        line: None,
+        column: None,
+        field: plan.state_dir_key.to_owned(),
+        message: format!("{} is not a directory, so state cannot be saved", redact_path(existing)),
+        hint: "remove the file or choose another path".to_owned(),
+    })
 }
 
 /// Returns an error message for each path that the node could not write. Permissions are checked

@@ -22,3 +22,15 @@ async fn doctor_queries_the_admin_address_in_the_file() {
     let report: serde_json::Value = serde_json::from_str(&output).unwrap();
     assert!(report["node"].is_string(), "{output}");
 }
+
+#[tokio::test]
+async fn check_warns_about_a_file_in_the_path_of_the_state_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("lb.yaml");
+    let rule = web_rule(unique_host(), "backends: ['127.0.0.1:1']");
+    for (name, warns) in [("lb.yaml", true), ("lb.yaml/state", true), ("state", false)] {
+        std::fs::write(&file, format!("state_dir: {:?}\n{rule}", dir.path().join(name))).unwrap();
+        let output = output_of(&["check"], &file).await;
+        assert_eq!(output.contains("is not a directory"), warns, "{output}");
+    }
+}
