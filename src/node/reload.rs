@@ -128,6 +128,7 @@ impl Node {
         if let Err(error) = self.check_new_services(&plan).await {
             return self.reject_reload(&error);
         }
+        let name_warning = self.new_name_warning(&plan).await;
         if let Err(error) = self.check_moves(&plan) {
             return self.reject_reload(&error);
         }
@@ -139,7 +140,6 @@ impl Node {
         let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
         let mut changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
         changes.warnings = self.split_warnings(&plan);
-        let name_warning = self.new_name_warning(&plan).await;
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {

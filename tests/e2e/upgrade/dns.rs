@@ -69,7 +69,7 @@ fn unresolvable_name_is_applied_with_a_warning_and_reported_as_a_problem() {
             output.contains("warning: backend typo.app.test:1 receives no traffic"),
             "{output}"
         );
-        node.wait_for_metric("tidegate_backend_states", &[("state", "down")], 1.0);
+        node.wait_for_metric("tidegate_backend_states", &["state=\"down\""], 1.0);
         let status = node.command("status --json").unwrap();
         assert!(status.contains("DNS lookup failed: backend typo.app.test:1"), "{status}");
     });
