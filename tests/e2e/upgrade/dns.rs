@@ -62,7 +62,7 @@ fn unresolvable_name_is_applied_with_a_warning_and_reported_as_a_problem() {
         let (backend, listen) = (Backend::http("b"), free_loopback_addr());
         let rule = format!("listen: '{listen}', backends: ['{}']", backend.address());
         let config = format!("workers: 1\nrules: [{{ {rule} }}]");
-        let node = UpgradableNode::start("n", &config);
+        let mut node = UpgradableNode::start("n", &config);
         node.replace_config(&config.replace("backends: [", "backends: ['typo.app.test:1', "));
         let output = node.command("reload").unwrap();
         assert!(
