@@ -15,6 +15,7 @@ use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords, MAX_ACTORS, MA
 use crate::cluster::wire::limits::{TokenReply, TokenRequest, WireAlgorithm};
 use crate::cluster::wire::records::Record;
 use crate::crdt::CounterReport;
+use crate::traffic::limiter::meter::Meter;
 use crate::traffic::{LevelSink, OwnerReply, UsageReport};
 
 /// Minimum wait for a legacy owner. After that, the worker decides from its local table.
@@ -87,6 +88,11 @@ impl LimitSync {
         let Some(meter) = self.ensure_table(now, limit, Some(records.algorithm), levels) else {
             return;
         };
+        // Levels are relative to the sender's quota, which may differ from the local quota. A
+        // partition is assumed to reduce both quotas by the same factor.
+        let local_burst = self.tables.get(&limit).and_then(|table| full_burst(table.algorithm));
+        let Some((sender, local)) = full_burst(records.algorithm).zip(local_burst) else { return };
+        let sender_burst = sender * (meter.burst() / local);
         let actors = records.actors.iter().take(MAX_ACTORS);
         let reporters: Vec<_> =
             actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
@@ -95,7 +101,7 @@ impl LimitSync {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
             });
             let (key, used) =
-                (KeyHash::from_be_bytes(row.key), meter.burst() - f64::from(row.level));
+                (KeyHash::from_be_bytes(row.key), sender_burst - f64::from(row.level));
             // A starting node also sends these records, before it has read any reset log.
             if self.resets.log.has_reset_after(0, key) {
                 continue;
@@ -196,4 +202,9 @@ impl LimitSync {
         records.extend((!record.rows.is_empty()).then_some(Record::KeyRecords(record)));
         records
     }
+}
+
+/// The configured size of a bucket or window, or `None` if `algorithm` is invalid.
+fn full_burst(algorithm: WireAlgorithm) -> Option<f64> {
+    Some(Meter::new(algorithm.to_algorithm()?, 0).burst())
 }

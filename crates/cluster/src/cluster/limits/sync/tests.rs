@@ -3,6 +3,7 @@ use parking_lot::Mutex;
 use super::limit_tables::{FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS};
 use super::*;
 use crate::base::{BootId, NodeId, time};
+use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use crate::cluster::wire::limits::{LevelRow, TokenReply, WireAlgorithm};
 use crate::cluster::wire::records::{Record, decode_records};
 use crate::traffic::{Algorithm, ClusterSize, LimitSpec, Quota};
@@ -393,4 +394,18 @@ fn queued_records_are_sent_immediately_and_batched_under_load() {
     }
     assert!((49..=52).contains(&sent), "{sent} datagrams in 100 ms");
     assert!(node1.sync.next_deadline() <= now + 102 * MS);
+}
+
+#[test]
+fn legacy_handover_keeps_usage_if_quotas_differ() {
+    let (now, key) = (time::now(), KeyHash(7));
+    for burst in [100.0_f32, 200.0, 400.0] {
+        let mut node = Node::new(1, now);
+        let algorithm = WireAlgorithm::Bucket { rate: 0.001, burst: burst.into() };
+        let row = KeyRecordRow { key: key.0.to_be_bytes(), level: burst - 6.0, totals: Vec::new() };
+        let records = KeyRecords { limit: LIMIT.0, algorithm, actors: Vec::new(), rows: vec![row] };
+        node.sync.receive_key_records(now, &records, &node.limiter);
+        let level = node.sync.level(now, LIMIT, key, &Meter::new(ALGORITHM, 0));
+        assert_eq!(level.map(f64::round), Some(194.0), "sender's burst {burst}");
+    }
 }
