@@ -3,6 +3,7 @@
 mod charges;
 mod cluster;
 mod plans;
+mod restarts;
 mod spellings;
 
 use std::fmt::Write as _;

@@ -155,6 +155,9 @@ pub(in crate::traffic) struct AlternateIds {
     pub(in crate::traffic) positional: LimitId,
     /// The ID that the limit had before a reload changed it.
     pub(in crate::traffic) previous: Option<LimitId>,
+    /// The IDs under which an earlier process may have saved the same quota. They are not aliases
+    /// for peers, which may be running a separate limit under such an ID.
+    pub(in crate::traffic) saved_as: [LimitId; 4],
 }
 
 /// The state that persists across reloads.

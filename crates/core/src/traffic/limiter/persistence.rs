@@ -101,7 +101,12 @@ pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
         let name = tier_name(saved.algorithm);
         limiters.iter().find(|limiter| limiter.plan.id.part(&name) == saved.limit)
     };
-    let Some(parent) = parent else { return };
+    let Some(parent) = parent else {
+        if let Some(limit) = current_id(limiters, saved).filter(|limit| *limit != saved.limit) {
+            restore(limiters, &SavedBuckets { limit, ..saved.clone() });
+        }
+        return;
+    };
     let index = parent.tier_index.lock().clone().unwrap_or_default();
     let mut moved: HashMap<LimitId, Vec<_>> = HashMap::new();
     for bucket in &saved.used {
@@ -128,4 +133,27 @@ pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
             target.restore(saved, &buckets);
         }
     }
+}
+
+/// Finds the limit or tier that continues `saved` after an edit has changed its ID. The quota must
+/// be unchanged, so that a limit does not inherit the usage of a different limit that was removed.
+fn current_id(limiters: &[Arc<Limiter>], saved: &SavedBuckets) -> Option<LimitId> {
+    let (source, name) = (Meter::new(saved.algorithm, 0), tier_name(saved.algorithm));
+    let has_same_quota = |limiter: &Limiter| {
+        let meter = Meter::new(limiter.plan.algorithm, 0);
+        (meter.burst() - source.burst()).abs() < 0.5
+            && meter.lasts_as_long_as(&source)
+            && source.lasts_as_long_as(&meter)
+    };
+    limiters.iter().find_map(|base| {
+        let ids = base.alternate_ids()?.saved_as;
+        if ids.iter().any(|id| id.part(&name) == saved.limit) {
+            limiters
+                .iter()
+                .find(|tier| tier.parent == Some(base.plan.id) && has_same_quota(tier))
+                .map(|tier| tier.plan.id)
+        } else {
+            (ids.contains(&saved.limit) && has_same_quota(base)).then_some(base.plan.id)
+        }
+    })
 }

@@ -57,7 +57,8 @@ pub fn load_limits(
             id if id == plan.limit.id => alternate_ids_of(old)?.previous,
             id => Some(id),
         });
-        let ids = AlternateIds { list, positional: configured.limit.id, previous };
+        let saved_as = equivalent_ids(list, &plan);
+        let ids = AlternateIds { list, positional: configured.limit.id, previous, saved_as };
         let limit = match old {
             Some(old) if *old.plan() == plan && alternate_ids_of(old) == Some(ids) => {
                 return Arc::clone(old);
@@ -125,14 +126,34 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
 }
 
+/// The results of [`stable_id`] for `plan` with either shadow flag and either algorithm. For an
+/// unmetered limit, they include the IDs with and without a colliding limit.
+fn equivalent_ids(list: LimitId, plan: &RequestLimitPlan) -> [LimitId; 4] {
+    let (size, period) = size_and_period(plan);
+    [(false, false), (false, true), (true, false), (true, true)].map(|(shadow, is_exact)| {
+        let name = coarse_name_with(plan, is_exact, shadow);
+        match (plan.charge.is_some(), is_exact) {
+            (true, _) => list.part(&format!("{name} 0")),
+            (false, true) => list.part(&format!("{name} {size:.3} {period:.3} 0")),
+            (false, false) => list.part(&name),
+        }
+    })
+}
+
 /// The part of a limit's ID that does not depend on the other limits in its list.
 fn coarse_name(plan: &RequestLimitPlan) -> String {
+    let is_window = matches!(plan.limit.algorithm, Algorithm::FixedWindow { .. });
+    coarse_name_with(plan, is_window, plan.limit.shadow)
+}
+
+fn coarse_name_with(plan: &RequestLimitPlan, is_window: bool, shadow: bool) -> String {
     let (_, period) = size_and_period(plan);
-    let class = match plan.limit.algorithm {
-        Algorithm::FixedWindow { .. } if plan.charge.is_some() => format!("window {period:.3}"),
-        _ => PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count().to_string(),
+    let class = if is_window && plan.charge.is_some() {
+        format!("window {period:.3}")
+    } else {
+        PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count().to_string()
     };
-    format!("limit {} {class} {}", counter_name(plan), plan.limit.shadow)
+    format!("limit {} {class} {shadow}", counter_name(plan))
 }
 
 /// Names the key and, for a metered limit, the source of its costs.
