@@ -44,14 +44,7 @@ fn start_cluster(listen: [SocketAddr; 2]) -> [Node; 2] {
     nodes
 }
 
-#[test]
-#[ignore = "needs nginx: run with cargo test --test e2e -- --ignored"]
-fn nginx_auth_request_enforces_a_cluster_wide_limit() {
-    let requirements = [Requirement::Tool("curl", "curl"), NGINX[0], NGINX[1]];
-    let Some(_permit) = acquire_permit(&requirements) else { return };
-    let (backend, front) = (Backend::http("app"), free_loopback_addr());
-    let listen = [free_loopback_addr(), free_loopback_addr()];
-    let mut nodes = start_cluster(listen);
+fn start_nginx(front: SocketAddr, listen: [SocketAddr; 2], backend: String) -> Server {
     let examples =
         fenced_blocks(&repo_root().join("docs/reference/rate-limit-service.md"), "nginx");
     let servers = substitute(
@@ -60,10 +53,21 @@ fn nginx_auth_request_enforces_a_cluster_wide_limit() {
             ("listen 80", format!("listen {front}")),
             ("10.0.0.1:8090", listen[0].to_string()),
             ("10.0.0.2:8090", listen[1].to_string()),
-            ("10.0.1.1:8081", backend.address().to_string()),
+            ("10.0.1.1:8081", backend),
         ],
     );
-    let _nginx = Server::nginx(front, &format!("http {{\n{servers}}}"));
+    Server::nginx(front, &format!("http {{\n{servers}}}"))
+}
+
+#[test]
+#[ignore = "needs nginx: run with cargo test --test e2e -- --ignored"]
+fn nginx_auth_request_enforces_a_cluster_wide_limit() {
+    let requirements = [Requirement::Tool("curl", "curl"), NGINX[0], NGINX[1]];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let (backend, front) = (Backend::http("app"), free_loopback_addr());
+    let listen = [free_loopback_addr(), free_loopback_addr()];
+    let mut nodes = start_cluster(listen);
+    let _nginx = start_nginx(front, listen, backend.address().to_string());
     let curl = |client: &str, arguments: &[&str]| {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--include", "--interface", client]).args(arguments);
@@ -85,4 +89,19 @@ fn nginx_auth_request_enforces_a_cluster_wide_limit() {
 
     nodes.iter_mut().for_each(Node::kill);
     assert_eq!(status("127.0.0.2", &[]), "200", "nginx must fail open");
+}
+
+#[test]
+#[ignore = "needs nginx: run with cargo test --test e2e -- --ignored"]
+fn nginx_forwards_only_the_counted_key() {
+    let requirements = [Requirement::Tool("curl", "curl"), NGINX[0], NGINX[1]];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let (front, listen) = (free_loopback_addr(), [free_loopback_addr(), free_loopback_addr()]);
+    let _nodes = start_cluster(listen);
+    // A limiter also serves as the backend, because it returns 400 if it receives two keys.
+    let _nginx = start_nginx(front, listen, listen[0].to_string());
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--include", "-H", "X-Api-Key: a", "-H", "X-Api-Key: b"]);
+    let response = run(curl.arg(format!("http://{front}/")), DEFAULT_TIMEOUT);
+    assert!(response.starts_with("HTTP/1.1 204"), "{response}");
 }
