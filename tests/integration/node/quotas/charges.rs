@@ -146,6 +146,26 @@ async fn last_values_of_all_json_paths_are_summed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn documented_anthropic_paths_charge_streams_and_json_equally() {
+    let guide = include_str!("../../../../docs/api-quotas.md");
+    let advice = guide.split_once("For Anthropic").unwrap().1.lines().next().unwrap();
+    let paths: Vec<_> = advice.split('`').skip(1).step_by(2).collect();
+    let backend = http_backend(|head| {
+        let body = r#"{"usage":{"input_tokens":90,"output_tokens":5}}"#;
+        match path(head) {
+            "/json" => response("", body),
+            _ => response("", &format!("data: {{\"message\":{body}}}\n\ndata: {body}\n\n"))
+                .replace("application/json", "text/event-stream"),
+        }
+    })
+    .await;
+    let node = start(&metered_rule(&backend, &format!("json: {paths:?}"), "")).await;
+    for (target, total) in [("/events", 95), ("/json", 190)] {
+        assert_eq!((status(&node, target, KEY).await, used(&node).await), (200, total), "{target}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_cannot_hide_the_cost_with_compression_or_a_range() {
     let backend = http_backend(|head| {
         assert!(!head.contains("gzip") && !head.contains("Range"), "{head}");
