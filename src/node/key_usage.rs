@@ -107,7 +107,7 @@ impl Node {
             }
         }
         if reset {
-            self.services.usage.mark_unsaved().await;
+            self.services.usage.save_now().await;
         }
         if let Some((cluster, id)) = self.cluster.as_ref().zip(reset_id) {
             cluster

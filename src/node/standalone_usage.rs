@@ -44,10 +44,11 @@ struct SaveProgress {
 }
 
 impl StandaloneUsage {
-    /// Includes a change that is not an admission, such as a reset, in the next save.
-    pub(super) async fn mark_unsaved(&self) {
+    /// Saves a change that is not an admission, such as a reset, and waits for the write.
+    pub(super) async fn save_now(&self) {
         if let Some(writer) = self.0.get() {
             writer.progress.lock().await.is_outdated = true;
+            writer.save_changes().await;
         }
     }
 
