@@ -77,3 +77,18 @@ async fn plan_applies_to_a_key_that_is_known_before_authentication() {
         assert_eq!(status(&node, "/", "Authorization: wrong").await, expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_keeps_usage_above_the_base_quota() {
+    let auth = auth_service().await;
+    let new_plan = rule(&auth, "key: user, plans: { pro: 6, internal: 9 }");
+    let no_plans = rule(&auth, "key: user")
+        .replace("limit: 2", "limit: 9")
+        .replace("plan: 'auth_header:X-Plan', ", "");
+    for changed in [new_plan, no_plans] {
+        let node = start(&rule(&auth, "key: user, plans: { pro: 6 }")).await;
+        assert_eq!(admitted_as(&node, "alice-pro").await, 6);
+        assert_eq!(node.reload(&web_rule(node.host, &changed)).await, ReloadOutcome::Applied);
+        assert_eq!(admitted_as(&node, "alice-internal").await, 3, "{changed}");
+    }
+}

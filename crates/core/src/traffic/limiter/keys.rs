@@ -22,6 +22,8 @@ pub(super) struct IncomingKeys {
     keys: Vec<(TableKey, Arc<Limiter>)>,
     /// Set for the tier of a new or changed plan: the limiter whose keys all move.
     all_keys: Option<Arc<Limiter>>,
+    /// Plans that may have counted more usage than this limiter's predecessor could hold.
+    larger_plans: Vec<Arc<Limiter>>,
     /// The time of the reload.
     at: Option<Instant>,
 }
@@ -131,6 +133,25 @@ impl Limiter {
         (incoming.all_keys, incoming.at) = (Some(Arc::clone(source)), Some(now));
     }
 
+    /// Makes this limiter take over the usage in `plans` that did not fit in the token bucket of its
+    /// predecessor `source`.
+    pub(in crate::traffic) fn expect_excess_usage<'a>(
+        &self,
+        source: &Limiter,
+        plans: impl Iterator<Item = &'a Arc<Limiter>>,
+        now: Instant,
+    ) {
+        let is_larger = |other: &Limiter| other.spec.meter.burst() > source.spec.meter.burst();
+        if source.spec.meter.refills() && is_larger(self) {
+            let plans = plans.filter(|plan| {
+                is_larger(plan) && self.lasts_as_long_as(plan) && !self.shares_state_with(plan)
+            });
+            let mut incoming = self.incoming.lock();
+            incoming.larger_plans = plans.cloned().collect();
+            incoming.at = Some(now);
+        }
+    }
+
     /// Whether this limiter has yet to take over the table of another one.
     pub(in crate::traffic) fn expects_usage(&self) -> bool {
         self.incoming.lock().all_keys.is_some()
@@ -139,10 +160,18 @@ impl Limiter {
     /// Copies the local usage of the keys passed to [`Limiter::expect_key`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<MovedKey>) {
-        let IncomingKeys { keys, all_keys, at } = std::mem::take(&mut *self.incoming.lock());
+        let IncomingKeys { keys, all_keys, larger_plans, at } =
+            std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
         if let Some(source) = all_keys {
             source.save(now, Duration::ZERO, &mut |saved| self.restore(&saved, &saved.used));
+        }
+        for plan in larger_plans {
+            plan.save(now, Duration::ZERO, &mut |saved| {
+                for (key, used) in saved.used {
+                    self.raise_usage(now, key, self.spec.meter.carry_over(&plan.spec.meter, used));
+                }
+            });
         }
         for (key, source) in keys {
             let key = KeyHash(key.hash());

@@ -73,8 +73,13 @@ impl RequestLimit {
             if !previous.plan_limiters().any(|old| old.shares_state_with(target)) {
                 let namesake = previous.plan_tiers().find(|(old, _)| *old == name);
                 let current = namesake.map_or(previous.limiter(), |(_, old)| old);
-                target.expect_all_keys(previous.usage_source(current, target), now);
+                let source = previous.usage_source(current, target);
+                target.expect_all_keys(source, now);
+                target.expect_excess_usage(source, previous.plan_limiters(), now);
             }
+        }
+        if let Some(old) = &previous.overrides {
+            self.limiter().expect_excess_usage(&old.base, previous.plan_limiters(), now);
         }
     }
 }
