@@ -100,7 +100,9 @@ fn loss_warning(has_no_peers: bool, has_state_dir: bool, error: Option<&str>) ->
         (true, Some(error)) => {
             format!("it has no peers and cannot write to its `cluster.state_dir`: {error}")
         }
-        (false, _) => "it has neither peers nor a `cluster.state_dir`".to_owned(),
+        (false, _) => {
+            "it has no peers, and saving overrides needs both `cluster` and `state_dir`".to_owned()
+        }
     };
     Some(format!("; this override will be lost if the node restarts: {reason}"))
 }
@@ -120,9 +122,6 @@ mod tests {
             "{write_failed}"
         );
         let no_state_dir = loss_warning(true, false, None).unwrap();
-        assert!(
-            no_state_dir.ends_with("neither peers nor a `cluster.state_dir`"),
-            "{no_state_dir}"
-        );
+        assert!(no_state_dir.ends_with("needs both `cluster` and `state_dir`"), "{no_state_dir}");
     }
 }
