@@ -4,10 +4,12 @@
 //! depend on the number or length of the URLs.
 
 mod confirm;
+mod store;
 
 use std::sync::Arc;
 
 pub(super) use self::confirm::confirm_purge;
+pub(super) use self::store::PurgeStore;
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
 use super::serve::serve;
@@ -51,6 +53,9 @@ async fn purge(node: &Arc<Node>, purges: Vec<Purge>) -> NodeResponses<PurgeResul
                 why: "is a configured peer that this node has not reached yet".to_owned(),
             }));
         }
+    }
+    if !responses.missing.is_empty() {
+        node.services.purge_store.request_save();
     }
     responses
 }

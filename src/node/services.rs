@@ -18,17 +18,19 @@ use super::build::RuleDeps;
 use super::discovery::{EmptyServices, SavedList, Watches};
 use super::floating_ips::{FloatingIpService, InheritedAddress};
 use super::jwt_keys::{JwtKeys, SavedKeySet};
+use super::purges::PurgeStore;
 use super::shared_config::SharedConfig;
 use super::span_export::SpanExport;
 use super::standalone_usage::StandaloneUsage;
 use super::tail::Tails;
 use crate::base::NodeName;
 use crate::cluster::machine::MachineDeps;
-use crate::cluster::purges::{LogLimits, Purges};
+use crate::cluster::purges::{LogLimits, PurgeSnapshot, Purges};
 use crate::config::Plan;
 
 pub(super) struct Services {
     pub(super) purges: Arc<Purges>,
+    pub(super) purge_store: Arc<PurgeStore>,
     pub(super) auto_bans: AutoBans,
     /// Set with `cluster.shared_config`.
     pub(super) shared_config: Option<SharedConfig>,
@@ -44,8 +46,10 @@ pub(super) struct Services {
 impl Services {
     /// Creates the services, without starting a task or writing a file.
     pub(super) fn open(plan: &Plan, name: &NodeName, deps: &RuleDeps) -> Result<Self, BootError> {
+        let purges = Purges::new(rand::random(), LogLimits::default());
         Ok(Services {
-            purges: Purges::new(rand::random(), LogLimits::default()),
+            purge_store: PurgeStore::new(plan, Arc::clone(&purges)),
+            purges,
             auto_bans: AutoBans::new(),
             shared_config: SharedConfig::open(plan)?,
             floating_ips: FloatingIpService::new(plan, name.clone(), deps.events.clone()),
@@ -59,9 +63,10 @@ impl Services {
     }
 
     /// Every step runs the services in this order.
-    pub(super) fn all(&self) -> [&dyn Service; 10] {
+    pub(super) fn all(&self) -> [&dyn Service; 11] {
         let Services {
             purges,
+            purge_store,
             auto_bans,
             shared_config,
             floating_ips,
@@ -74,6 +79,7 @@ impl Services {
         } = self;
         [
             purges,
+            purge_store,
             auto_bans,
             shared_config,
             floating_ips,
@@ -117,6 +123,8 @@ pub(super) struct InheritedState {
     pub(super) jwt_keys: Vec<SavedKeySet>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) discovery: Vec<SavedList>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) purges: Option<PurgeSnapshot>,
     /// The traffic rate of each pool with `prefer_zone`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) zone_rates: BTreeMap<String, u32>,

@@ -10,8 +10,8 @@ use crate::node::shared_config::REVISION_MARKER;
 
 const OTHER_CLUSTERS_DIR: &str = "other-clusters";
 /// Everything in `state_dir` that a node shares with its peers.
-const CLUSTER_STATE: [&str; 5] =
-    ["state.json", "usage.bin", "shared-config", REVISION_MARKER, "acme"];
+const CLUSTER_STATE: [&str; 6] =
+    ["state.json", "usage.bin", "purges.json", "shared-config", REVISION_MARKER, "acme"];
 
 /// Whether a member of a cluster has used `dir`. A standalone node stores only certificates.
 pub(super) fn has_state(dir: &Path) -> bool {

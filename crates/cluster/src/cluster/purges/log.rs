@@ -1,11 +1,13 @@
 //! The purges that a node knows, and its gaps. This is pure state: every method takes the time.
 
 mod retirement;
+mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use self::retirement::Retired;
+pub use self::snapshot::PurgeSnapshot;
 use super::origin::{OriginLog, Position};
 use super::queue::{ApplyQueue, Cause};
 use super::rows::{age_ms, fit_in_row, from_row, issued_at, row_size, to_row};

@@ -21,7 +21,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
-pub use self::log::LogLimits;
+pub use self::log::{LogLimits, PurgeSnapshot};
 pub(super) use self::protocol::PurgeProtocol;
 pub use self::shared::{PurgeCounts, Purges};
 pub use super::wire::records::{MAX_PURGE_TEXT, PurgeRange};

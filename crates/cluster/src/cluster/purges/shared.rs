@@ -9,7 +9,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::log::{LogLimits, PurgeLog};
+use super::log::{LogLimits, PurgeLog, PurgeSnapshot};
 use super::queue::{Cause, QueuedPurge};
 use crate::base::metrics::Sink;
 use crate::cache::{Caches, Purge, PurgeKind};
@@ -125,6 +125,17 @@ impl Purges {
             self.results.lock().record(purge.kind(), cause, removed);
         }
         self.applied.send_replace(position);
+    }
+
+    /// Copies the log for the node's next process. Returns `None` if the log is empty.
+    pub fn snapshot(&self, now: Instant, unix_ms: u64) -> Option<PurgeSnapshot> {
+        let log = self.log.lock();
+        (!log.is_empty()).then(|| PurgeSnapshot::of(&log, now, unix_ms))
+    }
+
+    /// Merges the log of the node's previous process.
+    pub fn restore(&self, now: Instant, unix_ms: u64, snapshot: PurgeSnapshot) {
+        self.update(|log| snapshot.merge_into(log, now, unix_ms));
     }
 
     /// The purges applied so far.

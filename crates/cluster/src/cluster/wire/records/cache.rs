@@ -141,7 +141,7 @@ impl PurgeOrigin {
 
 impl PurgeBatch {
     /// Rejects numbers that are out of range, and text that is too long or unsafe to log.
-    pub(super) fn checked(self) -> Result<PurgeBatch, Undecodable> {
+    pub(in crate::cluster) fn checked(self) -> Result<PurgeBatch, Undecodable> {
         let is_valid_text =
             |text: &str, max_len| text.len() <= max_len && !text.contains(char::is_control);
         let is_valid_row = |row: &PurgeRow| {
@@ -154,7 +154,7 @@ impl PurgeBatch {
 
 impl PurgeSummary {
     /// Rejects numbers that are out of range.
-    pub(super) fn checked(self) -> Result<PurgeSummary, Undecodable> {
+    pub(in crate::cluster) fn checked(self) -> Result<PurgeSummary, Undecodable> {
         let is_valid_row =
             |row: &OriginRow| row.origin.is_valid_with(row.highest) && row.dropped <= row.highest;
         let valid =
