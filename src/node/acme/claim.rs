@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::context::Context;
+use super::context::{Context, Role};
 use super::job::{Job, superseded};
 use super::state::State;
 use crate::acme::message::{Request, Response};
@@ -68,8 +68,13 @@ impl Reservation {
         };
         if let Err(failure) = result {
             Box::pin(job.fail(&failure)).await;
-            // A peer that resumes the order of a stopping node needs the same TXT value.
-            if self.context.role().is_candidate() || self.context.members().1.is_empty() {
+            // A peer or a new process that resumes the order needs the same TXT value.
+            let has_successor = match self.context.role() {
+                Role::Detached => true,
+                Role::Stopping => !self.context.members().1.is_empty(),
+                Role::Waiting | Role::Active => false,
+            };
+            if !has_successor {
                 Box::pin(job.remove_txt_values()).await;
             }
         }

@@ -97,3 +97,19 @@ fn hook_is_not_called_while_the_alias_is_unknown() {
         assert_eq!(calls(), [""; 0]);
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn upgrade_leaves_the_value_to_the_new_process() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        site.start(&rules(&ca.section(&["*.a.test"], &DNS.replace("0s", "30m")), &hooks));
+        wait_for("the value is published", || calls().pop());
+        for upgrades in 1..=6 {
+            site.run(0, "upgrade");
+            let call = wait_for("the order is resumed", || calls().get(upgrades).cloned());
+            assert_eq!(call, "present _acme-challenge.a.test.");
+        }
+    });
+}
