@@ -1,6 +1,7 @@
 //! A claimed task's access to its record.
 
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
 use super::context::{Context, Role};
 use crate::acme::{
@@ -18,6 +19,8 @@ pub(super) struct Job<'a> {
     version: Mutex<Version>,
     /// The TXT values that this job has added and not yet removed.
     pub(super) added: Mutex<Vec<TxtValue>>,
+    /// Blocks this node's other orders from the TXT record set until the value is removed.
+    pub(super) record_set: Mutex<Option<OwnedMutexGuard<()>>>,
 }
 
 impl<'a> Job<'a> {
@@ -30,6 +33,7 @@ impl<'a> Job<'a> {
             managed: entry.managed.as_ref()?,
             version,
             added: Mutex::default(),
+            record_set: Mutex::default(),
         })
     }
 

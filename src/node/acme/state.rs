@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -89,6 +89,8 @@ pub(super) struct State {
     pub(super) dns_providers: HashMap<String, DnsProvider>,
     /// Serializes the calls of each DNS hook.
     pub(super) hook_locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
+    /// Serializes the validations that use one TXT record set through a hook.
+    pub(super) record_set_locks: HashMap<String, Weak<tokio::sync::Mutex<()>>>,
     /// The number of failed removals of a record's TXT values, and the time of the next attempt.
     pub(super) cleanups: HashMap<RecordId, (u32, Instant)>,
     /// The connected account of each directory.

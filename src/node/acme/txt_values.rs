@@ -4,7 +4,7 @@
 //! therefore remove it after a failure, at the name where it was written.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
@@ -70,6 +70,7 @@ impl Job<'_> {
             None => {}
         }
         let removed = acme.remove_from_zone(&self.entry.record, &values).await;
+        *self.record_set.lock() = None;
         self.added.lock().retain(|txt| !removed.contains(txt));
         if !removed.is_empty() {
             // After a failure, the values stay listed and are removed once more.
@@ -86,6 +87,9 @@ impl Job<'_> {
         let resolver = &self.context.acme.deps.resolver;
         let located = provider.locate(resolver, self.subject(), key_authorization).await;
         if let Ok(txt) = &located {
+            if matches!(provider, DnsProvider::Hook { .. }) {
+                self.lock_record_set(txt).await;
+            }
             let list = |record: &mut Record| {
                 record.txt_values.retain(|listed| listed != txt);
                 record.txt_values.push(txt.clone());
@@ -96,6 +100,22 @@ impl Job<'_> {
             self.commit(list).await?;
         }
         Ok(located)
+    }
+
+    /// Waits for other names with the same CNAME target, because many hooks replace the whole set.
+    async fn lock_record_set(&self, txt: &TxtValue) {
+        *self.record_set.lock() = None;
+        let lock = {
+            let (mut state, owner) =
+                (self.context.acme.state.lock(), txt.owner.to_ascii_lowercase());
+            let locks = &mut state.record_set_locks;
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(&owner).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(owner, Arc::downgrade(&lock));
+            lock
+        };
+        let guard = lock.lock_owned().await;
+        *self.record_set.lock() = Some(guard);
     }
 }
 

@@ -113,3 +113,20 @@ fn upgrade_leaves_the_value_to_the_new_process() {
         }
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn names_with_the_same_alias_target_take_turns() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        let names = ["a.test", "b.test", "c.test"];
+        for name in names {
+            let host = format!("_acme-challenge.{name}.");
+            site.change_dns("set-cname", &json!({"host": host, "target": "d.test."}));
+        }
+        site.start(&rules(&ca.section(&names, DNS), &hooks));
+        wait_for("the last cleanup", || calls().get(5).cloned());
+        assert_eq!(calls(), ["present d.test.", "cleanup d.test."].repeat(3));
+    });
+}
