@@ -56,7 +56,12 @@ impl Job<'_> {
             sleep(dns.propagation_delay).await;
             Ok(())
         };
-        Ok(adding.await)
+        let result: Result<(), String> = adding.await;
+        if let Err(error) = &result {
+            // The order reports no error if another challenge type succeeds.
+            tracing::warn!(name = self.subject(), %error, "cannot add the dns-01 record");
+        }
+        Ok(result)
     }
 
     /// Removes the listed values. If another node has taken over, it is responsible for those, and

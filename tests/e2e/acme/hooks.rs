@@ -130,3 +130,16 @@ fn names_with_the_same_alias_target_take_turns() {
         assert_eq!(calls(), ["present d.test.", "cleanup d.test."].repeat(3));
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn hook_failure_is_logged_although_another_challenge_succeeds() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, _) = install_hook(&site);
+        site.write("hook.broken", "");
+        site.start(&rules(&ca.section(&["a.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "a.test");
+        wait_for("the warning", || site.nodes[0].log().find("`api present` failed"));
+    });
+}
