@@ -25,6 +25,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(900);
 const MAX_ATTEMPTS: u32 = 700;
 /// How long a stopping node waits for the removal of its values.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between checks for a changed `propagation_delay`.
+const DELAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Job<'_> {
     /// Returns the order to resume, after listing the value that an older version has added for it.
@@ -53,7 +55,7 @@ impl Job<'_> {
             self.added.lock().push(txt.clone());
             dns.provider.add(&acme.deps.resolver, &txt).await?;
             drop(turn);
-            sleep(dns.propagation_delay).await;
+            self.wait_for_propagation(dns.propagation_delay).await;
             Ok(())
         };
         let result: Result<(), String> = adding.await;
@@ -81,6 +83,25 @@ impl Job<'_> {
             // After a failure, the values stay listed and are removed once more.
             let _ =
                 self.commit(|record| record.txt_values.retain(|txt| !removed.contains(txt))).await;
+        }
+    }
+
+    /// Waits for the current `propagation_delay`, or for `initial` if a reload removes `dns`.
+    async fn wait_for_propagation(&self, initial: Duration) {
+        let current = || {
+            let state = self.context.acme.state.lock();
+            let managed = state.replica.get(self.id())?.managed.as_ref()?;
+            managed.issuer.dns.as_ref().map(|dns| dns.propagation_delay)
+        };
+        let mut waited = Duration::ZERO;
+        loop {
+            let step =
+                current().unwrap_or(initial).saturating_sub(waited).min(DELAY_CHECK_INTERVAL);
+            if step.is_zero() {
+                return;
+            }
+            sleep(step).await;
+            waited += step;
         }
     }
 

@@ -143,3 +143,16 @@ fn hook_failure_is_logged_although_another_challenge_succeeds() {
         wait_for("the warning", || site.nodes[0].log().find("`api present` failed"));
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn changed_propagation_delay_applies_to_a_waiting_order() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        site.start(&rules(&ca.section(&["*.a.test"], &DNS.replace("0s", "30m")), &hooks));
+        wait_for("the value is published", || calls().pop());
+        site.reload(&rules(&ca.section(&["*.a.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "www.a.test");
+    });
+}
