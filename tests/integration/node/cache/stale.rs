@@ -166,6 +166,16 @@ async fn unstored_response_from_a_working_backend_ends_stale_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unstored_response_to_credentials_ends_stale_use() {
+    let (site, credentials) = (Site::start("cache: true").await, "Authorization: Bearer a");
+    site.miss("GET /a", "", (&stale("public, stale-while-revalidate=600"), "old")).await;
+    wait_for_stored(&site.node, 1).await;
+    let is_new = || async { site.send("GET /a", credentials).complete().await.text() == "new" };
+    site.serving(("Cache-Control: private", "new"), wait_until("the new page is served", is_new))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn personal_response_keeps_the_stale_one_for_an_outage() {
     let site = Site::start("cache: { stale_if_error: 10m }").await;
     site.miss("GET /a", "", (&stale(""), "old")).await;

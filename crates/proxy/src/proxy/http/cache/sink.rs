@@ -396,16 +396,17 @@ impl FillSink {
 
     fn reject(&self, reason: Uncacheable, status: u16) {
         let Requester { audience, no_store } = self.request.requester;
-        let is_special_request = audience == Audience::Credentials
-            || no_store
-            || self.is_ranged() && reason != Uncacheable::TooLarge;
+        let is_inconclusive = no_store || self.is_ranged() && reason != Uncacheable::TooLarge;
+        let is_special_request = audience == Audience::Credentials || is_inconclusive;
         let (at, profile) = (time::now(), self.request.profile());
         let response = UncacheableResponse { reason, status, at, is_special_request, profile };
         if let Some(stale) = &self.plan.stale
             && reason != Uncacheable::Truncated
             && !is_error_status(status)
         {
-            stale.entry.record_unstored_response(response.is_representative());
+            // A response to credentials counts here, because every client may be sending them.
+            let newer = UncacheableResponse { is_special_request: is_inconclusive, ..response };
+            stale.entry.record_unstored_response(newer.is_representative());
         }
         self.fill.reject(&self.request.key, &self.request.fields(), response);
     }
