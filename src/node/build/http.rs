@@ -1,6 +1,6 @@
 //! Builds the routes of a rule, and reuses unchanged limits and counters.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::slice;
 use std::sync::Arc;
 
@@ -85,7 +85,16 @@ pub(super) fn build(
     if let Some(old) = previous.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
     }
+    if let Some(store) = rule.cache_store() {
+        // The running routes keep their responses, so this is safe even if the reload fails.
+        let running = previous.rule.map(cache_digests).unwrap_or_default();
+        store.add_routes(&cache_digests(&rule) - &running);
+    }
     Ok(rule)
+}
+
+fn cache_digests(rule: &HttpRule) -> HashSet<u64> {
+    rule.routes().filter_map(|route| route.cache().map(|cache| cache.digest)).collect()
 }
 
 /// Whether all mirrors of `rule` were built with `secrets`.

@@ -4,7 +4,7 @@ mod downloads;
 mod index;
 mod purging;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::hash::RandomState;
 use std::sync::{Arc, Weak};
@@ -59,6 +59,8 @@ pub struct Store {
     counters: Mutex<HashMap<String, Weak<RouteCounters>>>,
     /// The `ignore_query` lists that routes are using, by ID.
     ignored_queries: Mutex<HashMap<String, Weak<IgnoredNames>>>,
+    /// The digests of the routes that have used this store.
+    route_digests: Mutex<HashSet<u64>>,
 }
 
 impl Store {
@@ -92,6 +94,7 @@ impl Store {
             abandoned_fetches: Arc::new(Semaphore::new(MAX_ABANDONED_FETCHES)),
             counters: Mutex::default(),
             ignored_queries: Mutex::default(),
+            route_digests: Mutex::default(),
         };
         store.set_max_size(max_size);
         store

@@ -158,6 +158,17 @@ async fn reload_keeps_the_responses_of_unchanged_routes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reverted_reload_does_not_restore_discarded_responses() {
+    let site = Site::start("cache: { default_ttl: 1h }").await;
+    site.miss("GET /a", "", ("", "old")).await;
+    wait_for_stored(&site.node, 1).await;
+    site.reload("cache: { default_ttl: 2h }").await;
+    site.reload("cache: { default_ttl: 1h }").await;
+    let response = site.serving(("", "new"), site.send("GET /a", "").complete()).await;
+    assert_eq!(response.text(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cache_takes_at_most_half_of_the_memory_limit() {
     let site = Site::start_with("cache: { max_size: 8GiB }", "max_memory: 2GiB").await;
     assert!((1..=1 << 30).contains(&metric(&site.node, &["cache_max_bytes"]).await));

@@ -1,6 +1,7 @@
 //! Removes responses from a store. The work is proportional to the URLs that a purge covers, and hits
 //! continue meanwhile.
 
+use std::collections::HashSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -8,12 +9,16 @@ use std::time::Instant;
 use parking_lot::MutexGuard;
 
 use super::{FillId, Index, Store};
+use crate::cache::entry::Stored;
 use crate::cache::key::{HOST_SEPARATOR, KeyPrefix};
 use crate::cache::purge::{Purge, UrlPattern, UrlRange, hash_tag};
+use crate::cache::resource::Resource;
 use crate::http::cache::ignored::IgnoredNames;
 
 /// How many URLs a purge handles before it lets a fetch store its response.
 const BATCH_SIZE: usize = 128;
+/// Maximum number of remembered route digests. Beyond it, every added route causes a scan.
+const MAX_ROUTE_DIGESTS: usize = 65_536;
 
 /// The effect of a purge on each URL that it selects.
 #[derive(Clone, Copy)]
@@ -36,6 +41,36 @@ impl Store {
             lists.insert(names.id().to_owned(), Arc::downgrade(names));
             Arc::clone(names)
         })
+    }
+
+    /// Registers the `digests` of routes that the running configuration lacks. If an earlier
+    /// configuration had such a route, this scans the store and removes the route's responses.
+    pub fn add_routes(&self, mut digests: HashSet<u64>) {
+        let mut known = self.route_digests.lock();
+        digests.retain(|digest| known.len() >= MAX_ROUTE_DIGESTS || !known.insert(*digest));
+        drop(known);
+        if digests.is_empty() {
+            return;
+        }
+        let is_kept = |stored: &Stored| {
+            KeyPrefix::decode(stored.entry.context())
+                .is_none_or(|(key, _)| !digests.contains(&key.route_digest))
+        };
+        let (mut index, mut from) = (self.index.lock(), Included(Arc::<str>::from("")));
+        loop {
+            let batch =
+                Vec::from_iter(index.urls.range((from, Unbounded)).take(BATCH_SIZE).cloned());
+            let Some(last) = batch.last() else { return };
+            from = Excluded(Arc::clone(last));
+            for url in &batch {
+                let affected = self.peek(url).filter(|all| !all.variants().iter().all(is_kept));
+                if let Some(mut variants) = affected.map(|all| all.variants().to_vec()) {
+                    variants.retain(is_kept);
+                    self.replace(&mut index, url, Resource::new(variants));
+                }
+            }
+            MutexGuard::bump(&mut index);
+        }
     }
 
     /// Removes all responses for a resource URL, because a request has changed the resource.
