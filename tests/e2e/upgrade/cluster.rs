@@ -205,3 +205,28 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
     held.pop();
     wait_for_admission(2);
 }
+
+#[test]
+fn pending_purges_persist_across_upgrades_restarts_and_crashes() {
+    let mut cluster = Cluster::start();
+    let [issuer, peer, other] = &mut cluster.nodes;
+    peer.kill_process_group();
+    other.kill_process_group();
+    issuer.command("purge /crash").unwrap_err();
+    wait_until("the log is saved", TIMEOUT, || fs::metadata(issuer.path("state/purges.json")).ok());
+    issuer.spawn(std::process::Command::new);
+    wait_until("the node is ready", TIMEOUT, || (issuer.get("/readyz")?.0 == 200).then_some(()));
+
+    // The exit status depends on whether the new process lists its former peers yet.
+    let _ = issuer.command("purge /restart");
+    issuer.signal(libc::SIGTERM);
+    issuer.wait_exit(TIMEOUT);
+    issuer.process_group = None;
+    issuer.spawn(std::process::Command::new);
+    wait_until("the node is ready", TIMEOUT, || (issuer.get("/readyz")?.0 == 200).then_some(()));
+
+    let _ = issuer.command("purge /upgrade");
+    issuer.upgrade();
+    peer.spawn(std::process::Command::new);
+    peer.wait_for_metric("tidegate_cache_purges_total", &["kind=\"url\"", "origin=\"peer\""], 3.0);
+}
