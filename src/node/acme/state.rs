@@ -1,6 +1,7 @@
 //! The ACME state that a node owns, and its effect on the listeners.
 
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -87,8 +88,8 @@ pub(super) struct State {
     /// Every DNS provider that this process has been configured with, by ID. A TXT value must be
     /// removed even if its name or its provider no longer is.
     pub(super) dns_providers: HashMap<String, DnsProvider>,
-    /// Serializes the calls of each DNS hook.
-    pub(super) hook_locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
+    /// Serializes the calls of each DNS hook program.
+    pub(super) hook_locks: HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>,
     /// Serializes the validations that use one TXT record set through a hook.
     pub(super) record_set_locks: HashMap<String, Weak<tokio::sync::Mutex<()>>>,
     /// The number of failed removals of a record's TXT values, and the time of the next attempt.

@@ -247,8 +247,8 @@ impl Acme {
 
     /// Waits for the other calls of a hook, which may read and rewrite a whole zone.
     async fn lock_hook(&self, provider: &DnsProvider) -> Option<OwnedMutexGuard<()>> {
-        let DnsProvider::Hook { name, .. } = provider else { return None };
-        let lock = Arc::clone(self.state.lock().hook_locks.entry(name.clone()).or_default());
+        let DnsProvider::Hook { program, .. } = provider else { return None };
+        let lock = Arc::clone(self.state.lock().hook_locks.entry(program.clone()).or_default());
         Some(lock.lock_owned().await)
     }
 }

@@ -156,3 +156,21 @@ fn changed_propagation_delay_applies_to_a_waiting_order() {
         site.wait_for_certificate(&ca, "www.a.test");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn hooks_with_the_same_program_take_turns() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (_, calls) = install_hook(&site);
+        let hook =
+            site.write("hook", "#!/bin/sh\n(echo start; sleep 1; echo end) >> \"$0.calls\"\n");
+        let others = format!(
+            "  - {{ name: other, listen: \"0.0.0.0:444\", protocol: http, tls: {{ {} }}, \
+             routes: [{{ respond: 204 }}] }}\ndns_hooks: {{ api: {hook:?}, other: {hook:?} }}\n",
+            ca.section(&["*.b.test"], &DNS.replace("api", "other"))
+        );
+        site.start(&rules(&ca.section(&["*.a.test"], DNS), &others));
+        assert_eq!(wait_for("the second line", || calls().get(1).cloned()), "end");
+    });
+}
