@@ -207,7 +207,9 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
 }
 
 #[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn pending_purges_persist_across_upgrades_restarts_and_crashes() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let mut cluster = Cluster::start();
     let [issuer, peer, other] = &mut cluster.nodes;
     peer.kill_process_group();
