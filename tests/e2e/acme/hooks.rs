@@ -2,14 +2,17 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
 use serde_json::json;
 
 use super::ca::{Ca, CaOptions};
 use super::front::CHALLENGE;
+use super::lifecycle::ProcessGroup;
 use super::scenario;
-use super::site::{REDIRECT, Site, rules, wait_for};
-use crate::harness::Requirement;
+use super::site::{REDIRECT, Site, rules, wait_for, wait_ready};
+use crate::harness::{Requirement, binary};
 
 const CURL: [Requirement; 1] = [Requirement::Tool("curl", "curl")];
 const DNS: &str = ", dns: { hook: api, propagation_delay: 0s }";
@@ -104,7 +107,12 @@ fn upgrade_leaves_the_value_to_the_new_process() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
         let (hooks, calls) = install_hook(&site);
-        site.start(&rules(&ca.section(&["*.a.test"], &DNS.replace("0s", "30m")), &hooks));
+        site.start(&format!("rules:\n{REDIRECT}{hooks}"));
+        let mut command = Command::new(binary());
+        command.process_group(0);
+        let _group = ProcessGroup(site.nodes[0].relaunch_with(command));
+        wait_ready(&site.nodes[0]);
+        site.reload(&rules(&ca.section(&["*.a.test"], &DNS.replace("0s", "30m")), &hooks));
         wait_for("the value is published", || calls().pop());
         for upgrades in 1..=6 {
             site.run(0, "upgrade");

@@ -14,7 +14,7 @@ use super::site::{REDIRECT, Site, https, rules, served, wait_for, wait_ready};
 use crate::harness::binary;
 
 /// Kills a process group on drop, because a node's successor is not a child of the test.
-struct ProcessGroup(u32);
+pub(super) struct ProcessGroup(pub(super) u32);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
