@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -13,6 +13,8 @@ use super::hooks::Hooks;
 use crate::base::NodeName;
 use crate::cluster::floating_ips::{Fitness, FloatingIpPlan, FloatingIps};
 use crate::internal::events::EventSink;
+
+pub(super) type SessionCloser = Box<dyn Fn(IpAddr) -> usize + Send + Sync>;
 
 pub(super) struct Context {
     pub(super) name: NodeName,
@@ -27,6 +29,15 @@ pub(super) struct Context {
     pub(super) wake: Notify,
     pub(super) statuses: Mutex<BTreeMap<IpAddr, Status>>,
     pub(super) hooks: Arc<Hooks>,
+    /// Set once the workers have started.
+    pub(super) session_closer: OnceLock<SessionCloser>,
+}
+
+impl Context {
+    /// Cuts the UDP flows and QUIC connections of `address`. Returns whether any are still open.
+    pub(super) fn close_datagram_sessions(&self, address: IpAddr) -> bool {
+        self.session_closer.get().is_some_and(|close| close(address) > 0)
+    }
 }
 
 pub(super) struct Inputs {

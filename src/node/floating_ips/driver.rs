@@ -139,6 +139,7 @@ impl Driver {
         if let Ok(sockets) = &mut self.sockets {
             for mut slot in previous.into_values() {
                 let limit = time::now() + MAX_RESET_TIME;
+                self.context.close_datagram_sessions(slot.plan.address);
                 while slot.reset_connections(sockets) && time::now() < limit {}
                 slot.release(&self.context, sockets, "it was removed from the configuration");
             }

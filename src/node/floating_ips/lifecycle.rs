@@ -16,6 +16,9 @@ use crate::node::services::{
 
 impl Service for FloatingIpService {
     fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+        self.context
+            .session_closer
+            .get_or_init(|| Box::new(node.workers.datagram_session_closer()));
         match step {
             Startup::Accepting => self.resume(),
             Startup::Complete => node.spawn("floating IPs", monitor_health(Arc::downgrade(node))),

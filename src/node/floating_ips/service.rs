@@ -68,6 +68,7 @@ impl FloatingIpService {
             mode: Mutex::new(Mode::Suspended),
             wake: Notify::new(),
             statuses: Mutex::default(),
+            session_closer: Default::default(),
         };
         let (context, configured) = (Arc::new(context), Arc::default());
         FloatingIpService { context, configured, has_driver: Mutex::new(false) }

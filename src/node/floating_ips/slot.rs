@@ -17,6 +17,9 @@ use crate::net::netlink::reset::ConnectionReset;
 
 /// The previous holder keeps serving for this long, until clients have seen the announcement.
 const HANDOVER_OVERLAP: Duration = Duration::from_millis(50);
+/// Maximum time for the workers to send `CONNECTION_CLOSE`, which they cannot do without the address.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time for which the node stays ineligible after the kernel has rejected the address.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const STANDBY_INQUIRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -41,6 +44,8 @@ struct Lease {
     schedule: Schedule,
     /// Set once another node has taken over.
     remove_at: Option<Instant>,
+    /// Set once the UDP flows and QUIC connections have been cut.
+    close_deadline: Option<Instant>,
     reset: Option<ConnectionReset>,
 }
 
@@ -183,7 +188,14 @@ impl Slot {
         }
         let deadline = schedule.next_deadline();
         if leased.is_ok() || previous.is_some() {
-            self.lease = Some(Lease { link, holding, schedule, remove_at: None, reset: None });
+            self.lease = Some(Lease {
+                link,
+                holding,
+                schedule,
+                remove_at: None,
+                close_deadline: None,
+                reset: None,
+            });
         }
         if let Err(error) = leased {
             self.retry_at = Some(now + RETRY_DELAY);
@@ -208,6 +220,10 @@ impl Slot {
         let (Some(lease), address) = (self.lease.take(), self.plan.address) else { return };
         if let Err(error) = sockets.netlink.remove(lease.link.index, address) {
             tracing::warn!(%address, %error, "cannot remove the floating IP; its lease will expire");
+        }
+        if lease.reset.is_some() {
+            // Further sessions may have started during the reset.
+            context.close_datagram_sessions(address);
         }
         tracing::info!(%address, reason, "floating IP released");
         let text = format!("{} released {address}: {reason}", context.name);
@@ -250,8 +266,16 @@ impl Slot {
             (None, None) => "the node is no longer a candidate".to_owned(),
         };
         // Without a usable interface no reset arrives, and the connections may survive the outage.
-        if self.problem.is_none() && self.reset_connections(sockets) {
-            return Some(now);
+        if self.problem.is_none() {
+            if lease.reset.is_none()
+                && now < *lease.close_deadline.get_or_insert(now + CLOSE_TIMEOUT)
+                && context.close_datagram_sessions(self.plan.address)
+            {
+                return Some(now + CLOSE_POLL_INTERVAL);
+            }
+            if self.reset_connections(sockets) {
+                return Some(now);
+            }
         }
         self.release(context, sockets, &reason);
         None

@@ -20,10 +20,12 @@ use crate::base::time;
 use super::live_connection::LiveConnection;
 use super::outcome::{Outcome, Reason, Side};
 use super::survey::Survey;
+use local_addresses::LocalAddresses;
 use memory::MemorySlots;
 use round::Round;
 
 mod alarms;
+mod local_addresses;
 mod memory;
 mod round;
 
@@ -52,6 +54,8 @@ pub(super) enum CloseReason {
     Kill,
     /// The node is short of memory, and the session is among the largest.
     Memory,
+    /// The node gives up the floating IP that the client connected to.
+    AddressReleased,
 }
 
 impl From<CloseReason> for Outcome {
@@ -61,6 +65,7 @@ impl From<CloseReason> for Outcome {
             CloseReason::Ban => Reason::BanCut,
             CloseReason::Kill => Reason::KillCut,
             CloseReason::Memory => Reason::MemoryCut,
+            CloseReason::AddressReleased => Reason::ClientReset,
         };
         Outcome::new(reason, Side::Proxy)
     }
@@ -113,6 +118,7 @@ struct Slots {
     alarms: Vec<Tick>,
     free: Vec<u32>,
     memory: MemorySlots,
+    local_addresses: LocalAddresses,
     /// The survey round in progress.
     round: Option<Round>,
 }
@@ -364,6 +370,9 @@ impl ConnectionHandle {
         if slots.sessions[self.index() as usize].client == CUT_MARKER {
             return SlotStatus::Cut(CloseReason::Ban);
         }
+        if slots.local_addresses.is_released(self.index()) {
+            return SlotStatus::Cut(CloseReason::AddressReleased);
+        }
         slots.pending_survey(self.index()).map_or(SlotStatus::Normal, SlotStatus::ReportRequested)
     }
 }
@@ -379,6 +388,7 @@ impl Drop for ConnectionHandle {
         slots.alarms[index as usize] = Tick::NEVER;
         slots.free.push(index);
         slots.memory.remove(index);
+        slots.local_addresses.remove(index);
         slots.mark_reported(index, None);
         // Drop outside the lock, because a waker may own the task that is being dropped.
         drop(slots);

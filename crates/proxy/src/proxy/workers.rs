@@ -267,6 +267,17 @@ impl Workers {
             .sum()
     }
 
+    /// Returns a function that cuts the UDP flows and QUIC connections of a local address, and
+    /// returns how many have not ended yet. The function does not keep the workers running.
+    #[doc(hidden)]
+    pub fn datagram_session_closer(
+        &self,
+    ) -> impl Fn(std::net::IpAddr) -> usize + Send + Sync + use<> {
+        let registries: Vec<_> =
+            self.0.iter().map(|handle| Arc::clone(&handle.worker.registry)).collect();
+        move |ip| registries.iter().map(|registry| registry.close_local_address(ip)).sum::<usize>()
+    }
+
     /// Makes the workers offer their completed requests and connections to `tap`.
     #[doc(hidden)]
     pub fn set_tap(&self, tap: &Arc<Tap>) {

@@ -40,6 +40,7 @@ pub(super) fn serve(
     async move {
         let registry = &record.listener.worker.registry;
         let mut handle = registry.register_socket(record.client.ip(), NO_KERNEL_BUFFERS);
+        handle.set_local_address(driver.local.ip());
         record.registry_index = handle.index();
         let outcome = {
             let (connection, memory) = (driver.connection.clone(), record.memory().clone());

@@ -183,7 +183,7 @@ pub(super) fn try_charge(pacers: [Option<&Pacer>; 2], bytes: usize, now: Instant
 mod tests {
     use super::*;
 
-    /// The key adds 8 bytes, the waker 32, the registry 40, and the table and its indexes at most 76.
+    /// The key adds 8 bytes, the waker 32, the registry 58, and the table and its indexes at most 76.
     #[test]
     fn idle_flow_is_small() {
         assert!(size_of::<Flow>() <= 184, "{} bytes", size_of::<Flow>());

@@ -50,9 +50,11 @@ impl Registration {
         wakeups: &Arc<Wakeups>,
         id: FlowId,
         client: IpAddr,
+        local: IpAddr,
     ) -> Self {
         // A flow has no client socket whose memory could be measured.
         let handle = registry.register_socket(client, -1);
+        handle.set_local_address(local);
         Registration { handle, waker: Arc::new(FlowWaker { wakeups: Arc::clone(wakeups), id }) }
     }
 

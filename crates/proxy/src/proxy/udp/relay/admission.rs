@@ -44,13 +44,14 @@ impl Relay {
     /// Adds a flow without links to the table and the registry. Call `check_flow` next.
     pub(super) fn insert(&mut self, key: u64, record: FlowRecord) -> FlowId {
         let (worker, client) = (&self.context.worker, record.client().ip());
+        let local = record.addresses.local.ip();
         worker.connections.increment();
         self.stage_counts[record.stage as usize] += 1;
         self.flows.insert(key, record.stage, |id| Flow {
             record,
             links: Vec::with_capacity(1),
             limits: None,
-            registration: Registration::new(&worker.registry, &self.wakeups, id, client),
+            registration: Registration::new(&worker.registry, &self.wakeups, id, client, local),
         })
     }
 
