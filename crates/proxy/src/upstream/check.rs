@@ -24,7 +24,7 @@ use crate::http_client;
 use crate::net::tls::Originator;
 use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
 
-pub(super) use datagram::run_datagram_check;
+pub(super) use datagram::{datagram_failure, run_datagram_check};
 pub(super) use mysql::MysqlTransport;
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve

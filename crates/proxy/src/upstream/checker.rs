@@ -124,7 +124,7 @@ impl Checker {
                     // `fall`, or postpone its next result.
                     next_due_at = due_at;
                 } else {
-                    recipient.pool.apply_check(recipient.address(), outcome.clone(), elapsed, now);
+                    recipient.deliver(outcome.clone(), elapsed, now);
                 }
             }
         }

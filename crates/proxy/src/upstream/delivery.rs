@@ -1,10 +1,13 @@
-//! Infers that a UDP backend which never responds has recovered: a datagram caused no ICMP error.
+//! Infers the state of a UDP backend that never responds from the ICMP errors of its flows.
 
 use std::io::ErrorKind;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use super::backend::BackendCounters;
+
 /// Hosts commonly limit "port unreachable" errors to one per second.
-const REFUSED_DELAY: Duration = Duration::from_millis(1500);
+pub(super) const REFUSED_DELAY: Duration = Duration::from_millis(1500);
 /// "Host unreachable" follows neighbor discovery, which takes three seconds to fail.
 const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
 
@@ -13,22 +16,39 @@ pub(super) struct DeliveryWatch {
     /// How long the last error may take to recur. `None` if no error is outstanding.
     delay: Option<Duration>,
     first_sent_at: Option<Instant>,
+    last_icmp_error: Option<(ErrorKind, Instant)>,
 }
 
 impl DeliveryWatch {
-    pub(super) fn record_error(&mut self, kind: ErrorKind) {
+    pub(super) fn record_error(&mut self, kind: ErrorKind, now: Instant) {
         let delay = match kind {
             ErrorKind::TimedOut => None,
             ErrorKind::ConnectionRefused => Some(REFUSED_DELAY),
             _ => Some(UNREACHABLE_DELAY),
         };
-        *self = DeliveryWatch { delay, first_sent_at: None };
+        (self.delay, self.first_sent_at) = (delay, None);
+        if !matches!(kind, ErrorKind::TimedOut | ErrorKind::Other) {
+            self.last_icmp_error = Some((kind, now));
+        }
     }
 
     /// Returns whether an earlier datagram since the last error now counts as delivered.
     pub(super) fn record_send(&mut self, now: Instant) -> bool {
         let first_sent_at = *self.first_sent_at.get_or_insert(now);
         self.delay.take_if(|delay| now >= first_sent_at + *delay).is_some()
+    }
+}
+
+impl BackendCounters {
+    /// The ICMP error that a flow received in the last `period`, unless the backend has responded
+    /// since. Hosts rate-limit these errors, so silence on another socket then proves nothing.
+    pub(super) fn recent_icmp_error(&self, now: Instant, period: Duration) -> Option<ErrorKind> {
+        if self.connect_failures.load(Relaxed) == 0 {
+            return None;
+        }
+        let (kind, at) = self.delivery.lock().last_icmp_error?;
+        let has_responded = self.last_datagram_ms.load(Relaxed) > self.age(at).as_millis() as u64;
+        (now < at + period && !has_responded).then_some(kind)
     }
 }
 
@@ -42,7 +62,7 @@ mod tests {
         for (kind, expected) in
             [(ErrorKind::ConnectionRefused, 62), (ErrorKind::HostUnreachable, 65)]
         {
-            watch.record_error(kind);
+            watch.record_error(kind, start);
             let delivered =
                 (60..70).filter(|second| watch.record_send(start + Duration::from_secs(*second)));
             assert_eq!(Vec::from_iter(delivered), [expected]);

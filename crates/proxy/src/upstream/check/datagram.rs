@@ -30,7 +30,7 @@ pub(in crate::upstream) async fn run_datagram_check(
     let header = target.send_proxy.filter(|version| *version == HeaderVersion::V2).map(write_local);
     match exchange(check, address, header.unwrap_or_default(), timeout).await {
         Ok(outcome) => outcome,
-        Err(error) => failure(&error),
+        Err(error) => datagram_failure(&error),
     }
 }
 
@@ -101,7 +101,8 @@ async fn connect(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-fn failure(error: &io::Error) -> CheckOutcome {
+/// The outcome of a check whose datagram caused `error`.
+pub(in crate::upstream) fn datagram_failure(error: &io::Error) -> CheckOutcome {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             CheckOutcome::Inconclusive("no local port available for the check".to_owned())

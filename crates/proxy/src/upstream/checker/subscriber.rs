@@ -11,8 +11,9 @@ use crate::net::HeaderVersion;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::check::{
-    CheckOutcome, CheckTarget, MysqlTransport, run_check, run_datagram_check,
+    CheckOutcome, CheckTarget, MysqlTransport, datagram_failure, run_check, run_datagram_check,
 };
+use crate::upstream::delivery::REFUSED_DELAY;
 use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan};
 
 /// A pool whose backends are checked.
@@ -159,6 +160,20 @@ impl Subscriber {
             Some(check) => Box::pin(run_datagram_check(check, target, plan.check.timeout)).await,
             None => run_check(&plan.check, target, mysql).await,
         }
+    }
+
+    /// Applies the outcome of a check that ran for `elapsed`. A check that relies on ICMP errors also
+    /// fails if flows received them, because flows can use up the backend host's ICMP rate limit.
+    pub(super) fn deliver(&self, mut outcome: CheckOutcome, elapsed: Duration, now: Instant) {
+        let period = elapsed.max(REFUSED_DELAY);
+        if matches!(self.pool.plan().datagram_check.as_deref(), Some(DatagramCheck::OpenPort))
+            && matches!(outcome, CheckOutcome::Healthy(_))
+            && self.settings().address == *self.address()
+            && let Some(kind) = self.backend.counters.recent_icmp_error(now, period)
+        {
+            outcome = datagram_failure(&kind.into());
+        }
+        self.pool.apply_check(self.address(), outcome, elapsed, now);
     }
 
     fn default_host(&self) -> String {

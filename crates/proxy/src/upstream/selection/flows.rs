@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use super::{SelectionParams, WaitContext};
-use crate::base::{BackendSocket, ClientAddr};
+use crate::base::{BackendSocket, ClientAddr, time};
 use crate::health::Condition;
 use crate::traffic::Pacer;
 use crate::upstream::backend::{Lease, PoolBackend};
@@ -54,7 +54,7 @@ impl Pool {
 
     /// Counts a refused or undeliverable datagram as a failed connect, and returns that error.
     pub(crate) fn report_unreachable(&self, backend: &FlowBackend, error: io::Error) -> DialError {
-        backend.0.counters.delivery.lock().record_error(error.kind());
+        backend.0.counters.delivery.lock().record_error(error.kind(), time::now());
         let error = backend.connect_error(error);
         self.record_connect_failure(&backend.0.counters, &error);
         error

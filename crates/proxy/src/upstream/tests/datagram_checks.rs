@@ -89,3 +89,18 @@ async fn lost_dns_query_is_sent_again_with_its_proxy_header() {
     let plan = PoolPlan { send_proxy: Some(HeaderVersion::V2), ..plan };
     expect_result(plan, BackendState::Up, "NOERROR for a.test").await;
 }
+
+#[tokio::test]
+async fn silence_fails_the_check_while_flows_are_refused() {
+    let server = udp_server(|_| Vec::new()).await;
+    let pool = start_pool(datagram_plan(DatagramCheck::OpenPort, server));
+    let state = || backend_status(&pool, server).state;
+    wait_until("the backend is up", || state() == BackendState::Up).await;
+    let (backend, _) = pool.select_for_flow(client(), &[], false).unwrap();
+    wait_until("the backend is down", || {
+        pool.report_unreachable(&backend, std::io::ErrorKind::ConnectionRefused.into());
+        state() == BackendState::Down
+    })
+    .await;
+    wait_until("the backend has recovered", || state() == BackendState::Up).await;
+}
