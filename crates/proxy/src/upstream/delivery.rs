@@ -9,7 +9,7 @@ use super::backend::BackendCounters;
 /// Hosts commonly limit "port unreachable" errors to one per second.
 pub(super) const REFUSED_DELAY: Duration = Duration::from_millis(1500);
 /// "Host unreachable" follows neighbor discovery, which takes three seconds to fail.
-const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
+pub(super) const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct DeliveryWatch {

@@ -52,7 +52,9 @@ async fn only_backend_is_used_again_when_it_returns() {
     assert_eq!(fixture.metric("backend_connections_total", "web").await, 0);
     let backend = UdpSocket::bind(fixture.node.address(8103)).await.unwrap();
     client.send(b"ping").await.unwrap();
-    assert_eq!(receive(&backend).await.0, b"ping");
+    let (payload, source) = receive(&backend).await;
+    assert_eq!(payload, b"ping");
+    backend.send_to(b"pong", source).await.unwrap();
     fixture.wait_for("backend_connections_total", "web", 1).await;
 }
 
@@ -132,4 +134,28 @@ async fn missing_responses_are_errors_while_the_client_keeps_sending() {
         fixture.metric("sessions_total", "connect_timeout").await > 0
     })
     .await;
+}
+
+#[tokio::test]
+async fn repeated_timeouts_are_not_successful_connects() {
+    let fixture =
+        Fixture::start("backends: [$A], idle_timeout: 100ms, udp: { responses: 1 }").await;
+    for count in 1..=3 {
+        fixture.send(&fixture.client().await, b"ping").await;
+        fixture.wait_for("sessions_total", "connect_timeout", count).await;
+    }
+    assert_eq!(fixture.metric("backend_connections_total", "web").await, 0);
+}
+
+#[tokio::test]
+async fn silence_after_a_refusal_is_not_a_successful_connect() {
+    let fixture = Fixture::start("backends: [$CLOSED], idle_timeout: 100ms").await;
+    let client = fixture.client().await;
+    client.send(b"refused").await.unwrap();
+    fixture.wait_for("sessions_total", "connect_failed", 1).await;
+    // A silent socket looks like a host that has reached its ICMP rate limit.
+    let _silent = UdpSocket::bind(fixture.node.address(8103)).await.unwrap();
+    client.send(b"lost").await.unwrap();
+    fixture.wait_for("sessions_total", "idle_timeout", 1).await;
+    assert_eq!(fixture.metric("backend_connections_total", "web").await, 0);
 }

@@ -75,10 +75,12 @@ pub(super) struct Link {
 }
 
 /// UDP has no handshake, so the result of connecting a link is known only later. The backend's
-/// counters include each link either as a connection or as a failed attempt.
+/// counters include a link once that result is known.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectState {
     Pending,
+    /// The link got no error, but other links to the backend did.
+    Unconfirmed,
     /// The backend has responded, or has not refused a datagram that needs no response.
     Established,
     Failed,
@@ -151,10 +153,27 @@ impl Link {
 
     /// Counts the link as a connection, unless its result is already known.
     pub(super) fn establish(&mut self) {
-        if self.connect == ConnectState::Pending {
+        if self.is_connecting() {
             self.connect = ConnectState::Established;
             self.backend.iter().for_each(FlowBackend::record_connect);
         }
+    }
+
+    /// Counts the link as a connection because it got no error, unless a response is missing or the
+    /// backend's host may have suppressed the error.
+    pub(super) fn assume_established(&mut self, now: Instant) {
+        if !self.is_connecting() || self.pending > 0 {
+            return;
+        }
+        if self.backend.as_ref().is_some_and(|backend| backend.has_recent_icmp_error(now)) {
+            self.connect = ConnectState::Unconfirmed;
+        } else {
+            self.establish();
+        }
+    }
+
+    fn is_connecting(&self) -> bool {
+        matches!(self.connect, ConnectState::Pending | ConnectState::Unconfirmed)
     }
 
     /// Whether the backend owes a response, and has sent nothing since `sent_at`.

@@ -14,6 +14,7 @@ use crate::health::Condition;
 use crate::traffic::Pacer;
 use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::backend_set::BackendSet;
+use crate::upstream::delivery::UNREACHABLE_DELAY;
 use crate::upstream::error::DialError;
 use crate::upstream::pool::Pool;
 use crate::upstream::session_health::CutReason;
@@ -143,6 +144,11 @@ impl FlowBackend {
     pub(crate) fn connect_error(&self, error: io::Error) -> DialError {
         let address = self.0.counters.address.clone();
         DialError::Connect { address, error, attempts: 1, took_us: 0 }
+    }
+
+    /// Whether other datagrams were rejected so recently that silence does not imply delivery.
+    pub(crate) fn has_recent_icmp_error(&self, now: Instant) -> bool {
+        self.0.counters.recent_icmp_error(now, UNREACHABLE_DELAY).is_some()
     }
 
     pub(crate) fn record_connect(&self) {

@@ -6,7 +6,7 @@ use super::Relay;
 use crate::base::BackendSocket;
 use crate::net::is_resource_exhaustion;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::udp::flow::Link;
+use crate::proxy::udp::flow::{ConnectState, Link};
 use crate::proxy::udp::quarantine::{DUPLICATE_PERIOD, LATE_RESPONSE_PERIOD};
 use crate::proxy::udp::reporting::warn_of_failure;
 use crate::proxy::udp::table::FlowId;
@@ -60,7 +60,9 @@ impl Relay {
     }
 
     pub(super) fn release_link(&mut self, mut link: Link) {
-        link.establish();
+        if link.connect == ConnectState::Pending {
+            link.assume_established(self.context.clock.instant);
+        }
         self.retries.take(link.fd());
         // After more than one exchange, the backend may have a session that sends at any time.
         let is_open_ended = self.context.plan.responses.is_none()
@@ -78,10 +80,11 @@ impl Relay {
 
     /// Establishes the links that expect no response and were not refused within the retry window.
     pub(super) fn expire_retries(&mut self) {
+        let now = self.context.clock.instant;
         self.retries.expire(&self.context.clock, |fd| {
             let Some(id) = self.sockets.owner(fd) else { return };
             let links = self.flows[id].links.iter_mut();
-            links.filter(|link| link.fd() == fd && link.pending == 0).for_each(Link::establish);
+            links.filter(|link| link.fd() == fd).for_each(|link| link.assume_established(now));
         });
     }
 

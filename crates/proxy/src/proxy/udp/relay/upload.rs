@@ -200,8 +200,8 @@ impl Relay {
             sent.iter().for_each(|datagram| self.retries.keep(link.fd(), datagram.payload));
         } else {
             self.retries.take(link.fd());
-            if link.connect == ConnectState::Pending && responses == 0 && age >= RETRY_WINDOW {
-                link.establish();
+            if responses == 0 && age >= RETRY_WINDOW {
+                link.assume_established(clock.instant);
             }
         }
     }
