@@ -211,3 +211,16 @@ fn each_partition_gets_full_rate_until_healed() {
     assert!((0.9..1.05).contains(&sum), "{sum}");
     sim.fabric.input(0, Input::Leave);
 }
+
+#[test]
+fn share_persists_between_bursts() {
+    for host in 0..2 {
+        let mut sim = Simulation::new(88, LAN, 2);
+        let pacer = sim.pacers[host].clone().unwrap();
+        for burst in 0..12 {
+            assert!(burst < 4 || pacer.current_rate() > RATE * 9 / 10, "burst {burst}: {pacer:?}");
+            pacer.charge(RATE as usize / 8, sim.fabric.now);
+            sim.run(250 * MS);
+        }
+    }
+}

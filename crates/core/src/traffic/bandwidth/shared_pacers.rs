@@ -26,6 +26,9 @@ use crate::traffic::cluster_api::NoCluster;
 
 /// If the owner has not responded for this long, its pacers fall back to an equal share.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A pacer keeps its share for this long after its last report, so that the share persists between
+/// bursts. The owner reserves the share for 500 ms, so no other node can have received it.
+const SHARE_RETENTION: Duration = Duration::from_millis(450);
 /// A new pacer starts with its equal share divided by this.
 const INITIAL_SHARE_DIVISOR: u64 = 2;
 /// A pacer that uses less than its equal share divided by this is not reported.
@@ -84,6 +87,7 @@ struct TrackedPacer {
     pacer: Weak<Pacer>,
     /// When the owner last responded, or when the pacer became active.
     last_reply: Instant,
+    reported_at: Option<Instant>,
 }
 
 impl Default for SharedPacers {
@@ -131,7 +135,7 @@ impl PacerControl for SharedPacers {
         let mut sampler = self.sampler.lock();
         for pacer in std::mem::take(&mut *self.active.lock()) {
             let Some(key) = pacer.upgrade().and_then(|pacer| pacer.key()) else { continue };
-            sampler.tracked.insert(key, TrackedPacer { pacer, last_reply: now });
+            sampler.tracked.insert(key, TrackedPacer { pacer, last_reply: now, reported_at: None });
         }
         let elapsed = sampler.sampled_at.replace(now).map(|at| now.saturating_duration_since(at));
         let Some(seconds) = elapsed.map(|elapsed| elapsed.as_secs_f64()).filter(|s| *s > 0.0)
@@ -143,6 +147,11 @@ impl PacerControl for SharedPacers {
             let rate = pacer.rate().get();
             let throughput = pacer.take_bytes_charged() as f64 / seconds;
             if throughput < self.equal_share(rate) as f64 / IDLE_DIVISOR {
+                if tracked.reported_at.is_some_and(|at| now < at + SHARE_RETENTION) {
+                    // A share that is below the initial share would only slow the next burst.
+                    pacer.set_rate(pacer.current_rate().max(self.initial_rate(rate)));
+                    return true;
+                }
                 // The pacer is almost idle, so reset it to the initial share.
                 pacer.set_rate(self.initial_rate(rate));
                 if throughput == 0.0 {
@@ -155,6 +164,7 @@ impl PacerControl for SharedPacers {
             if now.saturating_duration_since(tracked.last_reply) >= OWNER_TIMEOUT {
                 pacer.set_rate(self.equal_share(rate));
             }
+            tracked.reported_at = Some(now);
             let is_saturated = throughput >= pacer.current_rate() as f64 * SATURATION;
             out.push(BandwidthDemand {
                 key: *key,
@@ -222,7 +232,7 @@ mod tests {
         pacer.charge(20_000, now);
         assert!(!sample(&pacers, now + 2 * TICK)[0].hungry);
         pacer.charge(100, now);
-        assert_eq!(sample(&pacers, now + 3 * TICK), []);
+        assert_eq!(sample(&pacers, now + 7 * TICK), []);
         assert_eq!(pacer.current_rate(), 125_000, "reset to the initial share");
     }
 
@@ -260,9 +270,9 @@ mod tests {
         sample(&pacers, now);
         pacer.charge(50_000, now);
         assert_eq!(sample(&pacers, now + TICK).len(), 1);
-        assert_eq!(sample(&pacers, now + 2 * TICK), []);
+        assert_eq!(sample(&pacers, now + 6 * TICK), []);
         assert!(pacers.sampler.lock().tracked.is_empty());
         pacer.charge(50_000, now);
-        assert_eq!(sample(&pacers, now + 3 * TICK).len(), 1);
+        assert_eq!(sample(&pacers, now + 7 * TICK).len(), 1);
     }
 }
