@@ -297,8 +297,10 @@ impl<'c> RequestRecord<'c> {
             false => cut_reason()
                 .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
         };
-        // An operator disconnected the client, which is not a failure of this node or a backend.
-        if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
+        // A cut by an operator or a floating IP move is not a failure of this node or a backend.
+        if self.status == 0
+            && matches!(reason, Reason::BanCut | Reason::KillCut | Reason::ClientReset)
+        {
             self.status = 499;
         }
         self.finish_with_sent_status(reason.into(), Side::Proxy);
