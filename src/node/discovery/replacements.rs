@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::id::stable_hash;
 use crate::config::Plan;
+use crate::internal::proxy::RuleSpec;
 
 /// The services without instances in the new process of an upgrade. The names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -14,10 +16,15 @@ pub(in crate::node) struct EmptyServices {
     pub(super) scopes: BackendScopes,
 }
 
-/// How often each scope lists each backend. A scope is a pool, a rule or a listener, so that
-/// backends can still be compared after a rename or a move to an upstream.
+/// The backends of a configuration, by where they are used.
 #[derive(Serialize, Deserialize)]
-pub(super) struct BackendScopes(BTreeMap<String, BTreeMap<String, usize>>);
+pub(super) struct BackendScopes {
+    /// How often each scope lists each backend. A scope is a pool, a rule or a listener, so that
+    /// backends can still be compared after a rename or a move to an upstream.
+    counts: BTreeMap<String, BTreeMap<String, usize>>,
+    /// The pool scopes of each route. A route can leave an upstream that other routes still use.
+    routes: BTreeMap<String, Vec<String>>,
+}
 
 impl BackendScopes {
     pub(super) fn of(plan: &Plan) -> BackendScopes {
@@ -41,7 +48,7 @@ impl BackendScopes {
                 }
             }
         }
-        BackendScopes(scopes)
+        BackendScopes { counts: scopes, routes: plan.rules.iter().flat_map(route_pools).collect() }
     }
 
     /// The backends that `next` adds to the scopes from which it removes a `resolved` backend.
@@ -52,8 +59,8 @@ impl BackendScopes {
     ) -> BTreeSet<String> {
         let mut added = BTreeSet::new();
         let candidates = self.replaceable(next, resolved);
-        for (scope, new) in &next.0 {
-            let Some(old) = self.0.get(scope) else { continue };
+        for (scope, new) in &next.counts {
+            let Some(old) = self.counts.get(scope) else { continue };
             if old
                 .iter()
                 .any(|(name, count)| candidates.contains(name) && new.get(name) < Some(count))
@@ -61,15 +68,28 @@ impl BackendScopes {
                 added.extend(new.keys().filter(|name| !old.contains_key(*name)).cloned());
             }
         }
+        for (route, after) in &next.routes {
+            let Some(before) = self.routes.get(route).filter(|before| *before != after) else {
+                continue;
+            };
+            let (old, new) = (self.backends_of(before), next.backends_of(after));
+            if old.difference(&new).any(|name| resolved.contains(*name)) {
+                added.extend(new.difference(&old).copied().cloned());
+            }
+        }
         added
+    }
+
+    fn backends_of(&self, pools: &[String]) -> BTreeSet<&String> {
+        pools.iter().filter_map(|pool| self.counts.get(pool)).flat_map(BTreeMap::keys).collect()
     }
 
     /// The `resolved` backends, except for those that only leave pools that are scaled down. Such a
     /// pool gains no backend and keeps a resolved one, so its traffic does not move elsewhere.
     fn replaceable(&self, next: &BackendScopes, resolved: &HashSet<String>) -> HashSet<&String> {
         let mut names = HashSet::new();
-        for (scope, old) in self.0.iter().filter(|(scope, _)| scope.starts_with("pool ")) {
-            let remaining = next.0.get(scope).filter(|new| {
+        for (scope, old) in self.counts.iter().filter(|(scope, _)| scope.starts_with("pool ")) {
+            let remaining = next.counts.get(scope).filter(|new| {
                 new.keys().all(|name| old.contains_key(name))
                     && new.keys().any(|name| resolved.contains(name))
             });
@@ -79,4 +99,28 @@ impl BackendScopes {
         }
         names
     }
+}
+
+/// The pool scopes of each route of `rule`, including its default route. A route appears under its
+/// name and under its listener and match, so that it is recognized if either changes.
+fn route_pools(rule: &RuleSpec) -> Vec<(String, Vec<String>)> {
+    let mut routes = Vec::new();
+    let listener = (rule.listen.iter().min(), rule.udp.is_some());
+    let mut add = |name: &str, matches: &str, pools: Vec<String>| {
+        // A match can be long, and can contain secrets.
+        let hash = stable_hash(0, format!("{listener:?} {matches}").as_bytes());
+        routes.push((format!("match {hash}"), pools.clone()));
+        routes.push((format!("name {}/{name}", rule.name), pools));
+    };
+    add("", "", vec![format!("pool {}", rule.pool.rule)]);
+    for route in rule.http.iter().flat_map(|http| &http.routes) {
+        let pools = route.action.groups().iter().map(|group| format!("pool {}", group.pool.rule));
+        add(&route.name, &format!("{:?} {:?}", route.matches, route.conditions), pools.collect());
+    }
+    for (index, route) in rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {
+        let pool = rule.tls_pools.get(index).and_then(Option::as_deref).unwrap_or(&rule.pool);
+        let name = format!("{:?} {:?}", route.server_name, route.alpn);
+        add(&name, &name, vec![format!("pool {}", pool.rule)]);
+    }
+    routes
 }

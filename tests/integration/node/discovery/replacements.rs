@@ -48,3 +48,31 @@ async fn empty_service_in_a_new_route_does_not_block_scaling_down() {
     let route = format!("], routes: [{{ name: new, match: {{ path_prefix: /new }}, {CONSUL} }}]");
     assert_eq!(node.reload(&config(&route)).await, ReloadOutcome::Applied);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_cannot_leave_a_shared_upstream_for_an_empty_service() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.respond("/v1/catalog/services", 200, &json!({}));
+    api.respond(HEALTH, 200, &json!([]));
+    let config = |default: &str, name: &str, upstream: &str| {
+        let keys = format!(
+            "protocol: http, upstream: {default}, \
+             routes: [{{ name: {name}, match: {{ path_prefix: /api }}, upstream: {upstream} }}]"
+        );
+        format!(
+            "{}upstreams: [{{ name: app, backends: ['{}'] }}, {{ name: next, {CONSUL} }}]\n",
+            api.consul_config(host, "0s").replace(CONSUL, &keys),
+            backend.address
+        )
+    };
+    let node = TestNode::start(host, &config("app", "api", "app")).await;
+    for next in [
+        config("app", "api", "next"),
+        config("app", "renamed", "next"),
+        config("next", "api", "app"),
+    ] {
+        assert_eq!(node.reload(&next).await, ReloadOutcome::Rejected, "{next}");
+    }
+    api.register(&[backend.address]);
+    assert_eq!(node.reload(&config("app", "api", "next")).await, ReloadOutcome::Applied);
+}
