@@ -12,7 +12,7 @@ use super::link::CallError;
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::Request;
-use crate::config::{ExportedSource, NodeSettings, Plan};
+use crate::config::ExportedSource;
 use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::{build, cache};
@@ -88,13 +88,7 @@ impl Node {
 
     async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
         let load = move || source.load().map_err(|errors| errors.to_string());
-        let loaded = spawn_blocking(load).await.map_err(|error| error.to_string())??;
-        let node = NodeSettings {
-            access_log: self.plan().access_log.clone(),
-            access_log_options: self.plan().access_log_options.clone(),
-            ..loaded.node
-        };
-        let plan = Plan { node, ..loaded };
+        let plan = spawn_blocking(load).await.map_err(|error| error.to_string())??;
         self.services.discovery.configure(&plan.discovery);
         let _carryover = self.carry_over(Carryover::default());
         let previous = self.snapshot.current();

@@ -110,3 +110,23 @@ fn acknowledged_ban_applies_in_old_processes() {
         assert_eq!(status, expected, "{command}");
     }
 }
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn new_redaction_applies_in_old_processes() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let web = free_loopback_addr();
+    let redacting = |name: &str| {
+        format!("access_log: {{ output: stderr, redact_query: [{name}] }}\n{}", config(web, ""))
+    };
+    let mut node = UpgradableNode::start("n", &redacting("other"));
+    let mut connections: Vec<_> = (0..12).map(|_| open_connection(web)).collect();
+    node.upgrade();
+    // The status shows that the old process has reloaded.
+    node.replace_config(&redacting("dob").replace("respond: 200", "respond: 202"));
+    node.command("reload").unwrap();
+    wait_for_status(&mut connections, "", 202);
+    connections.pop().unwrap().get("/?dob=private&page=last").unwrap();
+    node.wait_for_log("page=last");
+    assert!(!node.log().contains("dob=private"));
+}
