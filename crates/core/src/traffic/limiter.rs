@@ -10,6 +10,7 @@ mod delegation;
 pub(in crate::traffic) mod dirty_bits;
 pub mod evicted;
 mod exact;
+mod former_totals;
 pub mod former_usage;
 mod keys;
 pub mod meter;

@@ -96,6 +96,11 @@ impl FormerUsage {
         restored
     }
 
+    /// Whether any usage of `limit` is set aside.
+    pub(super) fn contains(&self, limit: LimitId) -> bool {
+        self.tables.iter().any(|table| table.limit == limit)
+    }
+
     /// Forgets the usage of `limit`, which has started again from zero.
     pub(super) fn discard(&mut self, limit: LimitId) {
         for table in self.tables.iter_mut().filter(|table| table.limit == limit) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::exact::ExactChannel;
+use super::former_totals::FormerTotals;
 use super::former_usage::FormerUsage;
 use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
@@ -56,6 +57,7 @@ struct InitialState {
     /// Buckets that were restored before the limits were loaded.
     saved: Vec<SavedBuckets>,
     former: FormerUsage,
+    former_totals: FormerTotals,
     /// Set while another process decides for all limiters.
     delegate: Option<Arc<dyn OwnerClient>>,
 }
@@ -82,6 +84,7 @@ impl LimiterRegistry {
                 cluster_size: ClusterSize::ALONE,
                 saved: Vec::new(),
                 former: FormerUsage::default(),
+                former_totals: FormerTotals::default(),
                 delegate: None,
             }),
             wakeup: Arc::default(),
@@ -94,7 +97,7 @@ impl LimiterRegistry {
     /// [succeeds](Limiter::succeed) an earlier one. Removed limiters are no longer drained.
     ///
     /// Call this *before* workers see the new limiters. Peers remember the totals that this process
-    /// has reported, so new totals must start above those of the removed limiters.
+    /// has reported, so new totals must not start below those of the removed limiters.
     pub fn replace(&self, limiters: Vec<Arc<Limiter>>) {
         let mut initial = self.initial.lock();
         let previous = self.shared.current();
@@ -128,6 +131,8 @@ impl LimiterRegistry {
         }
         let replaced = self.all_limiters.lock().clone();
         activate(&limiters, &replaced, &mut initial.former);
+        let InitialState { former, former_totals, .. } = &mut *initial;
+        former_totals.update(&previous, &shared, former);
         if let Some(delegate) = &initial.delegate {
             limiters.iter().for_each(|limiter| limiter.start_delegating(delegate));
         }

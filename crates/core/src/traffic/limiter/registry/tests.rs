@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::base::time::now;
-use crate::traffic::limiter::Decision;
+use crate::traffic::limiter::{AlternateIds, Decision};
 use crate::traffic::plan::{Algorithm, LimitPlan, Quota};
 use crate::traffic::test_support;
 
@@ -155,5 +155,27 @@ fn corrected_window_ends_at_midnight_and_keeps_the_usage_of_its_day() {
         let expected = hours_left
             .map_or(Decision::Admit, |hours: u32| Decision::Refuse { retry_after: hours * HOUR });
         assert_eq!(reloaded.admit(client(1), at), expected, "{wrong} to {correct}");
+    }
+}
+
+/// An owner would count a gap in the total as usage when it merges an older copy of the key.
+#[test]
+fn restored_key_continues_its_total_after_an_undone_removal() {
+    let (start, id, registry) = (now(), LimitId(1), LimiterRegistry::new());
+    let algorithm = Algorithm::TokenBucket(Quota { rate: 0.001, burst: 100.0 });
+    for expected in [10, 20, 30] {
+        let plan = LimitPlan { id, scope: LimitScope::Cluster, ..test_support::plan(algorithm) };
+        let limiter = Arc::new(Limiter::new(plan, 11, 22, start));
+        limiter.set_alternate_ids(AlternateIds {
+            list: id,
+            positional: id,
+            previous: None,
+            saved_as: [id; 4],
+        });
+        registry.replace(vec![Arc::clone(&limiter)]);
+        (0..10).for_each(|_| assert_eq!(limiter.admit(client(1), start), Decision::Admit));
+        let report = registry.report(start, id, limiter.key(client(1)).unwrap()).unwrap();
+        assert_eq!((report.total, report.tenure), (expected, 10));
+        registry.replace(Vec::new());
     }
 }

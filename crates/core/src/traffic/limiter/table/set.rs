@@ -179,6 +179,13 @@ impl ReportState {
 }
 
 impl Entry<'_> {
+    /// Sets the initial total of a key that has not been used or reported since its insertion.
+    pub(in crate::traffic) fn start_at(&mut self, total: u64) {
+        let low_bits = total as u32;
+        (self.slot.total, self.slot.reported) = (total, low_bits);
+        (self.reports.initial_total, self.reports.acked) = (low_bits, low_bits);
+    }
+
     /// Counts the `tokens` of an admitted request.
     pub(in crate::traffic) fn record_admission(&mut self, tokens: u32) {
         self.slot.total += u64::from(tokens);
