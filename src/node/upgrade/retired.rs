@@ -93,9 +93,20 @@ impl Retired {
         let remaining_timeout = self.deadline.saturating_duration_since(time::now());
         self.serve_until(node.services.spans.stop_after_upgrade(remaining_timeout)).await;
         self.serve_until(node.services.tails.flush()).await;
+        self.abandon_mirror_copies();
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
         if reload_signal().now_or_never().is_some() {
             self.forward_reload();
+        }
+    }
+
+    /// A slow mirror must not delay the exit.
+    fn abandon_mirror_copies(&self) {
+        let snapshot = self.node.snapshot.current();
+        let routes =
+            snapshot.rules.iter().flat_map(|rule| &rule.http).flat_map(|http| http.routes());
+        for mirror in routes.flat_map(|route| &route.parts.mirror) {
+            mirror.stats.abandon_copies();
         }
     }
 

@@ -8,6 +8,7 @@ mod environment;
 mod failures;
 mod http3;
 mod jwt_keys;
+mod mirror;
 mod old_processes;
 mod revocations;
 mod spans;

@@ -1,6 +1,6 @@
 //! The counters that compare a route's mirror with its primary backends.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -22,6 +22,8 @@ pub struct MirrorStats {
     /// The mirror's responses to the same requests.
     pub mirror: RequestStats,
     pub(super) in_flight: AtomicUsize,
+    /// Set once the copies in flight count as dropped, so that a late response is not counted too.
+    is_abandoned: AtomicBool,
     mismatches: AtomicU64,
     dropped: [AtomicU64; DropReason::LABELS.len()],
 }
@@ -36,11 +38,14 @@ pub(super) enum DropReason {
     BodyIncomplete,
     /// The request is itself a copy.
     Loop,
+    /// An old process exited before the mirror responded.
+    Shutdown,
 }
 
 impl DropReason {
     /// In the order of the variants.
-    const LABELS: [&str; 5] = ["in_flight", "memory", "body_too_large", "body_incomplete", "loop"];
+    const LABELS: [&str; 6] =
+        ["in_flight", "memory", "body_too_large", "body_incomplete", "loop", "shutdown"];
 }
 
 /// The result of a request or of its copy.
@@ -86,6 +91,14 @@ impl MirrorStats {
     /// The number of dropped copies for each reason.
     pub fn dropped(&self) -> impl Iterator<Item = (&'static str, u64)> {
         DropReason::LABELS.into_iter().zip(self.dropped.iter().map(|count| count.load(Relaxed)))
+    }
+
+    /// Counts the copies in flight as dropped, because the process is about to exit.
+    pub fn abandon_copies(&self) {
+        if !self.is_abandoned.swap(true, Relaxed) {
+            let count = self.in_flight.load(Relaxed) as u64;
+            self.dropped[DropReason::Shutdown as usize].fetch_add(count, Relaxed);
+        }
     }
 
     pub(super) fn count_drop(&self, reason: DropReason) {
@@ -140,6 +153,9 @@ impl Comparison {
 
 impl Drop for Comparison {
     fn drop(&mut self) {
+        if self.stats.is_abandoned.load(Relaxed) {
+            return;
+        }
         let (Some(primary), Some(Ok((request_end, mirror)))) =
             (self.primary.take(), self.mirror.take())
         else {
