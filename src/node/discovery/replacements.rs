@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::stable_hash;
+use crate::base::stable_hash;
 use crate::config::Plan;
 use crate::internal::proxy::RuleSpec;
 
