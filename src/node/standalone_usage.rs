@@ -95,7 +95,9 @@ impl UsageWriter {
         let dir = self.dir.clone();
         let _ = spawn_blocking(|| DirBuilder::new().recursive(true).mode(0o700).create(dir)).await;
         let (notify, written) = oneshot::channel();
-        self.store.save(UsageFile::default(), vec![notify]);
+        let mut file = UsageFile::default();
+        file.push_identities(time::unix_ms(), &*self.limiters);
+        self.store.save(file, vec![notify]);
         written.await.is_ok()
     }
 }

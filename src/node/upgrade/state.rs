@@ -41,6 +41,7 @@ pub(super) fn merge_overrides(text: Option<&str>, overrides: &Overrides) {
 /// Encodes the local buckets of all rate limits.
 pub(super) fn export_buckets(limiters: &LimiterRegistry) -> Vec<u8> {
     let (mut file, unix_ms) = (UsageFile::default(), time::unix_ms());
+    file.push_identities(unix_ms, limiters);
     limiters.export_buckets(time::now(), &mut |saved| file.push_local(unix_ms, &saved));
     file.finish()
 }

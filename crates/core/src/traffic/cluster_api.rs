@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use super::limiter::meter::Meter;
 use super::plan::Algorithm;
 use crate::base::{KeyHash, LimitId};
@@ -123,6 +125,17 @@ pub trait LevelSink: Send + Sync {
     #[doc(hidden)]
     fn restore_buckets(&self, _saved: SavedBuckets) {}
 
+    /// The identities of the HTTP limits, which are saved together with their usage.
+    #[doc(hidden)]
+    fn identities(&self) -> Vec<LimitIdentity> {
+        Vec::new()
+    }
+
+    /// Sets the limits of the previous process, which this process continues as a reload would.
+    /// Call it before [`LevelSink::restore_buckets`].
+    #[doc(hidden)]
+    fn restore_identities(&self, _saved: Vec<LimitIdentity>) {}
+
     /// Refills the local buckets of `key` in `limit` and its tiers, of either scope. Returns their
     /// longest period, or zero if this node lacks the limit.
     #[doc(hidden)]
@@ -225,12 +238,30 @@ pub struct LimitCatalog {
     pub positional: BTreeMap<LimitId, LimitId>,
     /// Positional and previous IDs, and the current ID that each stands for.
     pub aliases: BTreeMap<LimitId, LimitId>,
+    /// The aliases that are IDs from the previous process.
+    pub renamed_at_start: BTreeMap<LimitId, LimitId>,
     /// The ID of each override tier, and of the limit that it belongs to.
     pub parents: BTreeMap<LimitId, LimitId>,
     /// The metered limits and their tiers.
     pub metered: BTreeSet<LimitId>,
     /// For each limit with plans: its own ID, and the IDs of its plans' tiers.
     pub plans: BTreeMap<LimitId, Arc<[LimitId]>>,
+}
+
+/// The properties by which an HTTP limit is recognized after an edit has changed its ID. The
+/// fields and their order are part of the usage file.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitIdentity {
+    /// The ID of the limit's list, which equals the ID of its rule or route.
+    pub(super) list: LimitId,
+    pub(super) id: LimitId,
+    /// A hash of the attribute that the limit counts by.
+    pub(super) key: u64,
+    /// A hash of that attribute and the cost source.
+    pub(super) counter: u64,
+    /// A hash of the algorithm and its parameters.
+    pub(super) algorithm: u64,
 }
 
 /// Buckets from the local table of one limit.

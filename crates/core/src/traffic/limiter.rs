@@ -22,6 +22,7 @@ mod rate_share;
 pub(in crate::traffic) mod registry;
 mod rejections;
 mod remaining;
+pub(in crate::traffic) mod renames;
 pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;
@@ -38,7 +39,7 @@ use parking_lot::Mutex;
 
 use super::access::networks::Networks;
 use super::client_key::{client_hash, client_key};
-use super::cluster_api::{NoCluster, UsageReport};
+use super::cluster_api::{LimitIdentity, NoCluster, UsageReport};
 use super::plan::{Action, LimitKey, LimitPlan};
 use super::refusals::Refusals;
 use super::wakeup::CoalescedWakeup;
@@ -150,14 +151,13 @@ pub(in crate::traffic) struct Accounting {
 /// IDs by which other nodes may know a limit that is part of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::traffic) struct AlternateIds {
-    /// The ID of the list, which equals the ID of its rule or route.
-    pub(in crate::traffic) list: LimitId,
+    pub(in crate::traffic) identity: LimitIdentity,
     /// The ID that older nodes derive from the limit's position in the list.
     pub(in crate::traffic) positional: LimitId,
     /// The ID that the limit had before a reload changed it.
     pub(in crate::traffic) previous: Option<LimitId>,
-    /// The IDs under which an earlier process may have saved the same quota. They are not aliases
-    /// for peers, which may be running a separate limit under such an ID.
+    /// The IDs under which a usage file without identities may have the same quota. They are not
+    /// aliases for peers, which may be running a separate limit under such an ID.
     pub(in crate::traffic) saved_as: [LimitId; 4],
 }
 

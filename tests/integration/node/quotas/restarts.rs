@@ -21,6 +21,7 @@ async fn usage_persists_across_a_restart_that_changes_the_limit_id() {
     for (before, after, remaining) in [
         (limit(""), pair.clone(), 1),
         (pair, limit(""), 1),
+        (limit(", shadow: true"), limit("").replace("limit: 3", "limit: 4"), 2),
         (limit(", shadow: true"), limit(""), 1),
         (limit(", shadow: true, overrides: { k: 5 }"), limit(", overrides: { k: 5 }"), 3),
         (limit(&format!("{charge}, type: fixed_window")), limit(charge), 1),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   file    | "tidegate usage 1\n" | block … | SipHash of all preceding bytes 8 |
-//!   block   | table 1 | Unix milliseconds 8 | length 2 | UsageRecords, or resets |
+//!   block   | table 1 | Unix milliseconds 8 | length 2 | UsageRecords, resets or an identity |
 //! ```
 //!
 //! Numbers are big-endian. A reader skips blocks of an unknown table.
@@ -16,11 +16,13 @@ use crate::base::{KeyHash, LimitId};
 use crate::cluster::wire::encoding::{decode, encode};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::{LimitInfo, MAX_RESET_ROWS, ResetRow, UsageRecords, UsageRow};
-use crate::traffic::cluster_api::{LevelSink, SavedBuckets};
+use crate::traffic::cluster_api::{LevelSink, LimitIdentity, SavedBuckets};
 
 const MAGIC: &[u8] = b"tidegate usage 1\n";
 /// The table number of a block of resets.
 const RESETS: u8 = 3;
+/// The table number of a block with the identity of one limit.
+const IDENTITY: u8 = 4;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
@@ -44,6 +46,14 @@ pub enum UsageFileError {
     Corrupt,
 }
 
+/// The content of a usage file other than usage.
+#[derive(Default)]
+pub(super) struct Metadata {
+    /// The resets that have not expired.
+    pub(super) resets: Vec<ResetRow>,
+    pub(super) identities: Vec<LimitIdentity>,
+}
+
 /// A usage file under construction.
 #[derive(Debug)]
 pub struct UsageFile(Vec<u8>);
@@ -63,6 +73,14 @@ impl UsageFile {
     /// Appends resets whose lifetimes were current at `unix_ms`.
     pub fn push_resets(&mut self, unix_ms: u64, rows: &[ResetRow]) {
         rows.chunks(MAX_RESET_ROWS).for_each(|rows| self.push_block(RESETS, unix_ms, &rows));
+    }
+
+    /// Appends the identities of the limits in `levels`, so that the next process finds their usage
+    /// even if its configuration gives them other IDs.
+    pub fn push_identities(&mut self, unix_ms: u64, levels: &dyn LevelSink) {
+        for identity in levels.identities() {
+            self.push_block(IDENTITY, unix_ms, &identity);
+        }
     }
 
     fn push_block(&mut self, table: u8, unix_ms: u64, content: &impl Serialize) {
@@ -110,7 +128,7 @@ pub fn read(
     unix_ms: u64,
     restore: impl FnMut(Table, UsageRecords),
 ) -> Result<(), UsageFileError> {
-    read_with_resets(bytes, unix_ms, restore).map(drop)
+    read_with_metadata(bytes, unix_ms, restore).map(drop)
 }
 
 /// Merges all blocks into the local tables of `levels`.
@@ -122,19 +140,21 @@ pub fn restore_locally(
     bytes: &[u8],
     levels: &dyn LevelSink,
 ) -> Result<(), UsageFileError> {
-    read(bytes, unix_ms, |_, records| {
-        if let Some(buckets) = local_buckets(now, &records) {
-            levels.restore_buckets(buckets);
-        }
-    })
+    let mut buckets = Vec::new();
+    let metadata = read_with_metadata(bytes, unix_ms, |_, records| {
+        buckets.extend(local_buckets(now, &records));
+    })?;
+    levels.restore_identities(metadata.identities);
+    buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
+    Ok(())
 }
 
-/// Like [`read`], and returns the resets that have not expired.
-pub(super) fn read_with_resets(
+/// Like [`read`], and returns the other blocks.
+pub(super) fn read_with_metadata(
     bytes: &[u8],
     unix_ms: u64,
     mut restore: impl FnMut(Table, UsageRecords),
-) -> Result<Vec<ResetRow>, UsageFileError> {
+) -> Result<Metadata, UsageFileError> {
     use UsageFileError::{Corrupt, UnknownFormat};
     if !bytes.starts_with(MAGIC) {
         return Err(if MAGIC.starts_with(bytes) { Corrupt } else { UnknownFormat });
@@ -144,7 +164,7 @@ pub(super) fn read_with_resets(
         return Err(Corrupt);
     }
     let mut rest = content.strip_prefix(MAGIC).ok_or(Corrupt)?;
-    let mut resets = Vec::new();
+    let mut metadata = Metadata::default();
     while let Some((table, tail)) = rest.split_first() {
         let (saved_ms, tail) = tail.split_first_chunk::<8>().ok_or(Corrupt)?;
         let (length, tail) = tail.split_first_chunk::<2>().ok_or(Corrupt)?;
@@ -153,9 +173,11 @@ pub(super) fn read_with_resets(
         rest = tail;
         // If the clock went backward, no time has passed.
         let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
-        if *table == RESETS {
+        if *table == IDENTITY {
+            metadata.identities.push(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == RESETS {
             let rows: Vec<ResetRow> = decode(body).map_err(|_| Corrupt)?;
-            resets.extend(rows.into_iter().filter_map(|row| {
+            metadata.resets.extend(rows.into_iter().filter_map(|row| {
                 let ttl_secs = row.ttl_secs.checked_sub(elapsed.as_secs().try_into().ok()?)?;
                 Some(ResetRow { ttl_secs, ..row })
             }));
@@ -166,7 +188,7 @@ pub(super) fn read_with_resets(
             restore(table, records);
         }
     }
-    Ok(resets)
+    Ok(metadata)
 }
 
 /// Converts a block of [`Table::Local`] to buckets that are current at `now`. Returns `None` if the

@@ -9,7 +9,7 @@ use super::plans::set_plans;
 use super::*;
 
 /// Makes every limit reserve 100 tokens, and each request cost one of `costs` after `duration`.
-fn meter(harness: &mut Harness, costs: &'static [u32], duration: Duration) {
+pub(super) fn meter(harness: &mut Harness, costs: &'static [u32], duration: Duration) {
     let source = CostSource::Header("cost".into());
     harness.charge = Some(Arc::new(ChargePlan { source, reserve: 100, drain_timeout: SECOND }));
     (harness.costs, harness.request_duration) = (costs, duration);

@@ -1,6 +1,6 @@
 //! The registry of a node's limiters, and the cluster's only interface to them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,12 +13,13 @@ use super::former_totals::FormerTotals;
 use super::former_usage::FormerUsage;
 use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
+use super::renames::{Renames, find_renames, identities_of, rename};
 use super::ticks::duration;
 use super::{ClockOrigin, Limiter};
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
-    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, MovedKey, SavedBuckets,
-    TokenOutcome, UsageReport, UsageSource,
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKey,
+    SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
@@ -56,6 +57,9 @@ struct InitialState {
     cluster_size: ClusterSize,
     /// Buckets that were restored before the limits were loaded.
     saved: Vec<SavedBuckets>,
+    /// The limits of the previous process, until the limits are loaded.
+    saved_identities: Vec<LimitIdentity>,
+    renames: Renames,
     former: FormerUsage,
     former_totals: FormerTotals,
     /// Set while another process decides for all limiters.
@@ -83,6 +87,8 @@ impl LimiterRegistry {
                 total_floor: 0,
                 cluster_size: ClusterSize::ALONE,
                 saved: Vec::new(),
+                saved_identities: Vec::new(),
+                renames: Renames::new(),
                 former: FormerUsage::default(),
                 former_totals: FormerTotals::default(),
                 delegate: None,
@@ -136,12 +142,18 @@ impl LimiterRegistry {
         if let Some(delegate) = &initial.delegate {
             limiters.iter().for_each(|limiter| limiter.start_delegating(delegate));
         }
+        let saved_identities = std::mem::take(&mut initial.saved_identities);
+        initial.renames.extend(find_renames(&saved_identities, &identities_of(&limiters)));
         for saved in std::mem::take(&mut initial.saved) {
-            restore(&limiters, &saved);
+            restore(&limiters, &rename(&initial.renames, saved));
+        }
+        if !initial.renames.is_empty() {
+            let ids: HashSet<_> = limiters.iter().map(|limiter| limiter.plan().id).collect();
+            initial.renames.retain(|old, new| !ids.contains(old) && ids.contains(new));
         }
         let mut moved_keys = Vec::new();
         limiters.iter().for_each(|limiter| limiter.take_over_keys(&mut moved_keys));
-        let catalog = Arc::new(build_catalog(&shared));
+        let catalog = Arc::new(build_catalog(&shared, &initial.renames));
         self.shared.publish(shared);
         self.moved_keys.lock().append(&mut moved_keys);
         *self.catalog.lock() = Some(catalog);
@@ -184,6 +196,11 @@ impl LimiterRegistry {
     pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
         let limiters = self.all_limiters.lock().clone();
         limiters.iter().for_each(|limiter| limiter.save(now, Duration::ZERO, save));
+    }
+
+    fn rebuild_catalog(&self, renames: &Renames) {
+        *self.catalog.lock() = Some(Arc::new(build_catalog(&self.shared.current(), renames)));
+        self.exact.wakeup.notify();
     }
 }
 
@@ -306,15 +323,14 @@ impl LevelSink for LimiterRegistry {
 
     fn align_windows(&self, now: Instant, unix_ms: u64) {
         // Under the lock of `replace`, so that a replaced limiter cannot apply its plan again.
-        let _initial = self.initial.lock();
+        let initial = self.initial.lock();
         let mut has_changed = false;
         for limiter in self.all_limiters.lock().iter() {
             has_changed |= limiter.align_windows(ClockOrigin { at: now, unix_ms });
         }
         if has_changed {
             // A new catalog makes the cluster convert its owner tables.
-            *self.catalog.lock() = Some(Arc::new(build_catalog(&self.shared.current())));
-            self.exact.wakeup.notify();
+            self.rebuild_catalog(&initial.renames);
         }
     }
 
@@ -328,10 +344,30 @@ impl LevelSink for LimiterRegistry {
         std::mem::take(&mut *self.moved_keys.lock())
     }
 
+    fn identities(&self) -> Vec<LimitIdentity> {
+        let initial = self.initial.lock();
+        let loaded = identities_of(&self.all_limiters.lock());
+        if loaded.is_empty() { initial.saved_identities.clone() } else { loaded }
+    }
+
+    fn restore_identities(&self, saved: Vec<LimitIdentity>) {
+        let mut initial = self.initial.lock();
+        if self.catalog().is_none() {
+            initial.saved_identities = saved;
+            return;
+        }
+        // The new process of an upgrade loads its limits before it receives the usage.
+        let renames = find_renames(&saved, &identities_of(&self.all_limiters.lock()));
+        if !renames.is_empty() {
+            initial.renames.extend(renames);
+            self.rebuild_catalog(&initial.renames);
+        }
+    }
+
     fn restore_buckets(&self, saved: SavedBuckets) {
         let mut initial = self.initial.lock();
         match self.catalog() {
-            Some(_) => restore(&self.all_limiters.lock(), &saved),
+            Some(_) => restore(&self.all_limiters.lock(), &rename(&initial.renames, saved)),
             None => initial.saved.push(saved),
         }
     }
@@ -351,9 +387,11 @@ fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut F
 }
 
 /// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
-/// older nodes do, or its ID before a reload. An alias never shadows a current ID.
-fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
+/// older nodes do, or its ID before a reload or restart. An alias never shadows a current ID.
+fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>, renames: &Renames) -> LimitCatalog {
     let mut catalog = LimitCatalog::default();
+    catalog.renamed_at_start.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
+    catalog.aliases.extend(&catalog.renamed_at_start);
     for (id, limiter) in shared {
         catalog.parents.extend(limiter.parent.map(|parent| (*id, parent)));
         catalog.metered.extend(limiter.is_metered().then_some(*id));

@@ -3,8 +3,8 @@
 //! Usage is stored under a limit's ID on other nodes and on disk. Every node must derive the same
 //! ID from its configuration alone, and common edits must not change it. The ID therefore covers
 //! the rule or route, the key, and the order of magnitude of the period, but not the rate. If a
-//! reload changes the ID anyway, the new limit takes over the old limit's state and remembers its
-//! ID.
+//! reload or restart changes the ID anyway, the new limit takes over the old limit's state, and the
+//! old ID becomes an alias.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,10 @@ use std::sync::Arc;
 use super::charge::CostSource;
 use super::{RequestLimit, RequestLimitPlan};
 use crate::base::LimitId;
+use crate::traffic::cluster_api::LimitIdentity;
 use crate::traffic::limiter::AlternateIds;
+use crate::traffic::limiter::renames::find_counterparts;
+use crate::traffic::limiter::tiers::tier_name;
 use crate::traffic::{Algorithm, ClockOrigin, LimitKey, Quota};
 
 /// The periods, in seconds, that separate limits per second, minute, hour, day, week and month.
@@ -20,7 +23,7 @@ const PERIOD_CLASSES: [f64; 5] = [25.0, 1500.0, 36_000.0, 216_000.0, 1_250_000.0
 
 /// The limits of a rule before a reload, grouped by their list.
 #[derive(Debug, Default)]
-pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<&'a Arc<RequestLimit>>>);
+pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<(LimitIdentity, &'a Arc<RequestLimit>)>>);
 
 impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
     fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
@@ -28,7 +31,7 @@ impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
         for (limit, ids) in
             limits.into_iter().filter_map(|limit| Some((limit, alternate_ids_of(limit)?)))
         {
-            lists.0.entry(ids.list).or_default().push(limit);
+            lists.0.entry(ids.identity.list).or_default().push((ids.identity, limit));
         }
         lists
     }
@@ -50,15 +53,16 @@ pub fn load_limits(
     for (index, plan) in plans_with_ids.iter_mut().enumerate() {
         plan.limit.id = stable_id(list, plans, index);
     }
-    let counterparts = find_counterparts(&plans_with_ids, previous);
+    let identities: Vec<_> = plans_with_ids.iter().map(|plan| identity_of(list, plan)).collect();
+    let counterparts = find_counterparts(&identities, previous);
     let limits = plans_with_ids.into_iter().zip(counterparts).zip(plans);
     let limits = limits.map(|((plan, old), configured)| {
         let previous = old.and_then(|old| match old.plan().limit.id {
             id if id == plan.limit.id => alternate_ids_of(old)?.previous,
             id => Some(id),
         });
-        let saved_as = equivalent_ids(list, &plan);
-        let ids = AlternateIds { list, positional: configured.limit.id, previous, saved_as };
+        let (identity, saved_as) = (identity_of(list, &plan), equivalent_ids(list, &plan));
+        let ids = AlternateIds { identity, positional: configured.limit.id, previous, saved_as };
         let limit = match old {
             Some(old) if *old.plan() == plan && alternate_ids_of(old) == Some(ids) => {
                 return Arc::clone(old);
@@ -76,29 +80,14 @@ fn alternate_ids_of(limit: &RequestLimit) -> Option<AlternateIds> {
     limit.limiter().alternate_ids()
 }
 
-/// Pairs each plan with the previous limit that has the same ID, or else the same key and
-/// algorithm, or else the same key. A metered limit prefers a limit with the same cost source.
-fn find_counterparts<'a>(
-    plans: &[RequestLimitPlan],
-    mut previous: Vec<&'a Arc<RequestLimit>>,
-) -> Vec<Option<&'a Arc<RequestLimit>>> {
-    let criteria: [fn(&RequestLimitPlan, &RequestLimitPlan) -> bool; 5] = [
-        |old, new| old.limit.id == new.limit.id,
-        |old, new| {
-            counter_name(old) == counter_name(new) && old.limit.algorithm == new.limit.algorithm
-        },
-        |old, new| counter_name(old) == counter_name(new),
-        |old, new| key_name(old) == key_name(new) && old.limit.algorithm == new.limit.algorithm,
-        |old, new| key_name(old) == key_name(new),
-    ];
-    let mut pairs = vec![None; plans.len()];
-    for matches in criteria {
-        for (plan, pair) in plans.iter().zip(&mut pairs).filter(|(_, pair)| pair.is_none()) {
-            let found = previous.iter().position(|old| matches(old.plan(), plan));
-            *pair = found.map(|index| previous.remove(index));
-        }
+fn identity_of(list: LimitId, plan: &RequestLimitPlan) -> LimitIdentity {
+    LimitIdentity {
+        list,
+        id: plan.limit.id,
+        key: list.part(&key_name(plan)).0,
+        counter: list.part(&counter_name(plan)).0,
+        algorithm: list.part(&tier_name(plan.limit.algorithm)).0,
     }
-    pairs
 }
 
 /// Returns an ID for `plans[index]` that does not depend on its position in the list. It is derived

@@ -1,4 +1,4 @@
-//! Translates between the IDs of a limit, and follows reloads that change them.
+//! Translates between the IDs of a limit, and follows reloads and restarts that change them.
 //!
 //! Tables use a limit's stable ID. Legacy nodes use its position in the configuration instead, and
 //! a peer that has not reloaded yet may use its previous ID.
@@ -35,11 +35,15 @@ impl LimitSync {
         if self.catalog.as_ref().is_some_and(|known| Arc::ptr_eq(known, &catalog)) {
             return;
         }
-        self.catalog = Some(Arc::clone(&catalog));
+        let previous = self.catalog.replace(Arc::clone(&catalog));
+        let had_renames = previous.is_some_and(|previous| !previous.renamed_at_start.is_empty());
         self.refresh_families(now);
         self.refresh_plans(now);
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
+        }
+        if !had_renames && !catalog.renamed_at_start.is_empty() {
+            self.copy_renamed_tiers(now, levels);
         }
         self.move_keys(now, levels);
         self.claims.rename_limits(&catalog.aliases);

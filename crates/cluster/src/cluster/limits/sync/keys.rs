@@ -72,6 +72,7 @@ impl LimitSync {
         (from, key): LimitedKey,
         levels: &dyn LevelSink,
     ) {
+        self.follow_renamed_tier(now, (from, key), levels);
         let Some(&to) = self.moves.targets.get(&(from, key)) else { return };
         let Some(mut copy) = self.copy_for_tier(now, (from, key), to) else { return };
         if let Some((source, target)) = self.meter(from, levels).zip(self.meter(to, levels)) {

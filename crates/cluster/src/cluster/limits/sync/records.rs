@@ -20,7 +20,7 @@ pub struct Snapshot {
     pub file: UsageFile,
     /// The limit and the position in its table at which to continue.
     cursor: (u64, usize),
-    has_resets: bool,
+    has_metadata: bool,
 }
 
 impl LimitSync {
@@ -38,9 +38,10 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) -> bool {
         // The resets come first, so that a file never has a reset together with older usage.
-        if !std::mem::replace(&mut snapshot.has_resets, true) {
+        if !std::mem::replace(&mut snapshot.has_metadata, true) {
             let rows: Vec<_> = self.resets.log.after(now, 0).map(|(_, row)| row).collect();
             snapshot.file.push_resets(unix_ms, &rows);
+            snapshot.file.push_identities(unix_ms, levels);
         }
         let (first_limit, position) = snapshot.cursor;
         let Some((&limit, table)) = self.tables.range(LimitId(first_limit)..).next() else {
@@ -77,15 +78,15 @@ impl LimitSync {
         bytes: &[u8],
         levels: &dyn LevelSink,
     ) -> Result<(), UsageFileError> {
-        let resets = usage_file::read_with_resets(bytes, unix_ms, |table, records| match table {
-            Table::Owned => self.merge_records(now, &records, None, levels),
-            Table::Local => {
-                if let Some(buckets) = usage_file::local_buckets(now, &records) {
-                    levels.restore_buckets(buckets);
-                }
-            }
-        })?;
-        resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
+        let mut buckets = Vec::new();
+        let metadata =
+            usage_file::read_with_metadata(bytes, unix_ms, |table, records| match table {
+                Table::Owned => self.merge_records(now, &records, None, levels),
+                Table::Local => buckets.extend(usage_file::local_buckets(now, &records)),
+            })?;
+        levels.restore_identities(metadata.identities);
+        buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
+        metadata.resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
         Ok(())
     }
 

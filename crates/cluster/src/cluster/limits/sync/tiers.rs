@@ -87,6 +87,42 @@ impl LimitSync {
         Some(KeyCopy { totals: totals.collect(), ..copy })
     }
 
+    /// Applies [`LimitSync::follow_renamed_tier`] to the keys of all tiers.
+    pub(super) fn copy_renamed_tiers(&mut self, now: Instant, levels: &dyn LevelSink) {
+        for (key, tier) in self.tier_keys.entries.clone() {
+            self.follow_renamed_tier(now, (tier, key), levels);
+        }
+    }
+
+    /// If a restart has changed the ID of the parent of `from`, copies `key` to the tier with the
+    /// same quota in the new family. That tier need not be configured, because it is a sibling of
+    /// the tier that counts the key now.
+    pub(super) fn follow_renamed_tier(
+        &mut self,
+        now: Instant,
+        (from, key): LimitedKey,
+        levels: &dyn LevelSink,
+    ) {
+        let Some(catalog) = &self.catalog else { return };
+        let family = self.owners.family(from);
+        let Some(&parent) = catalog.renamed_at_start.get(&family) else { return };
+        // With separate tiers, reporters would get other names than in the copy at startup.
+        if family == from || self.owners.separates_tiers() {
+            return;
+        }
+        let Some(quota) = self.tables.get(&from).map(|table| table.algorithm) else { return };
+        let Some(algorithm) = quota.to_algorithm() else { return };
+        let to = parent.part(&tier_name(algorithm));
+        // The family determines whether a new table is metered.
+        self.owners.parents_mut().insert(to, parent);
+        if let Some(copy) = self.copy_for_tier(now, (from, key), to)
+            && let Some(meter) = self.ensure_table(now, to, Some(quota), levels)
+        {
+            self.merge_copy(now, (to, &meter), &copy, levels);
+            self.forward_to_owners((to, key), None);
+        }
+    }
+
     /// The name that a reporter of the table of `from` has in the table of `to`.
     pub(super) fn rename_for_tier(&self, actor: Actor, from: LimitId, to: LimitId) -> Actor {
         let mut mask = from.0 ^ to.0;
