@@ -11,6 +11,7 @@ use super::purge::hash_tag;
 use crate::base::memory::{MemoryAccount, MemoryCharge};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::{Freshness, Usability};
+use crate::http::cache::request::{Audience, Requester};
 use crate::http::cache::stored_head::StoredHead;
 use crate::http::cache::tags::tags;
 use crate::http::cache::vary;
@@ -93,6 +94,8 @@ pub struct Entry {
     failing_until: AtomicU64,
     /// A revalidation has returned a newer response, which could not be stored.
     is_outdated: AtomicBool,
+    /// Like `is_outdated`, but set by and applied to requests with credentials.
+    is_outdated_for_credentials: AtomicBool,
     /// See [`Entry::age_offset`]. It is in microseconds.
     age_offset: AtomicU64,
     /// The age at which a soft purge ended the lifetime, in microseconds, or else `u64::MAX`.
@@ -141,6 +144,7 @@ impl Entry {
             next_refresh: AtomicU64::new(0),
             failing_until: AtomicU64::new(0),
             is_outdated: AtomicBool::new(false),
+            is_outdated_for_credentials: AtomicBool::new(false),
             age_offset: AtomicU64::new(0),
             purged_at_age: AtomicU64::new(u64::MAX),
             charge: account.charge(size),
@@ -192,9 +196,25 @@ impl Entry {
     /// behaves like `stale-while-revalidate`, so that clients do not wait for a failing backend.
     #[inline]
     pub fn usability(&self, now: Instant, request: &Directives) -> Usability {
+        self.usability_for(Requester::default(), now, request)
+    }
+
+    /// Like [`Entry::usability`], for a `requester` that may have to wait for the revalidation.
+    #[inline]
+    pub fn usability_for(
+        &self,
+        requester: Requester,
+        now: Instant,
+        request: &Directives,
+    ) -> Usability {
+        let must_wait = || {
+            self.is_outdated.load(Relaxed)
+                || (requester.audience == Audience::Credentials
+                    && self.is_outdated_for_credentials.load(Relaxed))
+        };
         let (age, freshness) = (self.age(now), self.current_freshness());
         let usability = match freshness.usability(age, request) {
-            Usability::WhileRevalidating if self.is_outdated.load(Relaxed) => {
+            Usability::WhileRevalidating if must_wait() => {
                 Freshness { stale_while_revalidate: Duration::ZERO, ..freshness }
                     .usability(age, request)
             }
@@ -252,10 +272,15 @@ impl Entry {
     }
 
     /// Records that a working backend has returned a response that does not replace this one. If that
-    /// response `is_newer`, this one can then only cover for a later failure.
-    pub fn record_unstored_response(&self, is_newer: bool) {
+    /// response `is_newer`, this one can then only cover for a later failure. A response to
+    /// credentials has that effect only on requests with credentials.
+    pub fn record_unstored_response(&self, audience: Audience, is_newer: bool) {
         self.failing_until.store(0, Relaxed);
-        self.is_outdated.fetch_or(is_newer, Relaxed);
+        let is_outdated = match audience {
+            Audience::Credentials => &self.is_outdated_for_credentials,
+            Audience::Anonymous | Audience::Identified => &self.is_outdated,
+        };
+        is_outdated.fetch_or(is_newer, Relaxed);
     }
 
     /// When the response starts to give way to live ones, depending on whether it `is_reused`.

@@ -176,6 +176,25 @@ async fn unstored_response_to_credentials_ends_stale_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn response_to_credentials_keeps_stale_use_for_other_clients() {
+    for (status, other_client) in [(401, "Authorization: Bearer b"), (403, "")] {
+        let site = Site::start("cache: true").await;
+        site.miss("GET /a", "", (&stale("public, stale-while-revalidate=600"), "old")).await;
+        wait_for_stored(&site.node, 1).await;
+        site.send("GET /a", "Authorization: Bearer a").complete().await;
+        site.origin.next().await.respond(status, "", "").await;
+        // Until the next revalidation replaces the response, no request waits for the origin.
+        let is_new = || async {
+            let response = site.send("GET /a", other_client).complete().await;
+            assert!(!response.cache_status().contains("fwd-status"), "{response:?}");
+            response.text() == "new"
+        };
+        let new = ("Cache-Control: public, max-age=600", "new");
+        site.serving(new, wait_until("it is replaced", is_new)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn personal_response_keeps_the_stale_one_for_an_outage() {
     let site = Site::start("cache: { stale_if_error: 10m }").await;
     site.miss("GET /a", "", (&stale(""), "old")).await;

@@ -41,13 +41,14 @@ pub(in crate::proxy::http) fn preview(
     let (key, mut head) = (cache_key(request, route, cache), BackendHead::default());
     request.write_fill_head(&mut head, route, identity);
     let resource = cache.store.peek(&key.url);
+    let requester = requester(route, cache, &headers);
     let entry = (resource.iter().flat_map(|resource| resource.variants()))
         .map(|stored| &stored.entry)
         .find(|entry| *entry.context() == *key.context && entry.is_selected_by(&head.fields.iter()))
-        .filter(|entry| requester(route, cache, &headers).accepts(&entry.freshness));
+        .filter(|entry| requester.accepts(&entry.freshness));
     let (directives, now) = (honored_directives(cache, &headers), time::now());
-    let usability = |directives: &Directives| entry.map(|entry| entry.usability(now, directives));
-    match (usability(&directives), usability(&Directives::default())) {
+    let usability = entry.map(|entry| entry.usability_for(requester, now, &directives));
+    match (usability, entry.map(|entry| entry.usability(now, &Directives::default()))) {
         (Some(Usability::Fresh | Usability::AcceptedStale | Usability::WhileRevalidating), _) => {
             CachePreview::Hit
         }

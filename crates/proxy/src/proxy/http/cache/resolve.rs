@@ -146,7 +146,7 @@ fn use_stored(
     stored: &Stored,
     now: Instant,
 ) -> Option<CachedResponse> {
-    let result = match stored.entry.usability(now, &lookup.directives) {
+    let result = match stored.entry.usability_for(request.requester, now, &lookup.directives) {
         Usability::Fresh => CacheResult::Hit,
         Usability::AcceptedStale => CacheResult::Stale,
         // Another node has a stale copy of its own, and needs a newer one.
