@@ -118,6 +118,14 @@ impl Entry {
         }
     }
 
+    /// The name of the DNS hook that this node uses for the record.
+    pub fn dns_hook(&self) -> Option<&str> {
+        match &self.managed.as_ref()?.issuer.dns.as_ref()?.provider {
+            DnsProvider::Hook { name, .. } => Some(name),
+            DnsProvider::Server(_) => None,
+        }
+    }
+
     /// The record that must not be ordered at the same time. A name and its wildcard share a TXT
     /// record set, and many hooks replace the whole set.
     pub fn conflicting_record(&self) -> Option<RecordId> {

@@ -8,11 +8,12 @@ use tokio::time::sleep;
 
 use super::claim::Reservation;
 use super::context::{Context, Role, actor};
-use crate::acme::{Queue, RecordId, RecordKey};
+use super::state::State;
+use crate::acme::{Entry, Queue, RecordId, RecordKey};
 use crate::base::{Actor, NodeId, time};
 use crate::cluster::MemberView;
 
-/// Maximum number of concurrent tasks of each queue on one node.
+/// Maximum number of concurrent tasks of each [`slot_group`] on one node.
 const MAX_JOBS: usize = 8;
 /// Maximum number of concurrent comparisons with peers.
 const MAX_COMPARISONS: usize = 8;
@@ -166,10 +167,12 @@ impl Scheduler {
         let versions =
             due.iter().filter_map(|(id, _)| Some((*id, state.replica.get(*id)?.record.version())));
         state.turns.update(versions, now);
-        let (mut used, mut reservations) = (HashMap::<Queue, usize>::new(), Vec::new());
-        state.running.values().for_each(|queue| *used.entry(*queue).or_default() += 1);
+        let (mut used, mut reservations) = (HashMap::<_, usize>::new(), Vec::new());
+        for (&id, &queue) in &state.running {
+            *used.entry(slot_group(state, id, queue)).or_default() += 1;
+        }
         for &(id, queue) in due {
-            let used = used.entry(queue).or_default();
+            let used = used.entry(slot_group(state, id, queue)).or_default();
             let Some(entry) = state.replica.get(id).filter(|_| *used < MAX_JOBS) else { continue };
             let account = RecordKey::account(&entry.record.key.directory).id();
             let candidates = peers.iter().filter(|p| state.peers.is_candidate(actor(p), id, now));
@@ -188,4 +191,10 @@ impl Scheduler {
             self.jobs.spawn(reservation.run());
         }
     }
+}
+
+/// Identifies the tasks that share slots. Each DNS hook has its own, because its orders may wait for
+/// each other.
+fn slot_group(state: &State, id: RecordId, queue: Queue) -> (Queue, Option<String>) {
+    (queue, state.replica.get(id).and_then(Entry::dns_hook).map(str::to_owned))
 }

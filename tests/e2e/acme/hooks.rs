@@ -182,3 +182,30 @@ fn hooks_with_the_same_program_take_turns() {
         assert_eq!(wait_for("the second line", || calls().get(1).cloned()), "end");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn orders_that_wait_for_an_alias_target_do_not_block_other_names() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, _) = install_hook(&site);
+        let names: Vec<_> = (0..9).map(|index| format!("s{index}.test")).collect();
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+        for name in &names {
+            let host = format!("_acme-challenge.{name}.");
+            site.change_dns("set-cname", &json!({"host": host, "target": "d.test."}));
+        }
+        let waiting = format!(
+            "  - {{ name: other, listen: \"0.0.0.0:444\", protocol: http, tls: {{ {} }}, \
+             routes: [{{ respond: 204 }}] }}\n{hooks}",
+            ca.section(&names, &DNS.replace("0s", "30m"))
+        );
+        site.start(&rules(&ca.section(&["a.test"], ""), &waiting));
+        site.wait_for_certificate(&ca, "a.test");
+        wait_for("the slots are full", || {
+            (site.nodes[0].log().matches("ordering certificate").count() > 8).then_some(())
+        });
+        site.reload(&rules(&ca.section(&["a.test", "b.test"], ""), &waiting));
+        site.wait_for_certificate(&ca, "b.test");
+    });
+}
