@@ -208,7 +208,9 @@ impl Entry {
         request: &Directives,
     ) -> Usability {
         let must_wait = || {
-            self.is_outdated.load(Relaxed)
+            // A request with `no-store` starts no background revalidation.
+            (requester.no_store && !self.is_failing(now))
+                || self.is_outdated.load(Relaxed)
                 || (requester.audience == Audience::Credentials
                     && self.is_outdated_for_credentials.load(Relaxed))
         };

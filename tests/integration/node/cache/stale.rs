@@ -195,6 +195,15 @@ async fn response_to_credentials_keeps_stale_use_for_other_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn request_with_no_store_waits_for_the_revalidation() {
+    let site = Site::start("cache: true").await;
+    site.miss("GET /a", "", (&stale("stale-while-revalidate=600"), "old")).await;
+    wait_for_stored(&site.node, 1).await;
+    let response = site.send("GET /a", "Cache-Control: no-store").complete();
+    assert_eq!(site.serving((FRESH, "new"), response).await.text(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn personal_response_keeps_the_stale_one_for_an_outage() {
     let site = Site::start("cache: { stale_if_error: 10m }").await;
     site.miss("GET /a", "", (&stale(""), "old")).await;
