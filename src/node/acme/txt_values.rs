@@ -76,8 +76,8 @@ impl Job<'_> {
             Some(record) => values.retain(|txt| !record.txt_values.contains(txt)),
             None => {}
         }
-        let removed = acme.remove_from_zone(&self.entry.record, &values).await;
-        *self.record_set.lock() = None;
+        let held = self.record_set.lock().take();
+        let removed = acme.remove_from_zone(&self.entry.record, &values, held).await;
         self.added.lock().retain(|txt| !removed.contains(txt));
         if !removed.is_empty() {
             // After a failure, the values stay listed and are removed once more.
@@ -131,15 +131,7 @@ impl Job<'_> {
     /// Waits for other names with the same CNAME target, because many hooks replace the whole set.
     async fn lock_record_set(&self, txt: &TxtValue) {
         *self.record_set.lock() = None;
-        let lock = {
-            let (mut state, owner) =
-                (self.context.acme.state.lock(), txt.owner.to_ascii_lowercase());
-            let locks = &mut state.record_set_locks;
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(&owner).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(owner, Arc::downgrade(&lock));
-            lock
-        };
+        let lock = self.context.acme.record_set_lock(txt);
         let guard = lock.lock_owned().await;
         *self.record_set.lock() = Some(guard);
     }
@@ -170,7 +162,7 @@ impl Context {
     /// Removes the values of a claimed record, and schedules the next attempt in case one remains.
     pub(super) async fn remove_leftovers(&self, record: &Record) {
         let (acme, id) = (&self.acme, record.key.id());
-        let removed = acme.remove_from_zone(record, &record.txt_values).await;
+        let removed = acme.remove_from_zone(record, &record.txt_values, None).await;
         let attempts = acme.state.lock().cleanups.get(&id).map_or(0, |(count, _)| *count) + 1;
         let delay = (FIRST_RETRY_DELAY * (1 << attempts.min(10))).min(MAX_RETRY_DELAY);
         acme.state.lock().cleanups.insert(id, (attempts, time::now() + delay));
@@ -228,12 +220,26 @@ impl Acme {
         }
     }
 
-    /// Returns the values that were removed.
-    async fn remove_from_zone(&self, record: &Record, values: &[TxtValue]) -> Vec<TxtValue> {
+    /// Returns the values that were removed. A value is left for a later attempt while another order
+    /// uses its record set. `held` is the caller's lock on a record set.
+    async fn remove_from_zone(
+        &self,
+        record: &Record,
+        values: &[TxtValue],
+        held: Option<OwnedMutexGuard<()>>,
+    ) -> Vec<TxtValue> {
         let (name, mut removed) = (record.key.name.as_deref(), Vec::new());
         for txt in values {
             let provider = self.state.lock().dns_providers.get(&txt.provider).cloned();
             let Some(provider) = provider else { continue };
+            let lock = self.record_set_lock(txt);
+            let is_held =
+                held.as_ref().is_some_and(|held| Arc::ptr_eq(OwnedMutexGuard::mutex(held), &lock));
+            let needs_lock = !is_held && matches!(provider, DnsProvider::Hook { .. });
+            let Ok(_record_set) = needs_lock.then(|| lock.try_lock_owned()).transpose() else {
+                tracing::info!(name, "postponing the removal of a dns-01 record");
+                continue;
+            };
             let _turn = self.lock_hook(&provider).await;
             match provider.remove(&self.deps.resolver, txt).await {
                 Ok(()) => removed.push(txt.clone()),
@@ -243,6 +249,15 @@ impl Acme {
             }
         }
         removed
+    }
+
+    fn record_set_lock(&self, txt: &TxtValue) -> Arc<tokio::sync::Mutex<()>> {
+        let (mut state, owner) = (self.state.lock(), txt.owner.to_ascii_lowercase());
+        let locks = &mut state.record_set_locks;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&owner).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(owner, Arc::downgrade(&lock));
+        lock
     }
 
     /// Waits for the other calls of a hook, which may read and rewrite a whole zone.

@@ -209,3 +209,28 @@ fn orders_that_wait_for_an_alias_target_do_not_block_other_names() {
         site.wait_for_certificate(&ca, "b.test");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn retried_cleanup_waits_for_another_name_at_the_alias_target() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        for name in ["a.test", "b.test"] {
+            let host = format!("_acme-challenge.{name}.");
+            site.change_dns("set-cname", &json!({"host": host, "target": "d.test."}));
+        }
+        // Cleanups fail until both values have been published.
+        let condition = r#"test $1 = present || test $(wc -l < "$0.calls") -ge 2"#;
+        site.write("hook", &HOOK.replace(r#"test ! -e "$0.broken""#, condition));
+        site.start(&rules(&ca.section(&["a.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "a.test");
+        site.reload(&rules(&ca.section(&["a.test", "b.test"], &DNS.replace("0s", "30m")), &hooks));
+        wait_for("the second value", || calls().get(1).cloned());
+        wait_for("the retry", || site.nodes[0].log().find("postponing the removal"));
+        assert_eq!(calls(), ["present d.test."; 2]);
+        site.reload(&rules(&ca.section(&["a.test", "b.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "b.test");
+        wait_for("both cleanups", || calls().get(3).cloned());
+    });
+}
