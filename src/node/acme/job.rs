@@ -74,6 +74,11 @@ impl<'a> Job<'a> {
         record.version() == *self.version.lock()
     }
 
+    /// The record's settings after any reloads since the start of the job.
+    pub(super) fn current_managed(&self) -> Option<Managed> {
+        self.context.acme.state.lock().replica.get(self.id())?.managed.clone()
+    }
+
     pub(super) fn id(&self) -> RecordId {
         self.entry.record.key.id()
     }

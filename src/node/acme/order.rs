@@ -103,7 +103,12 @@ impl Job<'_> {
             true => failure.clone(),
             false => cluster_failure(failure, peers.iter().all(has_failed), self.entry.validity()),
         };
-        let backoff = back_off(previous, &shared, circumstances, time::unix_ms(), &mut rand::rng());
+        let mut backoff =
+            back_off(previous, &shared, circumstances, time::unix_ms(), &mut rand::rng());
+        if self.current_managed().is_some_and(|current| current.settings.hash != backoff.settings) {
+            // A reload during the attempt may have fixed the cause.
+            backoff.retry_at_ms = backoff.not_before_ms;
+        }
         let (error, retry_at) = (backoff.message.clone(), time::rfc3339(backoff.retry_at_ms));
         if failure.kind == FailureKind::Superseded
             || self.write(|record| record.set_failure(backoff, local)).is_err()

@@ -234,3 +234,18 @@ fn retried_cleanup_waits_for_another_name_at_the_alias_target() {
         wait_for("both cleanups", || calls().get(3).cloned());
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn hook_that_is_corrected_during_an_order_is_used_immediately() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, _) = install_hook(&site);
+        let hooks = hooks.replace("{ api", "{ wrong: /bin/true, api");
+        let wrong = ", dns: { hook: wrong, propagation_delay: 30m }";
+        site.start(&rules(&ca.section(&["*.a.test"], wrong), &hooks));
+        wait_for("the order", || site.nodes[0].log().find("ordering certificate"));
+        site.reload(&rules(&ca.section(&["*.a.test"], DNS), &hooks));
+        site.wait_for_certificate(&ca, "www.a.test");
+    });
+}
