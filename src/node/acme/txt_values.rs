@@ -11,10 +11,12 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 
 use super::context::{Context, Role};
-use super::job::Job;
+use super::job::{Job, superseded};
 use super::state::{Acme, State};
 use crate::acme::message::{Request, Response};
-use crate::acme::{ChallengeKind, DnsProvider, Failure, PendingOrder, Record, RecordId, TxtValue};
+use crate::acme::{
+    ChallengeKind, DnsProvider, Failure, FailureKind, PendingOrder, Record, RecordId, TxtValue,
+};
 use crate::base::time;
 
 /// While a name has this many values that cannot be removed, the oldest is given up for a new one.
@@ -55,13 +57,14 @@ impl Job<'_> {
             self.added.lock().push(txt.clone());
             dns.provider.add(&acme.deps.resolver, &txt).await?;
             drop(turn);
-            self.wait_for_propagation(dns.propagation_delay).await;
             Ok(())
         };
         let result: Result<(), String> = adding.await;
         if let Err(error) = &result {
             // The order reports no error if another challenge type succeeds.
             tracing::warn!(name = self.subject(), %error, "cannot add the dns-01 record");
+        } else {
+            self.wait_for_propagation().await?;
         }
         Ok(result)
     }
@@ -86,19 +89,18 @@ impl Job<'_> {
         }
     }
 
-    /// Waits for the current `propagation_delay`, or for `initial` if a reload removes `dns`.
-    async fn wait_for_propagation(&self, initial: Duration) {
-        let current = || {
-            let state = self.context.acme.state.lock();
-            let managed = state.replica.get(self.id())?.managed.as_ref()?;
-            managed.issuer.dns.as_ref().map(|dns| dns.propagation_delay)
-        };
+    /// Waits for the current `propagation_delay`. Fails if a reload removes `dns`, so that the order
+    /// is resumed with the new settings.
+    async fn wait_for_propagation(&self) -> Result<(), Failure> {
         let mut waited = Duration::ZERO;
         loop {
-            let step =
-                current().unwrap_or(initial).saturating_sub(waited).min(DELAY_CHECK_INTERVAL);
+            let managed = self.current_managed().ok_or_else(superseded)?;
+            let Some(dns) = &managed.issuer.dns else {
+                return Err(Failure::new(FailureKind::Local, "`dns` was removed during the order"));
+            };
+            let step = dns.propagation_delay.saturating_sub(waited).min(DELAY_CHECK_INTERVAL);
             if step.is_zero() {
-                return;
+                return Ok(());
             }
             sleep(step).await;
             waited += step;

@@ -249,3 +249,17 @@ fn hook_that_is_corrected_during_an_order_is_used_immediately() {
         site.wait_for_certificate(&ca, "www.a.test");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn removing_dns_releases_a_waiting_order() {
+    scenario(&CURL, || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        let (hooks, calls) = install_hook(&site);
+        site.start(&rules(&ca.section(&["a.test"], &DNS.replace("0s", "30m")), &hooks));
+        wait_for("the value is published", || calls().pop());
+        site.reload(&rules(&ca.section(&["a.test"], ""), &hooks));
+        site.wait_for_certificate(&ca, "a.test");
+        wait_for("the cleanup", || calls().get(1).cloned());
+    });
+}
