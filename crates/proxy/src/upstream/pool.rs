@@ -52,6 +52,7 @@ pub struct Pool {
     filtered_dial_counter: AtomicU64,
     /// Allocated on first use, and inherited by the replacement pool.
     retry_budget: Arc<OnceLock<Box<RetryBudget>>>,
+    serves_grpc: Arc<AtomicBool>,
     generation: u64,
     /// Another pool was started to replace this one, or has adopted its connections.
     replaced: AtomicBool,
@@ -171,6 +172,7 @@ impl Pool {
             ),
             filtered_dial_counter: AtomicU64::new(0),
             retry_budget: previous.map_or_else(Arc::default, |old| Arc::clone(&old.retry_budget)),
+            serves_grpc: previous.map_or_else(Arc::default, |old| Arc::clone(&old.serves_grpc)),
             generation: previous.map_or(0, |old| old.generation + 1),
             replaced: AtomicBool::new(false),
             started_at: now,
@@ -187,6 +189,7 @@ impl Pool {
             dial_counter: AtomicU64::new(self.dial_counter.load(Ordering::Relaxed)),
             filtered_dial_counter: AtomicU64::new(0),
             retry_budget: Arc::clone(&self.retry_budget),
+            serves_grpc: Arc::clone(&self.serves_grpc),
             generation: self.generation,
             replaced: AtomicBool::new(false),
             started_at: self.started_at,
@@ -229,6 +232,15 @@ impl Pool {
 
     pub(crate) fn retry_budget(&self) -> &RetryBudget {
         self.retry_budget.get_or_init(|| Box::new(RetryBudget::new(self.started_at)))
+    }
+
+    /// Whether a backend has sent a gRPC response. This persists across reloads.
+    pub(crate) fn serves_grpc(&self) -> bool {
+        self.serves_grpc.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_grpc_response(&self) {
+        self.serves_grpc.store(true, Ordering::Relaxed);
     }
 
     /// Waits until every backend has had its first check and every name its first lookup. The wait

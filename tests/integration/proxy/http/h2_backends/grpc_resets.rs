@@ -1,4 +1,6 @@
-//! The status of a gRPC call whose stream the backend resets.
+//! Streams that a gRPC backend resets.
+
+use tidegate::health::OutlierPlan;
 
 use super::super::http2::H2Client;
 use super::*;
@@ -59,5 +61,44 @@ async fn reset_between_messages_maps_to_a_status() {
 async fn reset_within_a_message_keeps_its_code() {
     for code in [Reason::CANCEL, Reason::ENHANCE_YOUR_CALM, Reason::INADEQUATE_SECURITY] {
         assert_eq!(call(code, Some(&[0; 3])).await.unwrap_err().reason(), Some(code));
+    }
+}
+
+#[tokio::test]
+async fn only_resets_of_grpc_calls_eject_a_grpc_backend() {
+    let backend = H2Backend::start(Builder::new(), |request, mut respond| async move {
+        if request.uri().path() != "/a.B/C" {
+            return respond.send_reset(Reason::INTERNAL_ERROR);
+        }
+        let response = Response::builder().header("content-type", "application/grpc");
+        let response = response.header("grpc-status", "0").header("x-primary", "1");
+        respond.send_response(response.body(()).unwrap(), true).unwrap();
+    })
+    .await;
+    let spare = H2Backend::start(Builder::new(), |_, mut respond| async move {
+        respond.send_response(Response::new(()), true).unwrap();
+    })
+    .await;
+    let mut plan = h2_plan(&[backend.address, spare.address]);
+    plan.pool.backends[1].backup = true;
+    plan.pool.outlier = OutlierPlan::default();
+    let proxy = Proxy::start(plan).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let request = |method: &str, path: &str, content_type: &str| {
+        let request = Request::builder().method(method).uri(format!("http://a{path}"));
+        request.header("content-type", content_type).body(()).unwrap()
+    };
+    let valid_call = || request("POST", "/a.B/C", "application/grpc");
+    client.request(valid_call()).await.unwrap();
+    for (method, content_type, stays_up) in [
+        ("GET", "text/plain", true),
+        ("POST", "application/grpc-web", true),
+        ("POST", "application/grpc", false),
+    ] {
+        for _ in 0..10 {
+            client.request(request(method, "/reset", content_type)).await.unwrap();
+        }
+        let response = client.request(valid_call()).await.unwrap();
+        assert_eq!(response.head.headers().contains_key("x-primary"), stays_up, "{content_type}");
     }
 }

@@ -247,7 +247,12 @@ impl<C: Caller> Fetch<'_, C> {
                 Poll::Ready(_) if wait.has_interim || attempt.backend.has_read_ahead() => {
                     AttemptError::bad_gateway(Reason::AnswerTruncated)
                 }
-                Poll::Ready(result) => classify_close(attempt, result.is_ok()),
+                Poll::Ready(result) => match classify_close(attempt, result.is_ok()) {
+                    AttemptError::Closed if self.was_rejected_as_non_grpc(attempt) => {
+                        AttemptError::RejectedStream
+                    }
+                    error => error,
+                },
             };
             return Poll::Ready(Err(error));
         }
@@ -365,6 +370,7 @@ impl<C: Caller> Fetch<'_, C> {
         }
         if let Some(call) = self.caller.request().grpc {
             call.set_status_from(head.fields.iter().copied());
+            self.detect_grpc_backend(head.fields);
         }
         let AttemptProgress { is_paced, is_request_sent, .. } = progress;
         let (reuse, received_at) = (self.reuse_from_response(head), time::now());

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::base::time;
-use crate::http::grpc::GrpcStatus;
+use crate::http::grpc::{GrpcStatus, is_grpc};
+use crate::http::message::Field;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::{Reason, Side};
 use crate::proxy::retry_counts::RetryResult;
@@ -174,6 +175,25 @@ impl<C: Caller> Fetch<'_, C> {
             }
             _ => {}
         }
+    }
+
+    /// Marks the pool as a gRPC service if the response `fields` have a gRPC content type.
+    pub(super) fn detect_grpc_backend(&self, fields: &[Field<'_>]) {
+        let is_grpc_type = |field: &Field<'_>| {
+            field.name.eq_ignore_ascii_case("content-type") && is_grpc(field.value)
+        };
+        if !self.pool.serves_grpc() && fields.iter().any(is_grpc_type) {
+            self.pool.record_grpc_response();
+        }
+    }
+
+    /// Whether a gRPC backend reset a request that is not a gRPC call. Servers such as grpcio reject
+    /// these requests with `INTERNAL_ERROR`, which other servers send when a handler crashes.
+    #[cold]
+    pub(super) fn was_rejected_as_non_grpc(&self, attempt: &mut Attempt<'_>) -> bool {
+        let is_call = self.caller.request().grpc.is_some() && self.caller.method() == "POST";
+        let status = attempt.backend.outbound().and_then(|stream| stream.reset_status());
+        !is_call && self.pool.serves_grpc() && status == Some(GrpcStatus::Internal)
     }
 
     /// The worker index and the start time, which a backend's counters need to record a request.
