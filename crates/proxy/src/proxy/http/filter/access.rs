@@ -1,7 +1,6 @@
 //! Rejects requests that the route does not accept: by method, client address, path or body size.
 
-use crate::base::percent::percent_decode;
-use crate::http::message::{Framing, RequestHead};
+use crate::http::message::Framing;
 use crate::http::path::{Interpretation, interpretations, normalize};
 use crate::http::route::{Alternative, RoutedRequest};
 use crate::proxy::http::error::{ProxyError, RequestReason};
@@ -71,20 +70,17 @@ pub(super) fn is_unsafe_as_url(cx: &HeadersContext<'_>) -> bool {
     if cx.route.has_forward_auth() {
         return true;
     }
+    // URL parsers accept many spellings of a host, so assume that the URL can name any route.
+    let mut routes = cx.http.routes.iter().chain(&cx.http.fallback);
+    if routes.any(|route| route.is_stricter_than(cx.route, cx.origin.client)) {
+        return true;
+    }
+    // Without default backends, `/rest` must also match a route.
     let url = cx.forwarded_path.trim_start_matches('/');
-    let (authority, rest) = url.find('/').map_or((url, "/"), |index| url.split_at(index));
+    let rest = url.find('/').map_or("/", |index| &url[index..]);
     let (Ok(path), Some(mut paths)) = (normalize(rest), interpretations(rest, None)) else {
         return true;
     };
-    let route_for =
-        |host: &str| cx.http.router.find(&RequestHead { host, ..*cx.routed_head }, &path);
-    let host = percent_decode(authority.rsplit('@').next().unwrap_or_default().as_bytes());
-    if let Some(index) = route_for(&String::from_utf8_lossy(&host))
-        && Some(index) != route_for("")
-        && cx.http.routes[index].is_stricter_than(cx.route, cx.origin.client)
-    {
-        return true;
-    }
     paths.push(Interpretation { path: path.into_owned(), keeps_dot_segments: false });
     has_stricter_alternative(cx, &paths)
 }
