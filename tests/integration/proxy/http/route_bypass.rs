@@ -367,3 +367,18 @@ async fn other_realm_with_same_users_is_not_stricter() {
         assert_eq!(&response[9..12], status, "{response}");
     }
 }
+
+#[tokio::test]
+async fn repeated_header_needs_one_matching_value_unless_default_backends_are_stricter() {
+    let backend = Backend::echo().await;
+    let mut route = open_route(r"~\.css$", &backend);
+    route.matches.headers = vec![("accept".into(), vec!["a".into()])];
+    let proxy = start_proxy(vec![route.clone()], &[]).await;
+    assert_status(&proxy, 200, &["/a.css accept:a accept:b"]).await;
+    assert_status(&proxy, 400, &["/users;.css accept:a accept:b"]).await;
+
+    let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+    let http = Some(HttpPlan { routes: vec![route], options, ..Default::default() });
+    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    assert_status(&proxy, 400, &["/a.css accept:a accept:b"]).await;
+}

@@ -36,9 +36,10 @@ pub enum Alternative {
     Route(usize),
     /// No route.
     Unrouted,
-    /// No route, because dot segments were left unresolved. This is the usual result for a path
-    /// such as `/x/../api`, and does not indicate that the request leaves its route.
-    UnroutedDots,
+    /// No route, because dot segments were left unresolved or a header was read differently. This
+    /// is the usual result for `/x/../api` or a repeated `Accept`, and does not indicate that the
+    /// request leaves its route.
+    IncidentallyUnrouted,
 }
 
 /// A routed request.
@@ -181,7 +182,9 @@ impl Alternatives {
         let headers = Vec::from_iter(headers.iter().map(|reading| reading.apply(head.fields)));
         let headers = || [head.fields].into_iter().chain(headers.iter().map(Vec::as_slice));
         let hosts = [None].into_iter().chain(hosts.iter().map(Some));
-        for (host, fields) in hosts.flat_map(|host| headers().map(move |fields| (host, fields))) {
+        let readings = hosts.flat_map(|host| headers().enumerate().map(move |entry| (host, entry)));
+        for (host, (index, fields)) in readings {
+            let has_original_headers = index == 0;
             let methods = [head.method].into_iter().chain(methods.iter().copied());
             for (method, query) in methods.flat_map(|method| queries().map(move |q| (method, q))) {
                 let host_text = host.map_or(head.host, |(text, _)| text.as_str());
@@ -192,7 +195,9 @@ impl Alternatives {
                             Some(route) if host.is_some_and(|(_, counts)| !counts(route)) => None,
                             Some(route) if unrouted.is_none() && !route.rank.has_path() => None,
                             Some(route) => Some(Alternative::Route(route.index)),
-                            None => unrouted.filter(|_| host.is_none()),
+                            None if host.is_some() => None,
+                            None if has_original_headers => *unrouted,
+                            None => unrouted.and(Some(Alternative::IncidentallyUnrouted)),
                         };
                         let new = alternative.filter(|alternative| !found.contains(alternative));
                         found.extend(new);
@@ -352,7 +357,7 @@ impl Alternatives {
             .filter(|interpretation| interpretation.path != request.normalized_path)
         {
             let unrouted = match interpretation.keeps_dot_segments {
-                true => Alternative::UnroutedDots,
+                true => Alternative::IncidentallyUnrouted,
                 false => Alternative::Unrouted,
             };
             paths.push(Candidate {

@@ -99,6 +99,6 @@ fn has_stricter_alternative(cx: &HeadersContext<'_>, interpretations: &[Interpre
         (_, Some(fallback)) => is_stricter(fallback),
         // Without default backends, the routes are an allowlist.
         (Alternative::Unrouted, None) => !route.matches_delimiter,
-        (Alternative::UnroutedDots, None) => false,
+        (Alternative::IncidentallyUnrouted, None) => false,
     })
 }
