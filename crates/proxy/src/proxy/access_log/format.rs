@@ -132,7 +132,7 @@ fn write_request_fields(line: &mut FieldWriter<'_>, request: &RequestDetails) {
 fn write_combined(out: &mut Vec<u8>, record: &Record, times: &mut Timestamps) {
     encode::address(out, record.client.ip());
     out.extend_from_slice(b" - ");
-    match identity(record) {
+    match identity(record).and_then(non_empty) {
         Some(identity) => write_unquoted(out, identity),
         None => out.push(b'-'),
     }

@@ -93,6 +93,14 @@ fn denied_session_logs_identity_and_denying_entry() {
 }
 
 #[test]
+fn combined_format_writes_a_dash_for_an_empty_identity() {
+    let mut record = denied_record();
+    record.tls.as_mut().unwrap().identity = Some("".into());
+    let line = format_line(AccessLogFormat::Combined, &record);
+    assert!(line.starts_with("192.0.2.7 - - ["), "{line}");
+}
+
+#[test]
 fn combined_format_omits_status_for_tcp_session() {
     let line = format_line(AccessLogFormat::Combined, &sample_record(Reason::RateLimited, None));
     assert_eq!(
