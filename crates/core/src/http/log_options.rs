@@ -87,6 +87,8 @@ impl LogOptions {
         let matches =
             |path: &str| self.skip.iter().any(|entry| entry.router.find(head, path).is_some());
         !self.skip.is_empty()
+            // URL parsers read `//static/admin` as a host and the path `/admin`.
+            && !head.path.starts_with("//")
             && normalize(head.path).is_ok_and(|path| matches(&path))
             && interpretations(head.path, None)
                 .is_some_and(|all| all.iter().all(|other| matches(&other.path)))

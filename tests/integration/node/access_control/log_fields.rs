@@ -113,10 +113,12 @@ async fn lines_name_the_upstream_and_the_backend() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skip_does_not_hide_an_ambiguous_path() {
-    let (host, path) = (unique_host(), "/files/../healthz");
+    let host = unique_host();
     let site =
         LoggingNode::start(host, "skip: [{ path: /healthz }]", &http_rule(host, ALWAYS_200)).await;
     let mut client = Client::plain(Version::Http1, site.node.address(8001)).await;
-    assert_eq!(client.get(path, &[]).await, Some(200));
-    site.log_with(path).await;
+    for path in ["/files/../healthz", "//healthz"] {
+        assert_eq!(client.get(path, &[]).await, Some(200));
+        site.log_with(path).await;
+    }
 }
