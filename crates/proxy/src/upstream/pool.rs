@@ -308,10 +308,12 @@ impl Pool {
         resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
     }
 
-    /// The other entries that list the backend at `address`. Draining one of them also drains it.
+    /// The other entries whose drain also applies to the backend at `address`.
     #[doc(hidden)]
     pub fn aliases(&self, address: &BackendSocket) -> Vec<Endpoint> {
-        self.inner.state.lock().aliases.get(address).cloned().unwrap_or_default()
+        let state = self.inner.state.lock();
+        let aliases = state.aliases.get(address).into_iter().flatten();
+        aliases.filter(|alias| alias.can_drain).map(|alias| alias.name.clone()).collect()
     }
 
     /// Describes each host name and SRV name whose last lookup failed.

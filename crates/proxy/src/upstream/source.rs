@@ -41,7 +41,16 @@ pub enum Source {
 }
 
 /// For each address that several entries list, the entries to which it was not assigned.
-pub(super) type Aliases = BTreeMap<BackendSocket, Vec<Endpoint>>;
+pub(super) type Aliases = BTreeMap<BackendSocket, Vec<Alias>>;
+
+/// An entry that lists an address of another entry.
+#[derive(Debug)]
+pub(super) struct Alias {
+    pub(super) name: Endpoint,
+    /// Whether draining `name` drains the address. Only a service of the same rank does so: during
+    /// maintenance, a drained host name or backup often points to the backend that still serves.
+    pub(super) can_drain: bool,
+}
 
 /// The latest report of every source. Reports are boxed, because most slots of the map are empty.
 #[derive(Debug, Default)]
@@ -221,8 +230,14 @@ impl Sources {
             });
             let others = || positions().filter(|position| Some(*position) != winner);
             duplicates.extend(others());
-            let names = others().map(|(index, _)| merged[index].0.address.clone());
-            aliases.insert(address.clone(), names.collect());
+            let rank = |(index, offset): (usize, usize)| merged[index].1[offset].rank;
+            let alias = |position: (usize, usize)| {
+                let name = merged[position.0].0.address.clone();
+                let can_drain =
+                    name.service().is_some() && winner.map(rank) == Some(rank(position));
+                Alias { name, can_drain }
+            };
+            aliases.insert(address.clone(), others().map(alias).collect());
         }
         for (index, (_, targets)) in merged.iter_mut().enumerate() {
             let mut offsets = 0..;

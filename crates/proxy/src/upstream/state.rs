@@ -281,12 +281,12 @@ impl PoolState {
         self.batch_interval().is_some()
     }
 
-    /// Whether `entry` is among `backends`, by its address or by any name that lists it.
+    /// Whether `entry` is among `backends`, by its address or by any name that can drain it.
     pub(super) fn is_listed(&self, backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
         let aliases = || self.aliases.get(entry.address()).into_iter().flatten();
         !backends.is_empty()
             && (backends.contains(&entry.backend.name)
-                || aliases().any(|name| backends.contains(name))
+                || aliases().any(|alias| alias.can_drain && backends.contains(&alias.name))
                 || entry.address().endpoint().is_some_and(|address| backends.contains(&address)))
     }
 

@@ -211,3 +211,15 @@ async fn backup_is_a_primary_while_a_primary_name_resolves_to_it() {
     pool.update(dns_source(), Vec::new());
     assert!(backend_status(&pool, shared.1).backup);
 }
+
+#[tokio::test]
+async fn drained_name_does_not_drain_the_backend_that_it_moves_to() {
+    for backup in [true, false] {
+        let primary = dead_backend();
+        let moved = BackendPlan { backup, ..backend(host_name()) };
+        let (pool, _server) = start_without_dns(ejecting_plan(vec![moved, backend(primary.1)]));
+        pool.drain([host_name()].into());
+        pool.update(dns_source(), vec![backend(primary.1)]);
+        assert_eq!(backend_state(&pool, primary.1), BackendState::Up, "backup: {backup}");
+    }
+}
