@@ -401,7 +401,7 @@ impl Node {
         };
         let warning = match weight {
             0 => self.check_last_backend(&pools, backend, Reach::Entry, keep_last)?,
-            _ => String::new(),
+            _ => self.shared_address_warning(&pools, backend, Reach::Entry),
         };
         let message = format!(
             "{} has weight {weight} in {}{warning}",

@@ -16,7 +16,7 @@ use crate::node::listed_pools::listed_groups;
 pub(super) enum Reach {
     /// The addresses that use the settings of its entry.
     Entry,
-    /// Also the addresses that are assigned to other entries.
+    /// Also the addresses of other entries that the name can drain.
     AllAddresses,
 }
 
@@ -34,7 +34,7 @@ impl Node {
     }
 
     /// Returns a warning to append to the response if taking `backend` out of `pools` leaves
-    /// clients without a backend.
+    /// clients without a backend, or leaves some of its addresses in service.
     ///
     /// # Errors
     /// Clients would be left without a backend, and `keep_last` is set.
@@ -47,7 +47,7 @@ impl Node {
     ) -> Result<String, CommandError> {
         let affected = self.pools_left_unserved(pools, backend, reach);
         match affected.is_empty() {
-            true => Ok(String::new()),
+            true => Ok(self.shared_address_warning(pools, backend, reach)),
             false if keep_last => Err(CommandError::LastUsableBackend(affected)),
             false => {
                 let pools = join_truncated(affected.into_iter());
@@ -56,6 +56,31 @@ impl Node {
                 ))
             }
         }
+    }
+
+    /// Returns a warning to append to the response if a command misses addresses of `backend`.
+    pub(super) fn shared_address_warning(
+        &self,
+        pools: &[NamedPool<'_>],
+        backend: &Endpoint,
+        reach: Reach,
+    ) -> String {
+        let (snapshot, mut missed) = (self.snapshot.current(), Vec::new());
+        let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+        for pool in snapshot.pools().filter(|pool| scope.contains(&pool.plan().rule)) {
+            for (address, owner) in pool.shared_addresses(backend) {
+                let can_drain =
+                    backend.fixed_address().is_some() || pool.aliases(&address).contains(backend);
+                if reach == Reach::Entry || !can_drain {
+                    missed.push(format!("{address} ({owner})"));
+                }
+            }
+        }
+        if missed.is_empty() {
+            return String::new();
+        }
+        let missed = join_truncated(missed.into_iter());
+        format!("; this does not affect addresses that belong to other backends: {missed}")
     }
 
     /// The rules and routes that would have no usable backend if `backend` left `pools`.

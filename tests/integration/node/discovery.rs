@@ -280,3 +280,17 @@ async fn every_service_that_lists_an_instance_can_drain_it() {
         expect_output(&node, &format!("undrain {}", backend.address), "back in service").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tagged_service_sets_the_weight_of_a_shared_instance() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let both = "{ consul: web }, { consul: web, tag: canary }";
+    let config = api.consul_config(host, "0s").replace("{ consul: web }", both);
+    let node = TestNode::start(host, &config).await;
+    wait_for_text(&node, "belong to other backends").await;
+    wait_for_traffic(&node).await;
+    expect_output(&node, "backend weight consul:web 5", "does not affect").await;
+    expect_output(&node, "backend weight consul:web:canary 0 --force", "has weight 0").await;
+    wait_until_async("weight 0", async || !is_served(node.address(8001)).await).await;
+}

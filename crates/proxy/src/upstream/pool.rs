@@ -316,6 +316,20 @@ impl Pool {
         aliases.filter(|alias| alias.can_drain).map(|alias| alias.name.clone()).collect()
     }
 
+    /// The addresses of `name` that use the settings of another entry, each with that entry.
+    #[doc(hidden)]
+    pub fn shared_addresses(&self, name: &Endpoint) -> Vec<(BackendSocket, Endpoint)> {
+        let state = self.inner.state.lock();
+        let shared = state.aliases.iter().filter_map(|(address, aliases)| {
+            let owner = state.owner(address).filter(|owner| *owner != name)?;
+            aliases
+                .iter()
+                .any(|alias| alias.name == *name)
+                .then(|| (address.clone(), owner.clone()))
+        });
+        shared.collect()
+    }
+
     /// Describes each host name and SRV name whose last lookup failed.
     #[doc(hidden)]
     pub fn dns_failures(&self) -> Vec<String> {

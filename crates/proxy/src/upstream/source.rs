@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use super::discovery::{Instance, ServiceState};
 use super::plan::BackendPlan;
 use super::target::Target;
-use crate::base::{BackendSocket, Endpoint};
+use crate::base::{BackendSocket, Endpoint, Service};
 use crate::net::resolver::SrvRecord;
 
 /// How long the records of an SRV name are kept while the name servers deny that they exist. This is
@@ -205,7 +205,8 @@ impl Sources {
     /// An address is assigned to one entry only: the first with the lowest rank. Among equal ranks,
     /// a host name or IP address that is the current `owner` keeps it, so that a DNS update cannot
     /// change the name or weight of another backend. Services often overlap by design, so their
-    /// settings must not depend on the order of the responses.
+    /// settings must not depend on the order of the responses. A tagged service takes precedence,
+    /// or else the untagged service would hide all of its instances.
     pub(super) fn merge<'a>(
         &self,
         owner: impl Fn(&BackendSocket) -> Option<&'a Endpoint>,
@@ -226,7 +227,9 @@ impl Sources {
             let incumbent = owner(address).filter(|name| name.service().is_none());
             let winner = positions().min_by_key(|&(index, offset)| {
                 let (plan, targets) = &merged[index];
-                (targets[offset].rank, incumbent != Some(&plan.address))
+                let has_tag =
+                    matches!(plan.address.service(), Some(Service::Consul { tag: Some(_), .. }));
+                (targets[offset].rank, incumbent != Some(&plan.address), !has_tag)
             });
             let others = || positions().filter(|position| Some(*position) != winner);
             duplicates.extend(others());
