@@ -16,7 +16,8 @@ pub(in crate::node) struct EmptyServices {
     pub(super) scopes: BackendScopes,
 }
 
-/// The backends of a configuration, by where they are used.
+/// The backends of a configuration, by where they are used. A backend or a route's group with
+/// weight 0 receives no traffic, so it counts as absent.
 #[derive(Serialize, Deserialize)]
 pub(super) struct BackendScopes {
     /// How often each scope lists each backend. A scope is a pool, a rule or a listener, so that
@@ -43,7 +44,7 @@ impl BackendScopes {
             // Many routes can share one upstream, which counts once in each scope.
             for name in names.filter(|name| seen.insert((name.clone(), pool.rule.clone()))) {
                 let counts = scopes.entry(name).or_default();
-                for backend in &pool.backends {
+                for backend in pool.backends.iter().filter(|backend| backend.weight > 0) {
                     *counts.entry(backend.address.to_string()).or_default() += 1;
                 }
             }
@@ -114,7 +115,8 @@ fn route_pools(rule: &RuleSpec) -> Vec<(String, Vec<String>)> {
     };
     add("", "", vec![format!("pool {}", rule.pool.rule)]);
     for route in rule.http.iter().flat_map(|http| &http.routes) {
-        let pools = route.action.groups().iter().map(|group| format!("pool {}", group.pool.rule));
+        let groups = route.action.groups().iter().filter(|group| group.weight > 0);
+        let pools = groups.map(|group| format!("pool {}", group.pool.rule));
         add(&route.name, &format!("{:?} {:?}", route.matches, route.conditions), pools.collect());
     }
     for (index, route) in rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {

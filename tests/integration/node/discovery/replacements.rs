@@ -76,3 +76,23 @@ async fn route_cannot_leave_a_shared_upstream_for_an_empty_service() {
     api.register(&[backend.address]);
     assert_eq!(node.reload(&config("app", "api", "next")).await, ReloadOutcome::Applied);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn weights_cannot_move_all_traffic_to_an_empty_service() {
+    let (api, backend) = (Api::start().await, Backend::echo().await);
+    api.respond("/v1/catalog/services", 200, &json!({}));
+    api.respond(HEALTH, 200, &json!([]));
+    for keys in [
+        "backends: [{ address: 'ADDRESS', weight: BLUE }, { consul: web, weight: GREEN }]",
+        "protocol: http, routes: [{ name: app, groups: [{ backends: ['ADDRESS'], weight: BLUE }, \
+         { backends: [{ consul: web }], weight: GREEN }] }]",
+    ] {
+        let (host, keys) = (unique_host(), keys.replace("ADDRESS", &backend.address.to_string()));
+        let template = api.consul_config(host, "0s").replace(CONSUL, &keys);
+        let config =
+            |blue: &str, green: &str| template.replace("BLUE", blue).replace("GREEN", green);
+        let node = TestNode::start(host, &config("1", "0")).await;
+        assert_eq!(node.reload(&config("0", "1")).await, ReloadOutcome::Rejected, "{keys}");
+        assert_eq!(node.reload(&config("9", "1")).await, ReloadOutcome::Applied, "{keys}");
+    }
+}
