@@ -32,7 +32,7 @@ pub(super) async fn maintain_splits(node: Weak<Node>) {
 impl Node {
     /// One warning for each split that applies now, but not under `next`.
     pub(super) fn split_warnings(&self, next: &Plan) -> Vec<String> {
-        let (plan, splits, remaining) = (self.plan(), self.splits(), route_ids(next));
+        let (plan, splits, remaining) = (self.plan(), self.splits(), self.route_ids(next));
         let warning = |route: SplitRoute<'_>| {
             let split = &splits.get(&route.name)?.split;
             (route.accepts(split) && !remaining.contains(&required_id(split))).then(|| {
@@ -128,7 +128,18 @@ impl Node {
             && !self.is_superseded()
             && !self.is_taking_over()
             && has_final_rules(self);
-        is_final.then(|| route_ids(&self.plan()))
+        is_final.then(|| self.route_ids(&self.plan()))
+    }
+
+    /// The IDs of the routes in `plan`, except for an ID that would keep an inapplicable split.
+    fn route_ids(&self, plan: &Plan) -> HashSet<u64> {
+        let splits = self.splits();
+        let ids = SplitRoute::all(plan).filter_map(|route| {
+            let id = route_id(&route.name, route.fingerprint());
+            let split = splits.get(&route.name).map(|issued| &issued.split);
+            split.is_none_or(|split| required_id(split) != id || route.accepts(split)).then_some(id)
+        });
+        ids.collect()
     }
 
     /// The union of the peers' [`Node::split_route_ids`]. Returns `None` if a peer does not report
@@ -154,10 +165,6 @@ fn swap_error(route: &RuleName) -> String {
         "reordering the inline groups of {route} would swap the weights of its split; keep their \
          order, or write the weights that `tidegate split {route}` shows into the configuration"
     )
-}
-
-fn route_ids(plan: &Plan) -> HashSet<u64> {
-    SplitRoute::all(plan).map(|route| route_id(&route.name, route.fingerprint())).collect()
 }
 
 /// The ID of the route that `split` was issued for.

@@ -155,8 +155,8 @@ impl Node {
     /// removals, weight changes and splits applied.
     pub(super) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         self.overrides.with_store(|store| {
-            let plan = backend_overrides::plan_for_build(plan, store, time::now());
-            split_overrides::apply(plan, &store.splits())
+            let overridden = backend_overrides::plan_for_build(plan, store, time::now());
+            split_overrides::apply(overridden, plan, &store.splits())
         })
     }
 

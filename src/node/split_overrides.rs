@@ -2,7 +2,8 @@
 //!
 //! A split applies only while the route has the groups and configured weights that it was issued
 //! for. Named groups may be reordered. The backends within a group may change, so that scaling a
-//! service does not undo a rollback.
+//! service does not undo a rollback. Inline groups are identified by position, so a split does not
+//! apply if one of them has moved.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -65,6 +66,20 @@ impl<'a> SplitRoute<'a> {
         split.fingerprint == self.fingerprint()
             && split.weights.len() == self.plan.action.groups().len()
             && split.weights.iter().any(|weight| *weight > 0)
+            && self.moved_weights(split, &split.backend_hashes).iter().all(|(old, new)| old == new)
+    }
+
+    /// The old and new weight under `split` of each inline group that has left its position in the
+    /// `previous` backend hashes for another position.
+    fn moved_weights(&self, split: &Split, previous: &[u32]) -> Vec<(u16, u16)> {
+        let current = inline_hashes(&self.layout());
+        let has_changed = |index: &usize| current.get(*index) != previous.get(*index);
+        let moves = (0..previous.len()).filter(has_changed).filter_map(|from| {
+            let to =
+                (0..current.len()).find(|to| has_changed(to) && current[*to] == previous[from])?;
+            Some((*split.weights.get(from)?, *split.weights.get(to)?))
+        });
+        moves.collect()
     }
 
     /// Whether both routes have groups with the same weights and backends, under any names.
@@ -96,7 +111,10 @@ impl<'a> SplitRoute<'a> {
     ) -> bool {
         let (old, new) = (inline_weights(split, previous), inline_weights(split, &self.layout()));
         let changes = || old.iter().filter_map(|(name, weight)| Some(new.get(name)?.cmp(weight)));
-        self.accepts(split) && changes().any(Ordering::is_lt) && changes().any(Ordering::is_gt)
+        let is_swap = changes().any(Ordering::is_lt) && changes().any(Ordering::is_gt);
+        let moves = self.moved_weights(split, &inline_hashes(previous));
+        split.fingerprint == self.fingerprint()
+            && (is_swap || moves.iter().any(|(old, new)| new < old))
     }
 
     /// Builds the split that sets `requested`. No weights, or the configured ones, give a reset.
@@ -117,7 +135,14 @@ impl<'a> SplitRoute<'a> {
         let weights: Option<Vec<u16>> =
             self.stored_order().map(|(index, _)| weights[index]).collect();
         let weights = weights.ok_or("every group needs a weight")?;
-        let split = Split { route: self.name.clone(), weights, fingerprint: self.fingerprint() };
+        let mut backend_hashes = inline_hashes(&self.layout());
+        backend_hashes.truncate(Split::max_backend_hashes(weights.len()));
+        let split = Split {
+            route: self.name.clone(),
+            weights,
+            fingerprint: self.fingerprint(),
+            backend_hashes,
+        };
         if !self.accepts(&split) {
             return Err("at least one weight must be above 0".to_owned());
         }
@@ -156,18 +181,26 @@ impl<'a> SplitRoute<'a> {
     }
 }
 
-/// Returns `plan` with the weights of the `splits` that apply to it.
+/// Returns `plan` with the weights of the `splits` that apply to `file_plan`, which is the same
+/// plan without backend overrides.
 pub(super) fn apply<'a>(
     mut plan: Cow<'a, Plan>,
+    file_plan: &Plan,
     splits: &HashMap<RuleName, IssuedSplit>,
 ) -> Cow<'a, Plan> {
     if splits.is_empty() {
         return plan;
     }
+    let by_route: HashMap<_, _> = SplitRoute::all(file_plan)
+        .filter_map(|route| {
+            let weights = route.weights(Some(&splits.get(&route.name)?.split));
+            Some((route.name, weights))
+        })
+        .collect();
     for rule in plan.to_mut().rules.iter_mut() {
         for route in rule.http.iter_mut().flat_map(|http| &mut http.routes) {
             let weights = SplitRoute::new(&rule.name, route)
-                .and_then(|route| Some(route.weights(Some(&splits.get(&route.name)?.split))));
+                .and_then(|route| by_route.get(&route.name).cloned());
             if let (Some(weights), RouteAction::Forward(groups)) = (weights, &mut route.action) {
                 groups.iter_mut().zip(weights).for_each(|(group, weight)| group.weight = weight);
             }
@@ -209,6 +242,15 @@ fn inline_weights(
         }
     }
     weights
+}
+
+/// Hashes the backends of each inline group. Splits store these hashes, so they must never change.
+fn inline_hashes(groups: &[(Option<&str>, BTreeSet<String>)]) -> Vec<u32> {
+    let inline = groups.iter().filter(|(upstream, _)| upstream.is_none());
+    let hashes = inline.map(|(_, backends)| {
+        backends.iter().fold(1, |hash, backend| stable_hash(hash, backend.as_bytes()))
+    });
+    hashes.map(|hash: u64| hash as u32).collect()
 }
 
 fn routes(rule: &RuleSpec) -> impl Iterator<Item = &RoutePlan> {

@@ -234,3 +234,32 @@ async fn split_blocks_reordering_inline_groups_but_not_promoting_the_canary() {
     assert_eq!(responder(&node, 1, "/", &[]).await, "old");
     assert_eq!(node.reload(&config(&new, &new)).await, ReloadOutcome::Applied);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_is_not_applied_to_moved_inline_groups() {
+    let ([old, new], host, state) = (backends().await, unique_host(), tempfile::tempdir().unwrap());
+    let config = |first: &Backend, second: &Backend| {
+        format!(
+            "rules: [{{ name: site, listen: '{host}:8001', protocol: http, routes: [{{ name: shop, \
+             groups: [{{ backends: ['{}'] }}, {{ backends: ['{}'] }}] }}] }}]
+cluster: {{ bind_addr: '{host}:9090', state_dir: '{}' }}",
+            first.address, second.address, state.path().display()
+        )
+    };
+    let (node, other) = (TestNode::start(host, &config(&old, &new)).await, Backend::echo().await);
+    expect_output(&node, "split site 100 0", "is split").await;
+    assert_eq!(node.reload(&config(&other, &old)).await, ReloadOutcome::Rejected);
+    wait_until("the split is on disk", || async {
+        let saved = std::fs::read_to_string(state.path().join("state.json"));
+        saved.is_ok_and(|saved| saved.contains("split.invalid"))
+    })
+    .await;
+    drop(node);
+
+    let node = TestNode::start(host, &config(&new, &old)).await;
+    wait_for_responder(&node, "old").await;
+    wait_until("the split has ended", || async {
+        node.get_json::<Status>("/api/v1/status").await.overlay.is_empty()
+    })
+    .await;
+}

@@ -3,7 +3,7 @@
 //! A split is stored as the removal of a backend that cannot exist, such as
 //! `80.20.FINGERPRINT.split.invalid:1`. Released versions therefore store, forward and checksum it
 //! without applying it. All weights are in one row, so no node sees half of a split. A reset is a
-//! row without weights.
+//! row without weights. The weight of an inline group has the form `80-HASH`.
 //!
 //! The route's row with the highest version applies, even if it is lifted. Lifting only lets a
 //! superseded row expire, so a lift that overtakes the next split changes nothing.
@@ -17,6 +17,8 @@ use crate::base::{Endpoint, Host, RuleName};
 pub const MAX_SPLIT_GROUPS: usize = 32;
 
 const DOMAIN: &str = ".split.invalid";
+/// The bytes of a hostname that are available for weights and backend hashes.
+const MAX_GROUP_BYTES: usize = 220;
 
 /// The weights that an operator has set for the groups of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,12 +29,19 @@ pub struct Split {
     pub weights: Vec<u16>,
     /// Identifies the configured groups that the split was issued for.
     pub fingerprint: u64,
+    /// A hash of the backends of each inline group, up to [`Split::max_backend_hashes`].
+    pub backend_hashes: Vec<u32>,
 }
 
 impl Split {
     /// Returns the split that restores the configured weights of `route`.
     pub fn reset(route: RuleName) -> Split {
-        Split { route, weights: Vec::new(), fingerprint: 0 }
+        Split { route, weights: Vec::new(), fingerprint: 0, backend_hashes: Vec::new() }
+    }
+
+    /// The number of backend hashes that fit next to the weights of `groups`. All fit for 14 groups.
+    pub fn max_backend_hashes(groups: usize) -> usize {
+        MAX_GROUP_BYTES.saturating_sub(groups * "65535.".len()) / "-ffffffff".len()
     }
 
     /// Whether other nodes accept the split.
@@ -50,12 +59,22 @@ impl Split {
         let Host::Name(name) = &backend.host else { return None };
         let mut labels = name.strip_suffix(DOMAIN)?.split('.');
         let fingerprint = u64::from_str_radix(labels.next_back()?, 16).ok()?;
-        let weights = labels.map(|label| label.parse().ok()).collect::<Option<_>>()?;
-        Some(Split { route: rule.clone(), weights, fingerprint })
+        let (mut weights, mut backend_hashes) = (Vec::new(), Vec::new());
+        for label in labels {
+            let mut parts = label.split('-');
+            weights.push(parts.next()?.parse::<u16>().ok()?);
+            if let Some(hash) = parts.next() {
+                backend_hashes.push(u32::from_str_radix(hash, 16).ok()?);
+            }
+        }
+        Some(Split { route: rule.clone(), weights, fingerprint, backend_hashes })
     }
 
     fn target(&self) -> BackendRef {
         let mut labels: Vec<_> = self.weights.iter().map(u16::to_string).collect();
+        for (label, hash) in labels.iter_mut().zip(&self.backend_hashes) {
+            *label = format!("{label}-{hash:08x}");
+        }
         labels.push(format!("{:016x}{DOMAIN}", self.fingerprint));
         let backend = Endpoint { host: Host::Name(labels.join(".").into()), port: 1 };
         BackendRef { rule: self.route.clone(), backend }

@@ -77,7 +77,13 @@ mod tests {
 
     /// Returns the new row, followed by the lifts.
     fn issue(store: &mut OverrideStore, unix_ms: u64, weights: &[u16]) -> Vec<OverrideRow> {
-        let split = Split { route: "web/a".into(), weights: weights.to_vec(), fingerprint: 7 };
+        let backend_hashes = vec![9; Split::max_backend_hashes(weights.len()).min(weights.len())];
+        let split = Split {
+            route: "web/a".into(),
+            weights: weights.to_vec(),
+            fingerprint: 7,
+            backend_hashes,
+        };
         let keys = store.issue_split(time::now(), unix_ms, &split).unwrap();
         keys.iter().map(|key| store.row(time::now(), key).unwrap()).collect()
     }
