@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use crate::admin::client::DEFAULT_URL;
 use crate::admin::operations::{GetBackends, GetFloatingIps, GetMembers, GetStatus, TestPeers};
-use crate::admin::{Client, ClientError};
+use crate::admin::{Client, ClientError, Target};
 use crate::cli::doctor::{self, Facts, NodeViews};
 use clap::Args;
 
@@ -36,12 +37,14 @@ pub(in crate::cli) struct DoctorArgs {
 pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let default_path =
         || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
-    let file = args.file.as_ref().or(args.config.as_ref()).cloned().or_else(default_path);
+    let named_file = args.file.as_ref().or(args.config.as_ref());
+    let file = named_file.cloned().or_else(default_path);
     let client = admin_client(&args.node)?;
     let configured = file.as_deref().and_then(|file| configured_client(&args.node, file));
     let mut node = block_on(fetch_views(configured.as_ref().unwrap_or(&client)))?;
-    if node.is_err() && configured.is_some() {
-        // The file may have an address or a token that the running node does not use yet.
+    if configured.is_some()
+        && node.as_ref().is_err_and(|error| may_query_default_node(named_file.is_some(), error))
+    {
         node = block_on(fetch_views(&client))?.or(node);
     }
     let node = node.map_err(|error| error.to_string());
@@ -53,6 +56,17 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Whether to use the default address and token after the file's settings failed with `error`. A
+/// file on the command line selects its node, so only the token may differ from that file.
+fn may_query_default_node(is_file_named: bool, error: &ClientError) -> bool {
+    match error {
+        ClientError::Unauthorized(target, _) if is_file_named => {
+            DEFAULT_URL.parse::<Target>().is_ok_and(|default| default == *target)
+        }
+        _ => !is_file_named,
+    }
+}
+
 /// Fetches the admin API views that the checks need.
 async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
     Ok(NodeViews {
@@ -62,4 +76,20 @@ async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
         peers: client.call::<TestPeers>().await.ok(),
         floating_ips: client.call::<GetFloatingIps>().await.unwrap_or_default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_file_never_selects_another_node() {
+        let other = "http://127.0.0.1:9901";
+        let stopped = ClientError::NotListening(other.parse().unwrap());
+        let rejected = |url: &str| ClientError::Unauthorized(url.parse().unwrap(), String::new());
+        assert!(!may_query_default_node(true, &stopped));
+        assert!(!may_query_default_node(true, &rejected(other)));
+        assert!(may_query_default_node(true, &rejected(DEFAULT_URL)));
+        assert!(may_query_default_node(false, &stopped));
+    }
 }
