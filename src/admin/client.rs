@@ -73,6 +73,11 @@ impl Client {
         Client { timeout, ..self }
     }
 
+    /// Whether requests carry a token.
+    pub(crate) fn has_token(&self) -> bool {
+        self.token.is_some()
+    }
+
     /// Runs an operation that needs no parameters.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use crate::admin::client::DEFAULT_URL;
 use crate::admin::operations::{GetBackends, GetFloatingIps, GetMembers, GetStatus, TestPeers};
 use crate::admin::{Client, ClientError, Target};
-use crate::cli::doctor::{self, Facts, NodeViews};
+use crate::cli::doctor::{self, Facts, Finding, NodeViews};
 use clap::Args;
 
 use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client, configured_client};
@@ -47,8 +47,17 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     {
         node = block_on(fetch_views(&client))?.or(node);
     }
+    // A user without a token can still check the host.
+    let is_token_rejected = matches!(node, Err(ClientError::Unauthorized(..)))
+        && configured.as_ref().unwrap_or(&client).has_token();
     let node = node.map_err(|error| error.to_string());
-    let report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
+    let mut report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
+    if is_token_rejected {
+        let finding = rejected_token_finding();
+        report.skipped.retain(|skipped| skipped.check != finding.check);
+        report.findings.push(finding);
+        report.ok = false;
+    }
     print(&match args.format {
         Format::Table => report.to_text(),
         Format::Json => serde_json::to_string_pretty(&report).map_err(failed)? + "\n",
@@ -64,6 +73,16 @@ fn may_query_default_node(is_file_named: bool, error: &ClientError) -> bool {
             DEFAULT_URL.parse::<Target>().is_ok_and(|default| default == *target)
         }
         _ => !is_file_named,
+    }
+}
+
+fn rejected_token_finding() -> Finding {
+    Finding {
+        check: "ready",
+        measured: "the node rejected the admin token".to_owned(),
+        needed: "the token that the node uses".to_owned(),
+        why: "the node is running, but its state cannot be checked".to_owned(),
+        command: "tidegate doctor --token-file FILE".to_owned(),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::node::raw_http::http_backend;
 use crate::node::world::{TestNode, unique_host, web_rule};
 use crate::support::backend::Backend;
 
@@ -33,4 +34,18 @@ async fn check_warns_about_a_file_in_the_path_of_the_state_directory() {
         let output = output_of(&["check"], &file).await;
         assert_eq!(output.contains("is not a directory"), warns, "{output}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_a_rejected_token() {
+    let admin = http_backend(|_| {
+        let body = r#"{"error":"invalid token"}"#;
+        format!("HTTP/1.1 401 Unauthorized\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+    })
+    .await;
+    let (address, token) = (admin.address.to_string(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(token.path(), "x".repeat(32)).unwrap();
+    let args = ["doctor", "/dev/null", "--admin", &address, "--token-file"];
+    let output = output_of(&args, token.path()).await;
+    assert!(output.contains("ready: the node rejected the admin token"), "{output}");
 }
