@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::feed::Feed;
 use super::replacements::{BackendScopes, EmptyServices};
+use super::store::list_id;
 use super::tracker::Tracker;
 use super::watcher;
 use super::watches::Watches;
@@ -18,6 +19,8 @@ use crate::config::plan::DiscoveryPlan;
 use crate::node::instance::Node;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a reload waits for a result that can only cause a warning.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Fetches the first list of each service that replaces running backends in `next`.
@@ -26,8 +29,22 @@ impl Node {
         for service in self.replacement_services(next) {
             queries.push(Box::pin(prefetch(&self.services.discovery, service, &next.discovery)));
         }
-        try_join_all(queries).await?;
+        try_join_all(queries).await.map_err(|(service, cause)| rejection(&service, &cause))?;
         Ok(())
+    }
+
+    /// Returns a warning if `next` moves a running service to a server that has no instance of it.
+    pub(in crate::node) async fn new_server_warning(&self, next: &Plan) -> Option<String> {
+        let (plan, watches, mut queries) = (self.plan(), &self.services.discovery, Vec::new());
+        for service in BTreeSet::from_iter(services_by_name(next).into_values()) {
+            let is_moved = list_id(&service, plan.discovery.api(&service))
+                != list_id(&service, next.discovery.api(&service));
+            if is_moved && watches.has_fallback(&service, &next.discovery) {
+                queries.push(Box::pin(prefetch(watches, service, &next.discovery)));
+            }
+        }
+        let (service, cause) = timeout(WARNING_TIMEOUT, try_join_all(queries)).await.ok()?.err()?;
+        Some(format!("{service} will lose its backends with the new discovery server: {cause}"))
     }
 
     /// Runs in the new process of an upgrade. Returns `None` if all services have instances.
@@ -86,8 +103,13 @@ fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
     names.filter_map(|name| name.service().map(|service| (name.to_string(), service))).collect()
 }
 
-/// Uses a temporary watch, so that `plan` has no effect if it is rejected.
-async fn prefetch(watches: &Watches, service: Service, plan: &DiscoveryPlan) -> Result<(), String> {
+/// Uses a temporary watch, so that `plan` has no effect if it is rejected. An error contains the
+/// name of the service and the cause.
+async fn prefetch(
+    watches: &Watches,
+    service: Service,
+    plan: &DiscoveryPlan,
+) -> Result<(), (String, String)> {
     // A known list may be outdated, so it counts only if the query fails.
     let has_fallback = watches.has_fallback(&service, plan);
     let uses_fallback = |tracker: &Tracker| has_fallback && !tracker.has_result();
@@ -107,7 +129,7 @@ async fn prefetch(watches: &Watches, service: Service, plan: &DiscoveryPlan) -> 
         return Ok(());
     }
     if !feed.read(Tracker::has_usable_instance) {
-        return Err(rejection(&feed.service.to_string(), &feed.read(cause)));
+        return Err((feed.service.to_string(), feed.read(cause)));
     }
     watches.retain_list(&feed);
     Ok(())

@@ -96,3 +96,22 @@ async fn weights_cannot_move_all_traffic_to_an_empty_service() {
         assert_eq!(node.reload(&config("9", "1")).await, ReloadOutcome::Applied, "{keys}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_warns_if_a_new_server_lacks_a_running_service() {
+    let (first, second, host) = (Api::start().await, Api::start().await, unique_host());
+    let backend = Backend::echo().await;
+    first.register(&[backend.address]);
+    second.respond("/v1/catalog/services", 200, &json!({}));
+    second.register(&[]);
+    let node = TestNode::start(host, &first.consul_config(host, "1h")).await;
+    wait_for_traffic(&node).await;
+    // A reload omits the warning if the server responds too slowly.
+    wait_until_async("a reload warns", async || {
+        node.reload(&first.consul_config(host, "1h")).await;
+        assert_eq!(node.reload(&second.consul_config(host, "1h")).await, ReloadOutcome::Applied);
+        let status: Value = node.get_json("/api/v1/status").await;
+        status["config"].to_string().contains("consul:web will lose its backends")
+    })
+    .await;
+}
