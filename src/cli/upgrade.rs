@@ -6,8 +6,10 @@ use clap::Args;
 
 use super::admin_api::{NodeArgs, admin_client};
 use super::console::{CliError, block_on, failed, print};
-use crate::admin::api_types::Upgraded;
-use crate::admin::{ClientError, upgrade};
+use crate::admin::api_types::{ProblemKind, Upgraded};
+use crate::admin::operations::GetStatus;
+use crate::admin::{Client, ClientError, upgrade};
+use crate::base::text::masked_lines;
 
 #[derive(Args, Debug)]
 pub(super) struct UpgradeArgs {
@@ -19,13 +21,27 @@ pub(super) struct UpgradeArgs {
 }
 
 pub(super) fn run(args: &UpgradeArgs) -> Result<(), CliError> {
-    match block_on(admin_client(&args.node)?.upgrade(args.timeout))? {
-        Ok(upgraded) => print(&describe(&upgraded)),
+    let client = admin_client(&args.node)?;
+    match block_on(client.upgrade(args.timeout))? {
+        Ok(upgraded) => {
+            print(&describe(&upgraded))?;
+            print(&block_on(warnings(&client)).unwrap_or_default())
+        }
         Err(ClientError::Rejected(_, reason)) => {
             Err(CliError::Failed(format!("the node was not upgraded: {reason}")))
         }
         Err(error) => Err(failed(error)),
     }
+}
+
+/// Lists the new process's problems that do not prevent an upgrade, such as unresolvable names. The
+/// query can fail because the upgrade changed the admin address or token.
+async fn warnings(client: &Client) -> String {
+    let Ok(status) = client.call::<GetStatus>().await else { return String::new() };
+    let problems =
+        status.problems.iter().filter(|problem| matches!(problem.kind, ProblemKind::Other));
+    let lines = Vec::from_iter(problems.map(|problem| format!("warning: {}\n", problem.text)));
+    masked_lines(&lines.concat())
 }
 
 fn describe(Upgraded { previous, current, connections }: &Upgraded) -> String {

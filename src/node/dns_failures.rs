@@ -23,7 +23,7 @@ impl Node {
         summarize(&snapshot.pools().flat_map(|pool| pool.dns_failures()).collect())
     }
 
-    /// Summarizes the host names that `next` adds and that do not resolve.
+    /// Summarizes the host names and SRV names that `next` adds and that do not resolve.
     pub(super) async fn new_name_warning(&self, next: &Plan) -> Option<String> {
         let (current, next) = (host_names(&self.plan()), host_names(next));
         let mut lookups = Vec::new();
@@ -36,12 +36,21 @@ impl Node {
 
 fn host_names(plan: &Plan) -> BTreeSet<Endpoint> {
     let names = plan.rules.pools().flat_map(|pool| &pool.backends).map(|backend| &backend.address);
-    names.filter(|name| name.has_port() && name.fixed_address().is_none()).cloned().collect()
+    names
+        .filter(|name| name.service().is_none() && name.fixed_address().is_none())
+        .cloned()
+        .collect()
 }
 
 async fn lookup_failure(resolver: &Resolver, name: &Endpoint) -> Option<String> {
-    let error = match timeout(LOOKUP_TIMEOUT, resolver.resolve(&name.host)).await {
-        Ok(result) => result.err()?.to_string(),
+    let lookup = async {
+        match name.srv_name() {
+            Some(srv) => resolver.resolve_srv(srv, None).await.err().map(|error| error.message),
+            None => resolver.resolve(&name.host).await.err().map(|error| error.to_string()),
+        }
+    };
+    let error = match timeout(LOOKUP_TIMEOUT, lookup).await {
+        Ok(error) => error?,
         Err(_) => "the lookup timed out".to_owned(),
     };
     Some(format!("backend {name} receives no traffic until it resolves: {error}"))

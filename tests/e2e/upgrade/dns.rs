@@ -72,5 +72,13 @@ fn unresolvable_name_is_applied_with_a_warning_and_reported_as_a_problem() {
         node.wait_for_metric("tidegate_backend_states", &["state=\"down\""], 1.0);
         let status = node.command("status --json").unwrap();
         assert!(status.contains("DNS lookup failed: backend typo.app.test:1"), "{status}");
+
+        node.replace_config(
+            &config.replace("backends: [", "backends: [{ srv: _x._tcp.app.test }, "),
+        );
+        let output = node.command("reload").unwrap();
+        assert!(output.contains("_x._tcp.app.test receives no traffic until"), "{output}");
+        let output = node.command("upgrade").unwrap();
+        assert!(output.contains("warning: DNS lookup failed"), "{output}");
     });
 }
