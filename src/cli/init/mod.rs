@@ -307,7 +307,7 @@ fn write_config(options: &InitOptions, location: &Location) -> Result<String, In
     let text = text::render(options, paths);
     let backup = if exists { Some(back_up(file)?) } else { None };
     let write_error = |error| InitError::Write(file.clone(), error);
-    replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(write_error)?;
+    replace_keeping_access(file, text.as_bytes()).map_err(write_error)?;
     output.insert(0, format!("wrote {name}"));
     output.extend(backup.map(|backup| format!("saved the previous file as {}", backup.display())));
     if !options.domains.is_empty() {
@@ -385,6 +385,17 @@ fn back_up(path: &Path) -> Result<PathBuf, InitError> {
     outcome
         .unwrap_or_else(too_many_backups)
         .map_err(|error| InitError::Write(path.to_owned(), error))
+}
+
+/// Writes `file` with its previous permissions and, if this user may set it, its previous owner.
+fn replace_keeping_access(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let previous = fs::metadata(file).ok();
+    let mode = previous.as_ref().map_or(0o644, |previous| previous.mode() & 0o777);
+    let owner = previous.map(|previous| (previous.uid(), previous.gid()));
+    replace(file, bytes, Access { mode, owner })
+        .or_else(|_| replace(file, bytes, Access { mode, owner: None }))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use super::*;
 use crate::cli::keys;
@@ -372,4 +372,14 @@ fn localhost_backend_of_a_localhost_listener_gets_a_warning() {
         let (_, warnings) = render_for_stdout(&options).unwrap();
         assert_eq!(warnings.iter().any(|text| text.contains("cause a loop")), warns, "{listen}");
     }
+}
+
+#[test]
+fn overwriting_keeps_the_permissions() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = InitOptions { force: true, ..options(dir.path()) };
+    init(&options).unwrap();
+    fs::set_permissions(&options.file, fs::Permissions::from_mode(0o640)).unwrap();
+    init(&options).unwrap();
+    assert_eq!(fs::metadata(&options.file).unwrap().mode() & 0o777, 0o640);
 }
