@@ -128,6 +128,7 @@ impl Node {
         if let Err(error) = self.check_new_services(&plan).await {
             return self.reject_reload(&error);
         }
+        let service_warnings = self.new_service_warnings(&plan).await;
         let server_warning = self.new_server_warning(&plan).await;
         let name_warning = self.new_name_warning(&plan).await;
         if let Err(error) = self.check_moves(&plan) {
@@ -144,6 +145,7 @@ impl Node {
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
+                changes.warnings.extend(service_warnings);
                 changes.warnings.extend(server_warning);
                 changes.warnings.extend(name_warning.or_else(|| self.dns_failure()));
                 log_changes(&changes);

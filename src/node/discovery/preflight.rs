@@ -1,10 +1,11 @@
-//! Rejects a configuration that replaces backends with a service that has no usable instance.
+//! Rejects a configuration that replaces backends with a service that has no usable instance,
+//! and warns about any other new use of such a service.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use super::feed::Feed;
@@ -21,16 +22,49 @@ use crate::node::instance::Node;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a reload waits for a result that can only cause a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of services that get a warning of their own.
+const MAX_WARNINGS: usize = 10;
 
 impl Node {
     /// Fetches the first list of each service that replaces running backends in `next`.
     pub(in crate::node) async fn check_new_services(&self, next: &Plan) -> Result<(), String> {
         let mut queries = Vec::new();
         for service in self.replacement_services(next) {
-            queries.push(Box::pin(prefetch(&self.services.discovery, service, &next.discovery)));
+            queries.push(Box::pin(prefetch(
+                &self.services.discovery,
+                service,
+                &next.discovery,
+                TIMEOUT,
+            )));
         }
         try_join_all(queries).await.map_err(|(service, cause)| rejection(&service, &cause))?;
         Ok(())
+    }
+
+    /// Warns about each service without a usable instance that `next` adds, or uses in another
+    /// route. `next` must have passed [`Node::check_new_services`].
+    pub(in crate::node) async fn new_service_warnings(&self, next: &Plan) -> Vec<String> {
+        let watches = &self.services.discovery;
+        let (mut services, mut empty) = (self.newly_used_services(next), BTreeMap::new());
+        for feed in watches.feeds() {
+            if services.remove(&feed.service) && !feed.read(Tracker::has_usable_instance) {
+                empty.insert(feed.service.to_string(), feed.read(cause));
+            }
+        }
+        let mut queries = Vec::new();
+        for service in services {
+            queries.push(Box::pin(prefetch(watches, service, &next.discovery, WARNING_TIMEOUT)));
+        }
+        let results = join_all(queries).await;
+        empty.extend(results.into_iter().filter_map(Result::err));
+        let mut warnings = Vec::new();
+        for (service, cause) in empty.iter().take(MAX_WARNINGS) {
+            warnings.push(format!("found no usable instance of {service}: {cause}"));
+        }
+        if empty.len() > MAX_WARNINGS {
+            warnings.push(format!("found no usable instance of {} services in total", empty.len()));
+        }
+        warnings
     }
 
     /// Returns a warning if `next` moves a running service to a server that has no instance of it.
@@ -40,7 +74,7 @@ impl Node {
             let is_moved = list_id(&service, plan.discovery.api(&service))
                 != list_id(&service, next.discovery.api(&service));
             if is_moved && watches.has_fallback(&service, &next.discovery) {
-                queries.push(Box::pin(prefetch(watches, service, &next.discovery)));
+                queries.push(Box::pin(prefetch(watches, service, &next.discovery, TIMEOUT)));
             }
         }
         let (service, cause) = timeout(WARNING_TIMEOUT, try_join_all(queries)).await.ok()?.err()?;
@@ -72,6 +106,19 @@ impl Node {
         let names = self.replacement_backends(&empty.scopes);
         let first = names.iter().find_map(|name| empty.causes.get_key_value(name));
         first.map_or(Ok(()), |(name, cause)| Err(rejection(name, cause)))
+    }
+
+    /// Omits the services that replace running backends, which have a stricter check.
+    fn newly_used_services(&self, next: &Plan) -> BTreeSet<Service> {
+        let mut services = services_by_name(next);
+        if services.is_empty() {
+            return BTreeSet::new();
+        }
+        let plan = self.plan();
+        let (known, checked) = (services_by_name(&plan), self.replacement_services(next));
+        let added = BackendScopes::of(&plan).additions(&BackendScopes::of(next));
+        services.retain(|name, _| added.contains(name) || !known.contains_key(name));
+        services.into_values().filter(|service| !checked.contains(service)).collect()
     }
 
     fn replacement_services(&self, next: &Plan) -> BTreeSet<Service> {
@@ -109,6 +156,7 @@ async fn prefetch(
     watches: &Watches,
     service: Service,
     plan: &DiscoveryPlan,
+    max_wait: Duration,
 ) -> Result<(), (String, String)> {
     // A known list may be outdated, so it counts only if the query fails.
     let has_fallback = watches.has_fallback(&service, plan);
@@ -123,7 +171,7 @@ async fn prefetch(
         biased;
         () = watcher::run(&feed) => {}
         () = response => {}
-        () = sleep(TIMEOUT) => {}
+        () = sleep(max_wait) => {}
     }
     if feed.read(uses_fallback) {
         return Ok(());

@@ -81,6 +81,19 @@ impl BackendScopes {
         added
     }
 
+    /// The backends that `next` adds to any route, including the backends of new routes.
+    pub(super) fn additions(&self, next: &BackendScopes) -> BTreeSet<String> {
+        // Many routes can share one upstream, which is compared once.
+        let changes: BTreeSet<_> =
+            next.routes.iter().map(|(route, after)| (self.routes.get(route), after)).collect();
+        let mut added = BTreeSet::new();
+        for (before, after) in changes {
+            let old = before.map(|pools| self.backends_of(pools)).unwrap_or_default();
+            added.extend(next.backends_of(after).difference(&old).copied().cloned());
+        }
+        added
+    }
+
     fn backends_of(&self, pools: &[String]) -> BTreeSet<&String> {
         pools.iter().filter_map(|pool| self.counts.get(pool)).flat_map(BTreeMap::keys).collect()
     }

@@ -115,3 +115,24 @@ async fn reload_warns_if_a_new_server_lacks_a_running_service() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_warns_about_each_new_use_of_an_empty_service() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.respond("/v1/catalog/services", 200, &json!({}));
+    api.register(&[]);
+    let config = |routes: &str| {
+        let keys = format!("protocol: http, backends: ['{}']{routes}", backend.address);
+        api.consul_config(host, "0s").replace(CONSUL, &keys)
+    };
+    let node = TestNode::start(host, &config("")).await;
+    // The second route uses a service that the node already watches.
+    for name in ["first", "second"] {
+        let routes =
+            format!(", routes: [{{ name: {name}, match: {{ path: /{name} }}, {CONSUL} }}]");
+        assert_eq!(node.reload(&config(&routes)).await, ReloadOutcome::Applied);
+        let status: Value = node.get_json("/api/v1/status").await;
+        let warnings = status["config"]["warnings"].to_string();
+        assert!(warnings.contains("no usable instance of consul:web"), "{status}");
+    }
+}
