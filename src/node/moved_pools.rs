@@ -2,6 +2,7 @@
 //! another key, under which their health, connections and overrides must continue.
 
 mod copies;
+mod ended_drains;
 mod follow;
 mod layout;
 

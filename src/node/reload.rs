@@ -142,6 +142,7 @@ impl Node {
         let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
         let mut changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
         changes.warnings = self.split_warnings(&plan);
+        changes.warnings.extend(self.drain_warnings(&plan));
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {

@@ -103,6 +103,20 @@ impl PoolLayout {
         keys.map(|key| (upstream_name(key), self.backends(key).keys().cloned().collect())).collect()
     }
 
+    /// The pools of `new` that serve the rules and routes of `pool`, even with other backends.
+    pub(super) fn successors<'a>(&self, pool: &RuleName, new: &'a Self) -> BTreeSet<&'a RuleName> {
+        let mut successors = BTreeSet::new();
+        for (route, before) in self.routes.iter().filter(|(_, before)| before.contains(pool)) {
+            let after = new.routes.get(route).into_iter().flatten();
+            successors.extend(after.filter(|key| *key == pool || !before.contains(key)));
+        }
+        for (rule, routes) in &self.tls_routes {
+            let users = routes.iter().filter(|(_, key)| *key == pool);
+            successors.extend(users.filter_map(|(route, _)| new.tls_routes.get(rule)?.get(route)));
+        }
+        successors
+    }
+
     /// The moves from this layout to `new`, in the rules and routes that use an upstream in either.
     pub(super) fn moves_to<'a>(&'a self, new: &'a Self) -> BTreeSet<Move<'a>> {
         let mut moves = BTreeSet::new();

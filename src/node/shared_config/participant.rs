@@ -116,6 +116,7 @@ impl Context<'_> {
             [self.node.split_warnings(&staged.plan), staged.warnings.clone()].concat();
         let name_warning = self.node.new_name_warning(&staged.plan).await;
         warnings.extend(name_warning);
+        warnings.extend(self.node.drain_warnings(&staged.plan));
         warnings.extend(self.node.new_service_warnings(&staged.plan).await);
         // Writing now finds a full disk before any node activates the revision, also in a dry run.
         self.write_store(move |store| store.prepare(&payload))

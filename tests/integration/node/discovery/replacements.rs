@@ -136,3 +136,16 @@ async fn reload_warns_about_each_new_use_of_an_empty_service() {
         assert!(warnings.contains("no usable instance of consul:web"), "{status}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_warns_if_a_service_replaces_a_drained_backend() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let config = |keys: &str| api.consul_config(host, "0s").replace(CONSUL, keys);
+    let node = TestNode::start(host, &config(&format!("backends: ['{}']", backend.address))).await;
+    expect_output(&node, &format!("drain {} --force", backend.address), "drained").await;
+    let moved = format!("{}upstreams: [{{ name: app, {CONSUL} }}]\n", config("upstream: app"));
+    assert_eq!(node.reload(&moved).await, ReloadOutcome::Applied);
+    let status: Value = node.get_json("/api/v1/status").await;
+    assert!(status["config"]["warnings"].to_string().contains("the drain of"), "{status}");
+}

@@ -1,0 +1,47 @@
+//! Warns about drains that end because a service or DNS name replaces the configured backend.
+
+use std::collections::BTreeSet;
+
+use super::layout::PoolLayout;
+use crate::base::time;
+use crate::config::Plan;
+use crate::internal::upstream::BackendPlan;
+use crate::node::backend_overrides::{drained_backends, find_backend, find_pool};
+use crate::node::instance::Node;
+
+impl Node {
+    /// One warning for each drained backend that `next` removes, but may reach under a new name.
+    pub(in crate::node) fn drain_warnings(&self, next: &Plan) -> BTreeSet<String> {
+        let (plan, mut warnings) = (self.plan(), BTreeSet::new());
+        let mut drained =
+            self.overrides.with_store(|store| drained_backends(&plan, store, time::now()));
+        drained.retain(|_, backends| !backends.is_empty());
+        if drained.is_empty() {
+            return warnings;
+        }
+        let (old, new) = (self.pool_layout(), PoolLayout::new(next.rules.iter()));
+        for (pool, backends) in drained {
+            let Some(from) = find_pool(&plan, pool) else { continue };
+            let is_new_name = |backend: &BackendPlan| {
+                backend.address.fixed_address().is_none()
+                    && find_backend(from, &backend.address).is_none()
+            };
+            for key in old.successors(pool, &new) {
+                let Some(to) = find_pool(next, key) else { continue };
+                if !to.backends.iter().any(is_new_name) {
+                    continue;
+                }
+                for backend in &backends {
+                    if find_backend(from, backend).is_some() && find_backend(to, backend).is_none()
+                    {
+                        warnings.insert(format!(
+                            "the drain of {backend} does not cover the new backends of {key}; if \
+                             they include its address, drain that address again"
+                        ));
+                    }
+                }
+            }
+        }
+        warnings
+    }
+}
