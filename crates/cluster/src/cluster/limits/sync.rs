@@ -32,6 +32,7 @@ mod outbox;
 mod plans;
 mod records;
 mod resets;
+mod resizes;
 mod tiers;
 
 use std::collections::btree_map::Entry;

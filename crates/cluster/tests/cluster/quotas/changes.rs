@@ -11,7 +11,7 @@ pub(super) fn assert_admits(harness: &mut Harness, count: usize, expected: u64) 
     (0..100).for_each(|_| harness.step());
 }
 
-fn reload_in_turn(harness: &mut Harness) {
+pub(super) fn reload_in_turn(harness: &mut Harness) {
     for node in harness.serving_nodes() {
         harness.reload(node, false);
         (0..400).for_each(|_| harness.step());

@@ -15,7 +15,9 @@ use tidegate_core::traffic::request_limits::{
     RequestDecision, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits, Reservation,
     load_limits,
 };
-use tidegate_core::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
+use tidegate_core::traffic::{
+    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, OwnerRequest, UsageSource as _,
+};
 
 use super::plans::OnPlan;
 use crate::fabric::{EPOCH_MS, Fabric, Links};
@@ -270,6 +272,19 @@ impl Harness {
     pub(super) fn save(&mut self, node: usize) {
         let mut snapshot = Snapshot::default();
         while !self.fabric.machine(node).extend_snapshot(self.fabric.now, &mut snapshot) {}
+        // Only limits with node scope save their local tables, so that no cache hides a loss by the owners.
+        let (now, host) = (self.fabric.now, &self.fabric.hosts[node]);
+        let unix_ms = (EPOCH_MS + (now - self.fabric.started_at).as_millis() as u64)
+            .saturating_add_signed(host.clock_offset_ms);
+        let registry = host.registry.as_ref().expect("a started node");
+        registry.save_buckets(now, &mut |saved| {
+            if registry
+                .find(saved.limit)
+                .is_some_and(|limiter| limiter.plan().scope == LimitScope::Node)
+            {
+                snapshot.file.push_local(unix_ms, &saved);
+            }
+        });
         self.nodes[node].usage_file = Some(snapshot.file.finish());
     }
 

@@ -9,6 +9,7 @@ mod metered;
 mod overrides;
 mod plans;
 mod resets;
+mod resizes;
 mod restarts;
 
 use std::num::NonZeroU32;

@@ -22,12 +22,17 @@ impl Principal for OnPlan {
 
 /// Gives every limit the plans in `quotas`, and reloads all nodes.
 pub(super) fn set_plans(harness: &mut Harness, quotas: &[(&str, LimitPlan)]) {
+    configure_plans(harness, quotas);
+    harness.reload_all();
+}
+
+/// Makes later loads give every limit the plans in `quotas`.
+pub(super) fn configure_plans(harness: &mut Harness, quotas: &[(&str, LimitPlan)]) {
     let quota = |plan: &LimitPlan| {
         Arc::new(OverrideQuota { algorithm: plan.algorithm, text: String::new() })
     };
     let quotas = quotas.iter().map(|(name, plan)| ((*name).into(), Some(quota(plan)))).collect();
     harness.plans = Some(Arc::new(Plans { source: PlanSource::Claim("plan".into()), quotas }));
-    harness.reload_all();
 }
 
 /// All plans have the same size, so the reference counter applies to each of them.

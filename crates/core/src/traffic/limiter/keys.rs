@@ -157,6 +157,30 @@ impl Limiter {
         self.incoming.lock().all_keys.is_some()
     }
 
+    /// The incoming usage that activation will cut off, because the reload reduces the token bucket
+    /// of its source. Call it before the sources are activated.
+    pub(super) fn uncapped_usage(&self) -> Vec<(Instant, KeyHash, f64)> {
+        let (incoming, mut usage) = (self.incoming.lock(), Vec::new());
+        let Some(now) = incoming.at else { return usage };
+        let single_keys = incoming.keys.iter().map(|(key, source)| (Some(*key), source));
+        for (key, source) in single_keys.chain(incoming.all_keys.iter().map(|all| (None, all))) {
+            let (old, new) = (source.state.spec.lock().meter, source.spec.meter);
+            let shrinks = new.refills() && new.burst() < old.burst();
+            if !shrinks || !self.spec.meter.lasts_as_long_as(&old) {
+                continue;
+            }
+            let mut buckets = Vec::new();
+            match key.map(|key| KeyHash(key.hash())) {
+                Some(key) => buckets.push((key, source.tokens_used(key, now))),
+                None => source.save(now, Duration::ZERO, &mut |saved| buckets.extend(saved.used)),
+            }
+            for (key, used) in buckets.into_iter().filter(|(_, used)| *used > new.burst()) {
+                usage.push((now, key, self.spec.meter.carry_over(&old, used)));
+            }
+        }
+        usage
+    }
+
     /// Copies the local usage of the keys passed to [`Limiter::expect_key`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<MovedKey>) {

@@ -136,6 +136,7 @@ impl LimiterRegistry {
             }
         }
         let replaced = self.all_limiters.lock().clone();
+        let uncapped: Vec<_> = limiters.iter().map(|limiter| limiter.uncapped_usage()).collect();
         activate(&limiters, &replaced, &mut initial.former);
         let InitialState { former, former_totals, .. } = &mut *initial;
         former_totals.update(&previous, &shared, former);
@@ -152,7 +153,10 @@ impl LimiterRegistry {
             initial.renames.retain(|old, new| !ids.contains(old) && ids.contains(new));
         }
         let mut moved_keys = Vec::new();
-        limiters.iter().for_each(|limiter| limiter.take_over_keys(&mut moved_keys));
+        for (limiter, usage) in limiters.iter().zip(uncapped) {
+            limiter.take_over_keys(&mut moved_keys);
+            usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
+        }
         let catalog = Arc::new(build_catalog(&shared, &initial.renames));
         self.shared.publish(shared);
         self.moved_keys.lock().append(&mut moved_keys);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
+use super::resizes::Resize;
 use crate::base::{Actor, LimitId};
 use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owners::Owners;
@@ -49,6 +50,7 @@ impl LimitSync {
         self.claims.rename_limits(&catalog.aliases);
         self.sweep(now, levels);
         self.restore_former_usage(now, levels);
+        self.follow_resizes(now, levels);
         self.placed_for_legacy = None;
     }
 
@@ -89,6 +91,7 @@ impl LimitSync {
         }
         if let Some(table) = self.tables.get_mut(&into) {
             table.exact |= source.exact;
+            table.resize = Resize::new(&source, &meter, table_time);
         }
         // The new ID selects other owners.
         self.handover.start_scan(Owners::default(), self.tables.keys().copied());

@@ -17,7 +17,7 @@ const MOVE_RETENTION: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct Moves {
     /// The new limit of each key, by its previous limit.
-    targets: HashMap<LimitedKey, LimitId>,
+    pub(super) targets: HashMap<LimitedKey, LimitId>,
     expires_at: Option<Instant>,
 }
 
@@ -56,6 +56,10 @@ impl LimitSync {
             self.moves.targets.remove(&(to, key));
             self.moves.targets.insert((from, key), to);
             self.moves.expires_at = Some(now + MOVE_RETENTION);
+            // A plan may have counted more usage than the bucket of `from` can hold.
+            if self.siblings((to, key)).any(|tier| tier != from) {
+                self.merge_siblings(now, (to, key), levels);
+            }
             self.follow_move(now, (from, key), levels);
             // The key's previous owners may not have reloaded yet.
             if used > 0.0 {
@@ -96,7 +100,14 @@ impl LimitSync {
         }
     }
 
-    fn merge_moved(&mut self, now: Instant, to: LimitId, copy: &KeyCopy, levels: &dyn LevelSink) {
+    /// Merges `copy` into the table of `to`, and forwards the key to its owners.
+    pub(super) fn merge_moved(
+        &mut self,
+        now: Instant,
+        to: LimitId,
+        copy: &KeyCopy,
+        levels: &dyn LevelSink,
+    ) {
         if let Some(meter) = self.ensure_table(now, to, None, levels) {
             self.merge_copy(now, (to, &meter), copy, levels);
             self.forward_to_owners((to, copy.key), None);

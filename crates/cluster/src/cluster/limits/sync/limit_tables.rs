@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
+use super::resizes::Resize;
 use crate::base::LimitId;
 use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
 use crate::cluster::wire::limits::WireAlgorithm;
@@ -36,6 +37,8 @@ pub(super) struct LimitTable {
     pub(super) meter: Meter,
     /// This node has served claims for the limit.
     pub(super) exact: bool,
+    /// Set from a change of the quota until [`LimitSync::follow_resizes`] runs.
+    pub(super) resize: Option<Resize>,
     /// The limit's `max_keys` on another node.
     declared_max_keys: usize,
     /// Set for a foreign limit.
@@ -76,6 +79,7 @@ impl LimitTable {
     ) {
         let algorithm = WireAlgorithm::from(spec.algorithm);
         if self.algorithm != algorithm {
+            self.resize = Resize::new(self, &spec.meter, now);
             former
                 .set_aside((limit, self.meter, origin), Some(&spec.meter), || self.keys.buckets());
         }
@@ -121,6 +125,7 @@ impl LimitSync {
                 algorithm,
                 meter,
                 exact: false,
+                resize: None,
                 declared_max_keys: 0,
                 reported: None,
             };

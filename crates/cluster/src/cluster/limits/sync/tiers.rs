@@ -21,7 +21,7 @@ const PRUNE_STEP: usize = 1024;
 /// The tiers in which each key may have usage or reservations.
 #[derive(Debug, Default)]
 pub(super) struct TierKeys {
-    entries: BTreeSet<(KeyHash, LimitId)>,
+    pub(super) entries: BTreeSet<(KeyHash, LimitId)>,
     /// The entry at which the next sweep starts.
     cursor: Option<(KeyHash, LimitId)>,
 }
@@ -42,7 +42,11 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         self.index_tier_key((limit, key));
-        for sibling in self.siblings((limit, key)).collect::<Vec<_>>() {
+        // Only the first copy of the same admissions is merged, and a small bucket caps its usage.
+        let mut siblings: Vec<_> = self.siblings((limit, key)).collect();
+        let used = |tier: &LimitId| self.usage_in_table(now, (*tier, key)).unwrap_or(0.0);
+        siblings.sort_by(|a, b| used(b).total_cmp(&used(a)));
+        for sibling in siblings {
             if let Some(copy) = self.copy_for_tier(now, (sibling, key), limit)
                 && let Some(meter) = self
                     .ensure_table(now, limit, None, levels)
@@ -59,6 +63,12 @@ impl LimitSync {
         let family = self.owners.family(limit);
         let tiers = self.tier_keys.of(key).filter(move |tier| self.owners.family(*tier) == family);
         tiers.chain([family]).filter(move |other| *other != limit)
+    }
+
+    /// The tokens that `key` has used in the table of `limit`, which may not have followed a reload yet.
+    pub(super) fn usage_in_table(&self, now: Instant, (limit, key): LimitedKey) -> Option<f64> {
+        let meter = &self.tables.get(&limit)?.meter;
+        Some(meter.burst() - self.level(now, limit, key, meter)?)
     }
 
     pub(super) fn index_tier_key(&mut self, (limit, key): LimitedKey) {

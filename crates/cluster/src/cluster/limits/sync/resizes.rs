@@ -1,0 +1,112 @@
+//! Moves usage between a limit and its tiers when an edit resizes the limit's token bucket.
+//!
+//! A bucket caps its usage at its size, but still lists all admissions. A merge of siblings compares
+//! admissions, so it misses the usage above the cap. That usage is copied once per edit, because a
+//! repeated copy would undo the refill of the faster bucket.
+
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use super::limit_tables::LimitTable;
+use crate::base::{KeyHash, LimitId};
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::owner_table::{KeyCopy, TableTime};
+use crate::traffic::LevelSink;
+use crate::traffic::limiter::meter::Meter;
+
+/// A change of a limit's size. Each variant has the previous meter.
+#[derive(Debug)]
+pub(super) enum Resize {
+    /// Tiers may have usage that did not fit in the previous bucket.
+    Grown(Meter),
+    /// The listed keys have used more tokens than the new bucket holds.
+    Shrunk(Meter, Vec<(KeyHash, f64)>),
+}
+
+impl Resize {
+    /// Describes the conversion of `table` to `meter`. Returns `None` if no cap is involved.
+    pub(super) fn new(table: &LimitTable, meter: &Meter, now: TableTime) -> Option<Self> {
+        let old = table.meter;
+        if old.refills() && meter.burst() > old.burst() {
+            return Some(Resize::Grown(old));
+        }
+        (meter.refills() && meter.burst() < old.burst()).then(|| {
+            let keys = table.keys.keys_in_use(now, &old, 0..usize::MAX, Duration::ZERO);
+            let capped = keys.filter_map(|key| {
+                let used = old.burst() - table.keys.level_of(now, &old, key)?;
+                (used > meter.burst()).then_some((key, used))
+            });
+            Resize::Shrunk(old, capped.collect())
+        })
+    }
+}
+
+impl LimitSync {
+    /// Copies the usage above the cap of each resized limit, after a load or reload.
+    pub(super) fn follow_resizes(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let tables = self.tables.iter_mut();
+        let resizes: Vec<_> =
+            tables.filter_map(|(limit, table)| Some((*limit, table.resize.take()?))).collect();
+        for (limit, resize) in resizes {
+            match resize {
+                Resize::Grown(old) => self.copy_from_tiers(now, (limit, &old), levels),
+                Resize::Shrunk(old, capped) => {
+                    self.copy_to_new_tiers(now, (limit, &old), &capped, levels);
+                }
+            }
+        }
+    }
+
+    fn copy_from_tiers(
+        &mut self,
+        now: Instant,
+        (limit, old): (LimitId, &Meter),
+        levels: &dyn LevelSink,
+    ) {
+        let entries = self.tier_keys.entries.iter().copied();
+        let entries: Vec<_> =
+            entries.filter(|(_, tier)| self.owners.family(*tier) == limit).collect();
+        for (key, tier) in entries {
+            if let Some(used) = self.usage_in_table(now, (tier, key))
+                && used > old.burst()
+                && let Some(source) = self.meter(tier, levels)
+            {
+                self.raise_owned_usage(now, (limit, key), (&source, used), levels);
+            }
+        }
+    }
+
+    fn copy_to_new_tiers(
+        &mut self,
+        now: Instant,
+        (limit, old): (LimitId, &Meter),
+        capped: &[(KeyHash, f64)],
+        levels: &dyn LevelSink,
+    ) {
+        let mut plans = self.plan_tiers(limit).map(|tiers| tiers.to_vec()).unwrap_or_default();
+        plans.retain(|tier| *tier != limit && self.plans_since.get(tier) == Some(&now));
+        for &(key, used) in capped {
+            let new_override = self.moves.targets.get(&(limit, key)).copied();
+            for tier in plans.iter().copied().chain(new_override) {
+                self.raise_owned_usage(now, (tier, key), (old, used), levels);
+            }
+        }
+    }
+
+    /// Raises the usage of `key` to the tokens `used` under `source`, unless that period is longer.
+    fn raise_owned_usage(
+        &mut self,
+        now: Instant,
+        (limit, key): LimitedKey,
+        (source, used): (&Meter, f64),
+        levels: &dyn LevelSink,
+    ) {
+        if let Some(meter) =
+            self.meter(limit, levels).filter(|meter| meter.lasts_as_long_as(source))
+        {
+            self.merge_siblings(now, (limit, key), levels);
+            let copy = KeyCopy { key, used: meter.carry_over(source, used), totals: Vec::new() };
+            self.merge_moved(now, limit, &copy, levels);
+        }
+    }
+}
