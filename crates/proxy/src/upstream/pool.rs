@@ -260,6 +260,7 @@ impl Pool {
             state.drained = drained;
             self.inner.publish_if_changed(&mut state, time::now(), false);
         }
+        self.inner.sync_merge_drains(&mut state);
     }
 
     /// Sets which backends also lose their sticky sessions while they are drained. Other drained

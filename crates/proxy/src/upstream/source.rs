@@ -207,8 +207,11 @@ impl Sources {
     /// change the name or weight of another backend. Services often overlap by design, so their
     /// settings must not depend on the order of the responses. A tagged service takes precedence,
     /// or else the untagged service would hide all of its instances.
+    ///
+    /// A `drained` entry keeps its addresses but wins no others, because it would drain them.
     pub(super) fn merge<'a>(
         &self,
+        drained: &HashSet<Endpoint>,
         owner: impl Fn(&BackendSocket) -> Option<&'a Endpoint>,
     ) -> (Vec<(BackendPlan, Vec<Target>)>, Aliases) {
         let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
@@ -229,7 +232,9 @@ impl Sources {
                 let (plan, targets) = &merged[index];
                 let has_tag =
                     matches!(plan.address.service(), Some(Service::Consul { tag: Some(_), .. }));
-                (targets[offset].rank, incumbent != Some(&plan.address), !has_tag)
+                let yields =
+                    drained.contains(&plan.address) && owner(address) != Some(&plan.address);
+                (yields, targets[offset].rank, incumbent != Some(&plan.address), !has_tag)
             });
             let others = || positions().filter(|position| Some(*position) != winner);
             duplicates.extend(others());

@@ -50,6 +50,9 @@ pub(super) struct PoolState {
     pub(super) eligibility: Vec<Eligibility>,
     /// Backends that receive no new connections, as configured names or single addresses.
     pub(super) drained: HashSet<Endpoint>,
+    /// The drains that apply to the assignment of shared addresses. A new pool assigns addresses
+    /// before it receives `drained`, so it inherits this set.
+    pub(super) merge_drains: HashSet<Endpoint>,
     /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
     /// The time at which a retryable request was last seen.
@@ -482,6 +485,7 @@ impl PoolState {
 pub(super) struct InheritedState {
     pub(super) by_address: HashMap<BackendSocket, InheritedBackend>,
     pub(super) sources: Sources,
+    pub(super) merge_drains: HashSet<Endpoint>,
 }
 
 /// The state of one address that a replacement takes over.
@@ -509,6 +513,10 @@ impl PoolState {
             (entry.address().clone(), previous)
         };
         let by_address = self.backends().map(inherit).collect();
-        InheritedState { by_address, sources: self.sources.inherited() }
+        InheritedState {
+            by_address,
+            sources: self.sources.inherited(),
+            merge_drains: self.merge_drains.clone(),
+        }
     }
 }

@@ -32,6 +32,7 @@ impl PoolInner {
     pub(in crate::upstream) fn populate(self: &Arc<Self>, inherited: InheritedState, now: Instant) {
         let mut state = self.state.lock();
         state.sources = inherited.sources;
+        state.merge_drains = inherited.merge_drains;
         state.sources.set(Source::Config, self.plan.backends.clone());
         self.reconcile(&mut state, inherited.by_address, now);
     }
@@ -88,6 +89,17 @@ impl PoolInner {
         self.maintenance.wake();
     }
 
+    /// Assigns the shared addresses again if the drains have changed.
+    pub(in crate::upstream) fn sync_merge_drains(self: &Arc<Self>, state: &mut PoolState) {
+        if state.merge_drains != state.drained {
+            state.merge_drains.clone_from(&state.drained);
+            if !state.aliases.is_empty() && !state.closed {
+                self.reconcile(state, HashMap::new(), time::now());
+                self.maintenance.wake();
+            }
+        }
+    }
+
     /// Applies the DNS results that have arrived since the last batch.
     pub(super) fn merge_lookups(self: &Arc<Self>, state: &mut PoolState, now: Instant) {
         if state.has_unmerged_lookups && !state.closed {
@@ -123,7 +135,7 @@ impl PoolInner {
         let _runtime = self.runtime.enter();
         self.carryover.lock().lookups.fill(&mut state.sources);
         self.sync_lookup_tasks(state);
-        let (merged, aliases) = state.sources.merge(|address| {
+        let (merged, aliases) = state.sources.merge(&state.merge_drains, |address| {
             state.owner(address).or_else(|| Some(&inherited.get(address)?.backend.name))
         });
         state.aliases = aliases;

@@ -223,3 +223,21 @@ async fn drained_name_does_not_drain_the_backend_that_it_moves_to() {
         assert_eq!(backend_state(&pool, primary.1), BackendState::Up, "backup: {backup}");
     }
 }
+
+#[tokio::test]
+async fn drained_primary_name_does_not_take_over_a_backup() {
+    let shared = dead_backend();
+    let backup = BackendPlan { backup: true, ..backend(shared.1) };
+    let plan = ejecting_plan(vec![backend(host_name()), backup]);
+    let (old, server) = start_without_dns(plan.clone());
+    old.drain([host_name()].into());
+    old.update(dns_source(), vec![backend(shared.1)]);
+    assert_eq!(backend_state(&old, shared.1), BackendState::Up);
+
+    let resolver = Resolver::with_nameserver(server.local_addr().unwrap());
+    let pool = Pool::start(plan, PoolDeps { resolver, ..deps() }, Some(&old), 1);
+    pool.drain([host_name()].into());
+    assert_eq!(backend_state(&pool, shared.1), BackendState::Up);
+    pool.drain([].into());
+    assert!(!backend_status(&pool, shared.1).backup);
+}
