@@ -35,6 +35,7 @@ pub(super) struct Slot {
     inquired_at: Option<Instant>,
     retry_at: Option<Instant>,
     lease: Option<Lease>,
+    stranded: Option<StrandedSessions>,
     acquisitions: u64,
 }
 
@@ -49,6 +50,13 @@ struct Lease {
     reset: Option<ConnectionReset>,
 }
 
+/// The sessions of a lease that an interface failure ended. They continue if the address returns
+/// before another node takes it.
+#[derive(Default)]
+struct StrandedSessions {
+    reset: Option<ConnectionReset>,
+}
+
 impl Slot {
     pub(super) fn new(plan: FloatingIpPlan) -> Slot {
         Slot {
@@ -59,6 +67,7 @@ impl Slot {
             inquired_at: None,
             retry_at: None,
             lease: None,
+            stranded: None,
             acquisitions: 0,
         }
     }
@@ -188,6 +197,7 @@ impl Slot {
         }
         let deadline = schedule.next_deadline();
         if leased.is_ok() || previous.is_some() {
+            self.stranded = None;
             self.lease = Some(Lease {
                 link,
                 holding,
@@ -207,7 +217,13 @@ impl Slot {
 
     /// Resets a batch of the connections to the address, and returns whether any remain.
     pub(super) fn reset_connections(&mut self, sockets: &mut Sockets) -> bool {
-        let (Some(lease), address) = (&mut self.lease, self.plan.address) else { return false };
+        let address = self.plan.address;
+        let Some(lease) = &mut self.lease else {
+            self.stranded.take_if(|stranded| {
+                !stranded.reset.get_or_insert_with(|| ConnectionReset::start(address)).step()
+            });
+            return self.stranded.is_some();
+        };
         let has_more = lease.reset.get_or_insert_with(|| ConnectionReset::start(address)).step();
         if has_more && lease.schedule.take_renewal(time::now()) {
             return sockets.netlink.lease(lease.link.index, address, LEASE_SECONDS).is_ok();
@@ -224,6 +240,9 @@ impl Slot {
         if lease.reset.is_some() {
             // Further sessions may have started during the reset.
             context.close_datagram_sessions(address);
+        }
+        if lease.reset.is_none() || self.problem.is_some() {
+            self.stranded = Some(StrandedSessions::default());
         }
         tracing::info!(%address, reason, "floating IP released");
         let text = format!("{} released {address}: {reason}", context.name);
@@ -252,7 +271,16 @@ impl Slot {
         sockets: &mut Sockets,
         view: &ElectionView,
     ) -> Option<Instant> {
-        let (now, lease) = (time::now(), self.lease.as_mut()?);
+        let now = time::now();
+        if let Some(stranded) = &self.stranded
+            && view.holder.as_ref().is_some_and(|holder| *holder != context.name)
+        {
+            if stranded.reset.is_none() {
+                context.close_datagram_sessions(self.plan.address);
+            }
+            return self.reset_connections(sockets).then_some(now);
+        }
+        let lease = self.lease.as_mut()?;
         let reason = match (&self.problem, &view.holder) {
             (Some(problem), _) => problem.cause.clone(),
             (None, Some(holder)) => {
