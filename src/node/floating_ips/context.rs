@@ -14,7 +14,13 @@ use crate::base::NodeName;
 use crate::cluster::floating_ips::{Fitness, FloatingIpPlan, FloatingIps};
 use crate::internal::events::EventSink;
 
-pub(super) type SessionCloser = Box<dyn Fn(IpAddr) -> usize + Send + Sync>;
+/// Cuts the UDP flows and QUIC connections of an address.
+pub(super) struct SessionCloser {
+    /// Returns the number of sessions that are still open in this process.
+    pub(super) workers: Box<dyn Fn(IpAddr) -> usize + Send + Sync>,
+    /// Returns whether there are any old processes.
+    pub(super) old_processes: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
+}
 
 pub(super) struct Context {
     pub(super) name: NodeName,
@@ -34,9 +40,16 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Cuts the UDP flows and QUIC connections of `address`. Returns whether any are still open.
+    /// Cuts the UDP flows and QUIC connections of `address` in all processes of the node. Returns
+    /// whether that includes old processes, which do not report when they have finished.
     pub(super) fn close_datagram_sessions(&self, address: IpAddr) -> bool {
-        self.session_closer.get().is_some_and(|close| close(address) > 0)
+        self.close_local_datagram_sessions(address);
+        self.session_closer.get().is_some_and(|closer| (closer.old_processes)(address))
+    }
+
+    /// Cuts only the sessions of this process. Returns whether any are still open.
+    pub(super) fn close_local_datagram_sessions(&self, address: IpAddr) -> bool {
+        self.session_closer.get().is_some_and(|closer| (closer.workers)(address) > 0)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::context::SessionCloser;
 use super::health::monitor_health;
 use super::service::FloatingIpService;
 use crate::admin::api_types::ProblemKind;
@@ -16,9 +17,15 @@ use crate::node::services::{
 
 impl Service for FloatingIpService {
     fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        self.context
-            .session_closer
-            .get_or_init(|| Box::new(node.workers.datagram_session_closer()));
+        self.context.session_closer.get_or_init(|| {
+            let old_processes = Arc::downgrade(&node.upgrade.old_processes);
+            SessionCloser {
+                workers: Box::new(node.workers.datagram_session_closer()),
+                old_processes: Box::new(move |address| {
+                    old_processes.upgrade().is_some_and(|old| old.close_datagram_sessions(address))
+                }),
+            }
+        });
         match step {
             Startup::Accepting => self.resume(),
             Startup::Complete => node.spawn("floating IPs", monitor_health(Arc::downgrade(node))),

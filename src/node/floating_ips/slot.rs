@@ -47,6 +47,8 @@ struct Lease {
     remove_at: Option<Instant>,
     /// Set once the UDP flows and QUIC connections have been cut.
     close_deadline: Option<Instant>,
+    /// Whether old processes need the address until `close_deadline`.
+    awaits_old_processes: bool,
     reset: Option<ConnectionReset>,
 }
 
@@ -204,6 +206,7 @@ impl Slot {
                 schedule,
                 remove_at: None,
                 close_deadline: None,
+                awaits_old_processes: false,
                 reset: None,
             });
         }
@@ -295,9 +298,13 @@ impl Slot {
         };
         // Without a usable interface no reset arrives, and the connections may survive the outage.
         if self.problem.is_none() {
+            if lease.close_deadline.is_none() {
+                lease.awaits_old_processes = context.close_datagram_sessions(self.plan.address);
+            }
             if lease.reset.is_none()
                 && now < *lease.close_deadline.get_or_insert(now + CLOSE_TIMEOUT)
-                && context.close_datagram_sessions(self.plan.address)
+                && (context.close_local_datagram_sessions(self.plan.address)
+                    || lease.awaits_old_processes)
             {
                 return Some(now + CLOSE_POLL_INTERVAL);
             }

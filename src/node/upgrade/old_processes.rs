@@ -1,6 +1,7 @@
 //! The old processes of a node, and the operations that apply to all of them.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +79,16 @@ impl OldProcesses {
         for process in self.list() {
             process.link.notify(&Request::ReopenLog, Attachments::default());
         }
+    }
+
+    /// Makes all old processes cut the UDP flows and QUIC connections of `address`. Returns whether
+    /// there are any old processes.
+    pub(in crate::node) fn close_datagram_sessions(&self, address: IpAddr) -> bool {
+        let processes = self.list();
+        for process in &processes {
+            process.link.notify(&Request::AddressReleased(address), Attachments::default());
+        }
+        !processes.is_empty()
     }
 
     /// Makes all old processes exit within `limit`.

@@ -3,7 +3,7 @@
 //! The processes run different versions, so names must not change, and a new field needs a default.
 //! An incompatible change requires a new [`PROTOCOL_VERSION`].
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,8 @@ pub(super) enum Request {
     Tail(Box<TailRequest>),
     /// To an old process: reopen the access log.
     ReopenLog,
+    /// To an old process: cut the UDP flows and QUIC connections of this floating IP.
+    AddressReleased(IpAddr),
     /// To an old process: close idle connections now, and all others after this time.
     Stop { timeout_ms: u64 },
     /// To an old process: the attached descriptor is the link to the new current process.

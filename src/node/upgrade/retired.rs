@@ -159,6 +159,10 @@ impl Retired {
                     responder.reply(()).await;
                 });
             }
+            Request::AddressReleased(address) => {
+                let close_sessions = node.workers.datagram_session_closer();
+                close_sessions(address);
+            }
             Request::ReopenLog => node.reopen_access_log(),
             Request::Stop { timeout_ms } => {
                 self.stop_within(Duration::from_millis(timeout_ms)).await
