@@ -18,6 +18,11 @@ use crate::traffic::caps::permits::CapKey;
 /// Maximum credit for an idle or late reader. It covers timer jitter, yet adds only 1% over 5
 /// seconds.
 const MAX_CREDIT: Duration = Duration::from_millis(50);
+/// How far datagrams may run ahead of the rate. They cannot be delayed, so without this allowance
+/// the second of two consecutive datagrams would be dropped.
+const MAX_DATAGRAM_DEBT: Duration = Duration::from_millis(200);
+/// Deferred bytes are charged up to this debt, which lasts beyond the next sample.
+const MAX_REPAYMENT_DEBT: Duration = Duration::from_millis(150);
 
 /// A bandwidth limit that connections and threads can share.
 #[derive(Debug)]
@@ -36,6 +41,9 @@ struct ClusterState {
     key: CapKey,
     /// Bytes charged since the last sample.
     bytes_charged: AtomicU64,
+    /// Datagram bytes that exceeded the burst of this node's share. They are charged later, because
+    /// the share grows only after the burst has been reported.
+    bytes_deferred: AtomicU64,
     /// Whether `on_active` has been called since the pacer was last idle.
     active: AtomicBool,
     on_active: Box<dyn Fn() + Send + Sync>,
@@ -68,7 +76,13 @@ impl Pacer {
         on_active: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
         let (bytes_charged, active) = (AtomicU64::new(0), AtomicBool::new(false));
-        let shared = Some(Box::new(ClusterState { key, bytes_charged, active, on_active }));
+        let shared = Some(Box::new(ClusterState {
+            key,
+            bytes_charged,
+            bytes_deferred: AtomicU64::new(0),
+            active,
+            on_active,
+        }));
         Pacer { shared, ..Pacer::new(rate, now) }
     }
 
@@ -145,6 +159,45 @@ impl Pacer {
     pub fn wait(&self, now: Instant) -> Duration {
         let paid_at = self.paid_at.load(Ordering::Relaxed);
         Duration::from_nanos(paid_at.saturating_sub(self.since_start(now)))
+    }
+
+    /// Whether a datagram may pass. The burst depends on the configured rate, not on the share.
+    #[doc(hidden)]
+    pub fn admits_datagram(&self, now: Instant) -> bool {
+        self.wait(now) <= MAX_DATAGRAM_DEBT
+            || self.shared.as_ref().is_some_and(|shared| {
+                let remaining_rate = self.rate.get().saturating_sub(self.current_rate());
+                let burst = remaining_rate as f64 * (MAX_CREDIT + MAX_DATAGRAM_DEBT).as_secs_f64();
+                shared.bytes_deferred.load(Ordering::Relaxed) < burst as u64
+            })
+    }
+
+    /// Charges for a datagram that [`Pacer::admits_datagram`] has admitted.
+    #[doc(hidden)]
+    pub fn charge_datagram(&self, bytes: usize, now: Instant) {
+        if let Some(shared) = &self.shared
+            && self.wait(now) > MAX_DATAGRAM_DEBT
+        {
+            shared.bytes_deferred.fetch_add(bytes as u64, Ordering::Relaxed);
+            // An empty charge marks the pacer as active.
+            self.charge(0, now);
+        } else {
+            self.charge(bytes, now);
+        }
+    }
+
+    /// Charges deferred bytes to the unused part of the share, and returns whether any remain. Calls
+    /// must not be concurrent.
+    pub(in crate::traffic) fn charge_deferred(&self, now: Instant) -> bool {
+        let Some(shared) = &self.shared else { return false };
+        let deferred = shared.bytes_deferred.load(Ordering::Relaxed);
+        let unused = MAX_REPAYMENT_DEBT.saturating_sub(self.wait(now)).as_secs_f64();
+        let bytes = deferred.min((self.current_rate() as f64 * unused).ceil() as u64);
+        if bytes > 0 {
+            self.charge(bytes as usize, now);
+            shared.bytes_deferred.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        deferred > bytes
     }
 
     /// Whether the pacer has ever been charged, and so could be in debt.

@@ -145,6 +145,7 @@ impl PacerControl for SharedPacers {
         sampler.tracked.retain(|key, tracked| {
             let Some(pacer) = tracked.pacer.upgrade() else { return false };
             let rate = pacer.rate().get();
+            let has_deferred_bytes = pacer.charge_deferred(now);
             let throughput = pacer.take_bytes_charged() as f64 / seconds;
             if throughput < self.equal_share(rate) as f64 / IDLE_DIVISOR {
                 if tracked.reported_at.is_some_and(|at| now < at + SHARE_RETENTION) {
@@ -154,7 +155,7 @@ impl PacerControl for SharedPacers {
                 }
                 // The pacer is almost idle, so reset it to the initial share.
                 pacer.set_rate(self.initial_rate(rate));
-                if throughput == 0.0 {
+                if throughput == 0.0 && !has_deferred_bytes {
                     pacer.set_idle();
                     return false;
                 }

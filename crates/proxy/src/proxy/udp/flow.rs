@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +13,6 @@ use crate::base::ClientAddr;
 use crate::net::datagram::AddressPair;
 use crate::traffic::{ClientPacer, Pacer, Permit};
 use crate::upstream::{FlowBackend, Lease};
-
-/// How far traffic may run ahead of a bandwidth limit. Datagrams cannot be delayed, so without this
-/// allowance the second of two consecutive datagrams would be dropped.
-const MAX_BANDWIDTH_DEBT: Duration = Duration::from_millis(200);
 
 pub(super) struct Flow {
     pub(super) record: FlowRecord,
@@ -191,16 +187,21 @@ impl Traffic {
 
 /// Charges `bytes` to all of `pacers`, or to none if any of them is exhausted.
 pub(super) fn try_charge(pacers: [Option<&Pacer>; 2], bytes: usize, now: Instant) -> bool {
-    let has_room = pacers.iter().flatten().all(|pacer| pacer.wait(now) <= MAX_BANDWIDTH_DEBT);
+    let has_room = pacers.iter().flatten().all(|pacer| pacer.admits_datagram(now));
     if has_room {
-        pacers.iter().flatten().for_each(|pacer| _ = pacer.charge(bytes, now));
+        pacers.iter().flatten().for_each(|pacer| pacer.charge_datagram(bytes, now));
     }
     has_room
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
     use super::*;
+    use crate::base::{KeyHash, LimitId};
+    use crate::traffic::{CapKey, PacerControl as _, SharedPacers};
 
     /// The key adds 8 bytes, the waker 32, the registry 58, and the table and its indexes at most 76.
     #[test]
@@ -218,5 +219,40 @@ mod tests {
             try_charge([Some(&fast), Some(&slow)], 1000, start + Duration::from_millis(*ms))
         };
         assert_eq!((0..10_000).filter(passes).count(), 102);
+    }
+
+    #[test]
+    fn cluster_limit_allows_the_full_burst_after_each_pause() {
+        for nodes in [2, 3, 10] {
+            assert_eq!(count_admitted(nodes, 240_000, 10), 400, "{nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn sustained_traffic_exceeds_its_share_by_at_most_one_burst() {
+        let admitted = count_admitted(2, 120_000, 1);
+        assert!((950..=1050).contains(&admitted), "{admitted}");
+    }
+
+    /// Offers 40 datagrams every `period` samples for 10 s. The cluster-wide limit is 200 datagrams
+    /// per second, and the owner responds to each report with `share`.
+    fn count_admitted(nodes: usize, share: u64, period: u64) -> usize {
+        let (pacers, start) = (Arc::new(SharedPacers::default()), crate::base::time::now());
+        pacers.set_nodes(nodes);
+        let key = CapKey { limit: LimitId(1), key: KeyHash(2) };
+        let pacer = pacers.pacer(key, 240_000_u64.try_into().unwrap(), start);
+        let mut admitted = 0;
+        for tick in 0..100_u64 {
+            let (now, mut demands) = (start + Duration::from_millis(100 * tick), Vec::new());
+            pacers.sample(now, &mut demands);
+            if !demands.is_empty() {
+                pacers.set_share(now, key, share);
+            }
+            if tick.is_multiple_of(period) {
+                admitted +=
+                    (0..40).filter(|_| try_charge([Some(&*pacer), None], 1200, now)).count();
+            }
+        }
+        admitted
     }
 }
