@@ -278,6 +278,9 @@ pub struct SavedBuckets {
     pub window_left: Duration,
     /// Tokens used by each key.
     pub used: Vec<(KeyHash, f64)>,
+    /// `used` lists only this node's admissions that no owner has counted. They are part of the
+    /// buckets that were saved before them.
+    pub is_unreported: bool,
 }
 
 /// The parameters of a limit.

@@ -23,6 +23,8 @@ const MAGIC: &[u8] = b"tidegate usage 1\n";
 const RESETS: u8 = 3;
 /// The table number of a block with the identity of one limit.
 const IDENTITY: u8 = 4;
+/// The table number of a block of admissions that no owner has counted.
+const UNREPORTED: u8 = 5;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
@@ -46,12 +48,21 @@ pub enum UsageFileError {
     Corrupt,
 }
 
-/// The content of a usage file other than usage.
+/// The content of a usage file other than the owner tables and the local buckets.
 #[derive(Default)]
 pub(super) struct Metadata {
     /// The resets that have not expired.
     pub(super) resets: Vec<ResetRow>,
     pub(super) identities: Vec<LimitIdentity>,
+    unreported: Vec<UsageRecords>,
+}
+
+impl Metadata {
+    /// The admissions that no owner has counted. Restore them after the local buckets.
+    pub(super) fn unreported(&self, now: Instant) -> impl Iterator<Item = SavedBuckets> {
+        let blocks = self.unreported.iter().filter_map(move |records| local_buckets(now, records));
+        blocks.map(|saved| SavedBuckets { is_unreported: true, ..saved })
+    }
 }
 
 /// A usage file under construction.
@@ -102,11 +113,12 @@ impl UsageFile {
             max_keys: 0,
             window_left_ms: window_left,
         };
+        let table = if saved.is_unreported { UNREPORTED } else { Table::Local as u8 };
         for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
             let rows =
                 chunk.iter().map(|(key, used)| UsageRow::new(key.0.to_be_bytes(), *used, &[]));
             let records = UsageRecords { limit, actors: Vec::new(), rows: rows.collect() };
-            self.push(Table::Local, unix_ms, &records);
+            self.push_block(table, unix_ms, &records);
         }
     }
 
@@ -144,6 +156,7 @@ pub fn restore_locally(
     let metadata = read_with_metadata(bytes, unix_ms, |_, records| {
         buckets.extend(local_buckets(now, &records));
     })?;
+    buckets.extend(metadata.unreported(now));
     levels.restore_identities(metadata.identities);
     buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
     Ok(())
@@ -175,6 +188,8 @@ pub(super) fn read_with_metadata(
         let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
         if *table == IDENTITY {
             metadata.identities.push(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == UNREPORTED {
+            metadata.unreported.extend(age_records(decode(body).map_err(|_| Corrupt)?, elapsed));
         } else if *table == RESETS {
             let rows: Vec<ResetRow> = decode(body).map_err(|_| Corrupt)?;
             metadata.resets.extend(rows.into_iter().filter_map(|row| {
@@ -204,6 +219,7 @@ pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBucket
             .iter()
             .map(|row| (KeyHash::from_be_bytes(row.key), row.exact_used()))
             .collect(),
+        is_unreported: false,
     })
 }
 
@@ -250,7 +266,14 @@ mod tests {
             let at = time::now();
             file.push_local(
                 SAVED_MS,
-                &SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used },
+                &SavedBuckets {
+                    limit: LimitId(1),
+                    algorithm,
+                    at,
+                    window_left,
+                    used,
+                    is_unreported: false,
+                },
             );
         }
         file.finish()

@@ -9,6 +9,7 @@ use tidegate_cluster::cluster::limits::requests::RequestId;
 use tidegate_cluster::cluster::limits::sync::Snapshot;
 use tidegate_cluster::cluster::machine::Input;
 use tidegate_core::base::LimitId;
+use tidegate_core::traffic::cluster_api::NoCluster;
 use tidegate_core::traffic::request_limits::charge::ChargePlan;
 use tidegate_core::traffic::request_limits::{
     KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, Plans,
@@ -147,7 +148,10 @@ impl Harness {
     pub(super) fn start_without_limits(&mut self, node: usize) {
         let seeds = self.fabric.hosts.iter().map(|host| host.source).collect();
         self.fabric.hosts[node].seeds = seeds;
-        self.fabric.hosts[node].registry = Some(Arc::new(LimiterRegistry::new()));
+        let registry = Arc::new(LimiterRegistry::new());
+        // This marks the node as a cluster member. The harness sends the queries itself.
+        registry.set_owner_client(Arc::new(NoCluster));
+        self.fabric.hosts[node].registry = Some(registry);
         self.fabric.start(node);
         let usage_file = self.nodes[node].usage_file.take();
         if let Some((bytes, machine)) =

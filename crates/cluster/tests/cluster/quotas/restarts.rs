@@ -1,4 +1,6 @@
-//! Restarts with an edit that changes the ID of a limit.
+//! Restarts with an edit that changes the ID or the scope of a limit.
+
+use tidegate_core::traffic::LimitScope;
 
 use super::changes::{assert_admits, start};
 use super::metered::meter;
@@ -77,4 +79,31 @@ fn plans_of_a_renamed_limit_keep_their_usage() {
         set_plans(harness, &[("pro", daily_window(50))]);
     };
     assert_keeps_usage(setup, add_neighbor);
+}
+
+#[test]
+fn change_to_cluster_scope_counts_each_admission_once() {
+    for (group_size, has_plans, earlier) in
+        [(1, false, 0_u64), (4, false, 0), (1, true, 0), (4, false, 8)]
+    {
+        println!("groups of {group_size}, plans: {has_plans}, earlier cluster usage: {earlier}");
+        let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![daily_window(50)]]);
+        if has_plans {
+            harness.request_plans = &["pro"];
+            set_plans(&mut harness, &[("pro", daily_window(50))]);
+        }
+        assert_admits(&mut harness, earlier as usize, earlier);
+        harness.routes[0][0].scope = LimitScope::Node;
+        harness.reload_all();
+        assert_admits(&mut harness, 20, 20);
+        for scope in [LimitScope::Node, LimitScope::Cluster, LimitScope::Cluster] {
+            harness.routes[0][0].scope = scope;
+            for group in NODES.chunks(group_size) {
+                stop(&mut harness, group);
+                start(&mut harness, group);
+                (0..500).for_each(|_| harness.step());
+            }
+        }
+        assert_admits(&mut harness, 50, 30 - earlier);
+    }
 }

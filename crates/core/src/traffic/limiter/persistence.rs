@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::former_usage::FormerUsage;
 use super::meter::Meter;
+use super::table::{Entry, Slot, TableKey};
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
 use super::{Accounting, Limiter};
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::SavedBuckets;
+use crate::traffic::plan::LimitScope;
 
 /// Buckets that refill sooner than this are not saved, because a restart takes longer.
 pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
@@ -26,21 +28,46 @@ impl Limiter {
         min_refill: Duration,
         save: &mut dyn FnMut(SavedBuckets),
     ) {
+        self.save_usage(now, min_refill, false, save);
+    }
+
+    /// Saves the admissions that a limit with node scope must report if it gets cluster scope. The
+    /// buckets cannot replace them, because buckets also count other plans and earlier cluster usage.
+    pub(super) fn save_unreported(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        if self.plan.scope == LimitScope::Node {
+            self.save_usage(now, MIN_REFILL_TIME, true, save);
+        }
+    }
+
+    fn save_usage(
+        &self,
+        now: Instant,
+        min_refill: Duration,
+        is_unreported: bool,
+        save: &mut dyn FnMut(SavedBuckets),
+    ) {
         let ticks = self.ticks(now);
         for mut shard in self.state.table.shards() {
             let meter = *shard.meter();
             let refilled = meter.full(ticks + ticks_of(min_refill));
             let in_use = shard.entries().filter(|(_, entry)| entry.slot.used > refilled);
+            let tokens = |slot: &Slot| {
+                if is_unreported {
+                    let recent = meter.local_usage(slot.local_usage, ticks, self.nodes());
+                    recent.min(f64::from(slot.unreported()))
+                } else {
+                    meter.tokens_used(slot.used, ticks)
+                }
+            };
             let used: Vec<_> = in_use
-                .map(|(key, entry)| {
-                    (KeyHash(key.hash()), meter.tokens_used(entry.slot.used, ticks))
-                })
+                .map(|(key, entry)| (KeyHash(key.hash()), tokens(entry.slot)))
+                .filter(|(_, tokens)| *tokens > 0.0)
                 .collect();
             drop(shard);
             if !used.is_empty() {
                 let (limit, algorithm) = (self.plan.id, self.plan.algorithm);
                 let window_left = meter.window_left(ticks);
-                save(SavedBuckets { limit, algorithm, at: now, window_left, used });
+                save(SavedBuckets { limit, algorithm, at: now, window_left, used, is_unreported });
             }
         }
     }
@@ -80,7 +107,9 @@ impl Limiter {
         let burst = self.meter_since(now).burst();
         let source = Meter::new(saved.algorithm, 0);
         for (key, used) in buckets {
-            if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
+            if saved.is_unreported {
+                self.restore_unreported(now, *key, used.round() as u32);
+            } else if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
                 self.apply_low_level(now, *key, (burst - used) as f32);
             } else {
                 // As a 32-bit level, the usage of a large quota would lose its last digits.
@@ -88,12 +117,35 @@ impl Limiter {
             }
         }
     }
+
+    /// Marks `tokens` of the restored bucket of `key` as this node's admissions, for the next report.
+    fn restore_unreported(&self, now: Instant, key: KeyHash, tokens: u32) {
+        let (now, key) = (self.ticks(now), TableKey::new(key.0));
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let meter = *shard.meter();
+        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
+        // An upgrade may restore the same usage twice.
+        let (missing, unacked) =
+            (tokens.saturating_sub(reports.tenure(slot)), reports.unacked(slot));
+        let entry = Entry { slot: &mut *slot, reports: &mut *reports };
+        self.record_admission(entry, &meter, (location, now), missing);
+        // Unacknowledged tokens would be added to the next restored level, which includes them.
+        reports.ack(slot, unacked);
+    }
 }
 
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
 /// restored into the limiter that counts it now.
 pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
     let find = |id| limiters.iter().find(|limiter| limiter.plan.id == id);
+    if saved.is_unreported {
+        // Owners copy reported usage to the other tiers.
+        if let Some(limiter) = find(saved.limit) {
+            limiter.restore(saved, &saved.used);
+        }
+        return;
+    }
     let parent = if let Some(limiter) = find(saved.limit) {
         limiter.restore(saved, &saved.used);
         find(limiter.family())

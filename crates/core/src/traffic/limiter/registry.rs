@@ -198,8 +198,21 @@ impl LimiterRegistry {
     /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second.
     #[doc(hidden)]
     pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        self.save_limiters(now, Duration::ZERO, save);
+    }
+
+    fn save_limiters(
+        &self,
+        now: Instant,
+        min_refill: Duration,
+        save: &mut dyn FnMut(SavedBuckets),
+    ) {
         let limiters = self.all_limiters.lock().clone();
-        limiters.iter().for_each(|limiter| limiter.save(now, Duration::ZERO, save));
+        limiters.iter().for_each(|limiter| limiter.save(now, min_refill, save));
+        // A standalone node hashes keys differently, so no owner can use its admissions.
+        if self.owner_client.get().is_some() {
+            limiters.iter().for_each(|limiter| limiter.save_unreported(now, save));
+        }
     }
 
     fn rebuild_catalog(&self, renames: &Renames) {
@@ -256,8 +269,7 @@ impl UsageSource for LimiterRegistry {
     }
 
     fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
-        let limiters = self.all_limiters.lock().clone();
-        limiters.iter().for_each(|limiter| limiter.save(now, MIN_REFILL_TIME, save));
+        self.save_limiters(now, MIN_REFILL_TIME, save);
         let pending = self.initial.lock().saved.clone();
         pending.into_iter().for_each(save);
     }

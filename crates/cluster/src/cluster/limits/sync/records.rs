@@ -84,6 +84,7 @@ impl LimitSync {
                 Table::Owned => self.merge_records(now, &records, None, levels),
                 Table::Local => buckets.extend(usage_file::local_buckets(now, &records)),
             })?;
+        buckets.extend(metadata.unreported(now));
         levels.restore_identities(metadata.identities);
         buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
         metadata.resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
