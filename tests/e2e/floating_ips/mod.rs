@@ -5,6 +5,7 @@ mod diagnosis;
 mod failover;
 mod operations;
 mod partial_failures;
+mod sessions;
 pub(crate) mod site;
 mod udp;
 

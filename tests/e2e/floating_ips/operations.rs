@@ -37,7 +37,7 @@ fn hook_calls(site: &Site) -> Vec<String> {
 }
 
 /// Kills the process that an upgrade started, which is not the harness's child.
-struct Successor(u32);
+pub(super) struct Successor(pub(super) u32);
 
 impl Drop for Successor {
     fn drop(&mut self) {
