@@ -4,6 +4,7 @@
 //! depend on the number or length of the URLs.
 
 mod confirm;
+mod lifecycle;
 mod store;
 
 use std::sync::Arc;

@@ -4,6 +4,7 @@ mod moves;
 
 use std::fmt;
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -100,6 +101,18 @@ pub(super) struct BackendCounters {
 }
 
 impl BackendCounters {
+    /// The ICMP error that a flow received in the last `period`, unless the backend has responded
+    /// since. Hosts rate-limit these errors, so silence on another socket then proves nothing.
+    pub(super) fn recent_icmp_error(&self, now: Instant, period: Duration) -> Option<ErrorKind> {
+        if self.connect_failures.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        let (kind, at) = self.delivery.lock().last_icmp_error?;
+        let has_responded =
+            self.last_datagram_ms.load(Ordering::Relaxed) > self.age(at).as_millis() as u64;
+        (now < at + period && !has_responded).then_some(kind)
+    }
+
     pub(super) fn new(
         address: BackendSocket,
         load: Arc<BackendLoad>,

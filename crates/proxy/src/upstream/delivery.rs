@@ -1,10 +1,7 @@
 //! Infers the state of a UDP backend that never responds from the ICMP errors of its flows.
 
 use std::io::ErrorKind;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-
-use super::backend::BackendCounters;
 
 /// Hosts commonly limit "port unreachable" errors to one per second.
 pub(super) const REFUSED_DELAY: Duration = Duration::from_millis(1500);
@@ -16,7 +13,7 @@ pub(super) struct DeliveryWatch {
     /// How long the last error may take to recur. `None` if no error is outstanding.
     delay: Option<Duration>,
     first_sent_at: Option<Instant>,
-    last_icmp_error: Option<(ErrorKind, Instant)>,
+    pub(super) last_icmp_error: Option<(ErrorKind, Instant)>,
 }
 
 impl DeliveryWatch {
@@ -36,19 +33,6 @@ impl DeliveryWatch {
     pub(super) fn record_send(&mut self, now: Instant) -> bool {
         let first_sent_at = *self.first_sent_at.get_or_insert(now);
         self.delay.take_if(|delay| now >= first_sent_at + *delay).is_some()
-    }
-}
-
-impl BackendCounters {
-    /// The ICMP error that a flow received in the last `period`, unless the backend has responded
-    /// since. Hosts rate-limit these errors, so silence on another socket then proves nothing.
-    pub(super) fn recent_icmp_error(&self, now: Instant, period: Duration) -> Option<ErrorKind> {
-        if self.connect_failures.load(Relaxed) == 0 {
-            return None;
-        }
-        let (kind, at) = self.delivery.lock().last_icmp_error?;
-        let has_responded = self.last_datagram_ms.load(Relaxed) > self.age(at).as_millis() as u64;
-        (now < at + period && !has_responded).then_some(kind)
     }
 }
 

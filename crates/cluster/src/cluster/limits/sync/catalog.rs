@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use super::resizes::Resize;
+use super::limit_tables::Resize;
 use crate::base::{Actor, LimitId};
 use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owners::Owners;

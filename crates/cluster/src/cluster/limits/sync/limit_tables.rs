@@ -7,8 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use super::resizes::Resize;
-use crate::base::LimitId;
+use crate::base::{KeyHash, LimitId};
 use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::LimitInfo;
@@ -92,6 +91,33 @@ impl LimitTable {
             self.keys.convert_meter(now, &self.meter, &meter);
         }
         (self.algorithm, self.meter) = (algorithm, meter);
+    }
+}
+
+/// A change of a limit's size. Each variant has the previous meter.
+#[derive(Debug)]
+pub(super) enum Resize {
+    /// Tiers may have usage that did not fit in the previous bucket.
+    Grown(Meter),
+    /// The listed keys have used more tokens than the new bucket holds.
+    Shrunk(Meter, Vec<(KeyHash, f64)>),
+}
+
+impl Resize {
+    /// Describes the conversion of `table` to `meter`. Returns `None` if no cap is involved.
+    pub(super) fn new(table: &LimitTable, meter: &Meter, now: TableTime) -> Option<Self> {
+        let old = table.meter;
+        if old.refills() && meter.burst() > old.burst() {
+            return Some(Resize::Grown(old));
+        }
+        (meter.refills() && meter.burst() < old.burst()).then(|| {
+            let keys = table.keys.keys_in_use(now, &old, 0..usize::MAX, Duration::ZERO);
+            let capped = keys.filter_map(|key| {
+                let used = old.burst() - table.keys.level_of(now, &old, key)?;
+                (used > meter.burst()).then_some((key, used))
+            });
+            Resize::Shrunk(old, capped.collect())
+        })
     }
 }
 

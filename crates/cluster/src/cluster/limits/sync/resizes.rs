@@ -4,42 +4,15 @@
 //! admissions, so it misses the usage above the cap. That usage is copied once per edit, because a
 //! repeated copy would undo the refill of the faster bucket.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::LimitSync;
-use super::limit_tables::LimitTable;
+use super::limit_tables::Resize;
 use crate::base::{KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
-use crate::cluster::limits::owner_table::{KeyCopy, TableTime};
+use crate::cluster::limits::owner_table::KeyCopy;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
-
-/// A change of a limit's size. Each variant has the previous meter.
-#[derive(Debug)]
-pub(super) enum Resize {
-    /// Tiers may have usage that did not fit in the previous bucket.
-    Grown(Meter),
-    /// The listed keys have used more tokens than the new bucket holds.
-    Shrunk(Meter, Vec<(KeyHash, f64)>),
-}
-
-impl Resize {
-    /// Describes the conversion of `table` to `meter`. Returns `None` if no cap is involved.
-    pub(super) fn new(table: &LimitTable, meter: &Meter, now: TableTime) -> Option<Self> {
-        let old = table.meter;
-        if old.refills() && meter.burst() > old.burst() {
-            return Some(Resize::Grown(old));
-        }
-        (meter.refills() && meter.burst() < old.burst()).then(|| {
-            let keys = table.keys.keys_in_use(now, &old, 0..usize::MAX, Duration::ZERO);
-            let capped = keys.filter_map(|key| {
-                let used = old.burst() - table.keys.level_of(now, &old, key)?;
-                (used > meter.burst()).then_some((key, used))
-            });
-            Resize::Shrunk(old, capped.collect())
-        })
-    }
-}
 
 impl LimitSync {
     /// Copies the usage above the cap of each resized limit, after a load or reload.
