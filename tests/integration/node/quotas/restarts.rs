@@ -39,10 +39,10 @@ async fn usage_persists_across_a_restart_that_changes_the_limit_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reset_is_saved_before_it_is_confirmed() {
-    let (dir, rule) = (tempfile::tempdir().unwrap(), api_rule("limit: 3"));
+    let (dir, rule) = (tempfile::tempdir().unwrap(), api_rule("limit: 10"));
     let nodes = start_in(dir.path(), &rule).await;
     for key in ["reset", "kept"] {
-        assert_eq!(admitted(&nodes, "/", key, 3).await, 3);
+        assert_eq!(admitted(&nodes, "/", key, 10).await, 10);
     }
     key_usage(&nodes[0], KeyAction::Reset, "reset", None).await;
 
@@ -50,6 +50,6 @@ async fn reset_is_saved_before_it_is_confirmed() {
     let copy = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("usage.bin"), copy.path().join("usage.bin")).unwrap();
     let restarted = start_in(copy.path(), &rule).await;
-    assert_eq!(admitted(&restarted, "/", "reset", 3).await, 3);
-    assert_eq!(admitted(&restarted, "/", "kept", 3).await, 0);
+    assert_eq!(admitted(&restarted, "/", "reset", 10).await, 10);
+    assert_eq!(admitted(&restarted, "/", "kept", 10).await, 0);
 }
