@@ -176,8 +176,26 @@ async fn unstored_response_to_credentials_ends_stale_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn response_to_credentials_keeps_stale_use_for_other_clients() {
-    for (status, other_client) in [(401, "Authorization: Bearer b"), (403, "")] {
+async fn rejected_credentials_end_stale_use() {
+    let (site, credentials) = (Site::start("cache: true").await, "Authorization: Bearer a");
+    site.miss("GET /a", "", (&stale("public, stale-while-revalidate=600"), "old")).await;
+    wait_for_stored(&site.node, 1).await;
+    let reject_all = async {
+        loop {
+            site.origin.next().await.respond(401, "", "denied").await;
+        }
+    };
+    let is_denied =
+        || async { site.send("GET /a", credentials).complete().await.text() == "denied" };
+    tokio::select! {
+        _ = reject_all => {}
+        _ = wait_until("the client gets the 401", is_denied) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_to_credentials_keeps_stale_use_for_anonymous_clients() {
+    for status in [401, 403] {
         let site = Site::start("cache: true").await;
         site.miss("GET /a", "", (&stale("public, stale-while-revalidate=600"), "old")).await;
         wait_for_stored(&site.node, 1).await;
@@ -185,7 +203,7 @@ async fn response_to_credentials_keeps_stale_use_for_other_clients() {
         site.origin.next().await.respond(status, "", "").await;
         // Until the next revalidation replaces the response, no request waits for the origin.
         let is_new = || async {
-            let response = site.send("GET /a", other_client).complete().await;
+            let response = site.send("GET /a", "").complete().await;
             assert!(!response.cache_status().contains("fwd-status"), "{response:?}");
             response.text() == "new"
         };

@@ -406,9 +406,7 @@ impl FillSink {
         {
             // A response to credentials counts here, because every client may be sending them.
             let newer = UncacheableResponse { is_special_request: is_inconclusive, ..response };
-            let has_invalid_credentials = audience == Audience::Credentials && status == 401;
-            let is_newer = newer.is_representative() && !has_invalid_credentials;
-            stale.entry.record_unstored_response(audience, is_newer);
+            stale.entry.record_unstored_response(audience, newer.is_representative());
         }
         self.fill.reject(&self.request.key, &self.request.fields(), response);
     }
