@@ -31,6 +31,7 @@ use super::subset::{SetInputs, Subset};
 use super::zone_demand;
 use crate::balance::PickSeed;
 use crate::base::{BackendSocket, Endpoint, View, publish_and_view, time};
+use crate::health::CheckKind;
 use crate::traffic::{PermitStore, RetryBudget};
 
 const LOG_TARGET: &str = "tidegate::upstream::pool";
@@ -234,9 +235,11 @@ impl Pool {
         self.retry_budget.get_or_init(|| Box::new(RetryBudget::new(self.started_at)))
     }
 
-    /// Whether a backend has sent a gRPC response. This persists across reloads.
+    /// Whether the pool has a gRPC health check, or a backend has sent a gRPC response. A response
+    /// is remembered across reloads, but not across upgrades.
     pub(crate) fn serves_grpc(&self) -> bool {
         self.serves_grpc.load(Ordering::Relaxed)
+            || matches!(self.plan().check.kind, Some(CheckKind::Grpc { .. }))
     }
 
     pub(crate) fn record_grpc_response(&self) {

@@ -1,6 +1,7 @@
 //! Streams that a gRPC backend resets.
 
-use tidegate::health::OutlierPlan;
+use tidegate::health::{CheckKind, OutlierPlan};
+use tidegate::upstream::BackendState;
 
 use super::super::http2::H2Client;
 use super::*;
@@ -101,4 +102,37 @@ async fn only_resets_of_grpc_calls_eject_a_grpc_backend() {
         let response = client.request(valid_call()).await.unwrap();
         assert_eq!(response.head.headers().contains_key("x-primary"), stays_up, "{content_type}");
     }
+}
+
+#[tokio::test]
+async fn grpc_health_check_prevents_ejection_before_the_first_call() {
+    let start_backend = || {
+        H2Backend::start(Builder::new(), |request, mut respond| async move {
+            if request.uri().path() != "/grpc.health.v1.Health/Check" {
+                return respond.send_reset(Reason::INTERNAL_ERROR);
+            }
+            let mut body = request.into_body();
+            while let Some(Ok(_)) = body.data().await {}
+            let response = Response::builder().header("content-type", "application/grpc");
+            let mut stream = respond.send_response(response.body(()).unwrap(), false).unwrap();
+            let serving = Bytes::from_static(&[0, 0, 0, 0, 2, 8, 1]);
+            stream.send_data(serving, false).unwrap();
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", "0".parse().unwrap());
+            stream.send_trailers(trailers).unwrap();
+        })
+    };
+    let (first, second) = (start_backend().await, start_backend().await);
+    let mut plan = h2_plan(&[first.address, second.address]);
+    plan.pool.check.kind = Some(CheckKind::Grpc { service: String::new(), host: None });
+    plan.pool.outlier = OutlierPlan::default();
+    let proxy = Proxy::start(plan).await;
+    let backends = || proxy.snapshot.current().rules[0].pool.snapshot().backends;
+    let are_up = || backends().iter().all(|backend| backend.state == BackendState::Up);
+    wait_until("the backends are up", are_up).await;
+    let mut client = H2Client::connect(&proxy).await;
+    for _ in 0..20 {
+        client.request(Request::get("http://a/").body(()).unwrap()).await.unwrap();
+    }
+    assert!(are_up());
 }
