@@ -22,7 +22,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Ends the splits that a restart, an apply or a departed peer has made obsolete.
 pub(super) async fn maintain_splits(node: Weak<Node>) {
+    let mut logged = HashSet::new();
     while let Some(node) = node.upgrade() {
+        // Restarts and upgrades can also edit groups, and they produce no reload warnings.
+        let edited = node.edited_splits();
+        for (route, weights) in edited.difference(&logged) {
+            tracing::warn!(%route, %weights, "split applies to changed inline groups");
+        }
+        logged = edited;
         node.end_obsolete_splits().await;
         drop(node);
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -30,16 +37,27 @@ pub(super) async fn maintain_splits(node: Weak<Node>) {
 }
 
 impl Node {
-    /// One warning for each split that applies now, but not under `next`.
+    /// One warning for each active split that `next` ends, or whose inline groups it edits.
     pub(super) fn split_warnings(&self, next: &Plan) -> Vec<String> {
-        let (plan, splits, remaining) = (self.plan(), self.splits(), self.route_ids(next));
+        let (plan, splits) = (self.plan(), self.splits());
         let warning = |route: SplitRoute<'_>| {
-            let split = &splits.get(&route.name)?.split;
-            (route.accepts(split) && !remaining.contains(&required_id(split))).then(|| {
+            let name = &route.name;
+            let split = &splits.get(name).filter(|issued| route.accepts(&issued.split))?.split;
+            let ended = format!(
+                "the configured groups of {name} change, which ends its split {}",
+                route.describe(Some(split))
+            );
+            let Some(edited) = SplitRoute::all(next).find(|edited| edited.name == *name) else {
+                return Some(ended);
+            };
+            let weights = edited.describe_backends(split);
+            if !edited.accepts(split) {
+                return Some(format!("{ended}; the weights become {weights}"));
+            }
+            (edited.backend_hashes() != route.backend_hashes()).then(|| {
                 format!(
-                    "the configured groups of {} change, which ends its split {}",
-                    route.name,
-                    route.describe(Some(split))
+                    "the inline groups of {name} change, and its split still applies by position: \
+                     {weights}; change the weights with `tidegate split {name}`"
                 )
             })
         };
@@ -129,6 +147,20 @@ impl Node {
             && !self.is_taking_over()
             && has_final_rules(self);
         is_final.then(|| self.route_ids(&self.plan()))
+    }
+
+    /// The route and weights of each active split whose inline groups changed after it was issued.
+    fn edited_splits(&self) -> HashSet<(RuleName, String)> {
+        let (plan, splits) = (self.plan(), self.splits());
+        if splits.is_empty() {
+            return HashSet::new();
+        }
+        let edited = |route: SplitRoute<'_>| {
+            let split = &splits.get(&route.name)?.split;
+            (route.accepts(split) && !route.backend_hashes().starts_with(&split.backend_hashes))
+                .then(|| (route.name.clone(), route.describe_backends(split)))
+        };
+        SplitRoute::all(&plan).filter_map(edited).collect()
     }
 
     /// The IDs of the routes in `plan`, except for an ID that would keep an inapplicable split.

@@ -3,7 +3,7 @@
 //! A split applies only while the route has the groups and configured weights that it was issued
 //! for. Named groups may be reordered. The backends within a group may change, so that scaling a
 //! service does not undo a rollback. Inline groups are identified by position, so a split does not
-//! apply if one of them has moved.
+//! apply if one of them has moved to a position with a lower weight.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -62,17 +62,31 @@ impl<'a> SplitRoute<'a> {
         Vec::from_iter(pairs.map(|(name, weight)| format!("{name}={weight}"))).join(" ")
     }
 
+    /// Hashes the backends of each inline group.
+    pub(super) fn backend_hashes(&self) -> Vec<u32> {
+        inline_hashes(&self.layout())
+    }
+
+    /// Formats the weights in effect, with the backends of each group.
+    pub(super) fn describe_backends(&self, split: &Split) -> String {
+        let pairs = self.group_names().into_iter().zip(self.weights(Some(split)));
+        let groups = pairs.zip(self.layout()).map(|((name, weight), (_, backends))| {
+            format!("{name}={weight} [{}]", Vec::from_iter(backends).join(", "))
+        });
+        Vec::from_iter(groups).join(" ")
+    }
+
     pub(super) fn accepts(&self, split: &Split) -> bool {
         split.fingerprint == self.fingerprint()
             && split.weights.len() == self.plan.action.groups().len()
             && split.weights.iter().any(|weight| *weight > 0)
-            && self.moved_weights(split, &split.backend_hashes).iter().all(|(old, new)| old == new)
+            && self.moved_weights(split, &split.backend_hashes).iter().all(|(old, new)| new >= old)
     }
 
     /// The old and new weight under `split` of each inline group that has left its position in the
     /// `previous` backend hashes for another position.
     fn moved_weights(&self, split: &Split, previous: &[u32]) -> Vec<(u16, u16)> {
-        let current = inline_hashes(&self.layout());
+        let current = self.backend_hashes();
         let has_changed = |index: &usize| current.get(*index) != previous.get(*index);
         let moves = (0..previous.len()).filter(has_changed).filter_map(|from| {
             let to =
@@ -135,7 +149,7 @@ impl<'a> SplitRoute<'a> {
         let weights: Option<Vec<u16>> =
             self.stored_order().map(|(index, _)| weights[index]).collect();
         let weights = weights.ok_or("every group needs a weight")?;
-        let mut backend_hashes = inline_hashes(&self.layout());
+        let mut backend_hashes = self.backend_hashes();
         backend_hashes.truncate(Split::max_backend_hashes(weights.len()));
         let split = Split {
             route: self.name.clone(),

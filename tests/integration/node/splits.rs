@@ -263,3 +263,36 @@ cluster: {{ bind_addr: '{host}:9090', state_dir: '{}' }}",
     })
     .await;
 }
+
+fn inline_groups(host: Ipv4Addr, groups: [&[&Backend]; 2]) -> String {
+    let groups = groups.map(|group| {
+        json!({ "backends": Vec::from_iter(group.iter().map(|backend| backend.address.to_string())) })
+    });
+    format!(
+        "rules: [{{ name: site, listen: '{host}:8001', protocol: http, \
+         routes: [{{ name: shop, groups: {} }}] }}]",
+        json!(groups)
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn editing_inline_groups_reports_the_resulting_weights() {
+    let ([a, b], [c, d], host) = (backends().await, backends().await, unique_host());
+    let node = TestNode::start(host, &inline_groups(host, [&[&a], &[&b]])).await;
+    expect_output(&node, "split site 0 100", "is split").await;
+    node.reload(&inline_groups(host, [&[&b, &d], &[&c]])).await;
+    let output = render_reload_result(&node.get_json::<Status>("/api/v1/status").await.config);
+    assert!(output.contains(&format!("2=100 [{}]", c.address)), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_persists_when_a_former_canary_becomes_stable() {
+    let ([a, b], c, host) = (backends().await, Backend::echo().await, unique_host());
+    let node = TestNode::start(host, &inline_groups(host, [&[&a], &[&b]])).await;
+    expect_output(&node, "split site 100 0", "is split").await;
+    for stable in [&a, &b] {
+        let config = inline_groups(host, [&[stable], &[&c]]);
+        assert_eq!(node.reload(&config).await, ReloadOutcome::Applied);
+        expect_output(&node, "status", "site/shop 1=100 2=0: split").await;
+    }
+}
