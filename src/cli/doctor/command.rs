@@ -10,7 +10,7 @@ use crate::cli::doctor::{self, Facts, Finding, NodeViews};
 use clap::Args;
 
 use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client, configured_client};
-use crate::cli::console::{CliError, block_on, failed, print};
+use crate::cli::console::{CliError, block_on, failed, print, print_note};
 
 /// Configuration files to try, in order, if `--config` is absent.
 pub(in crate::cli) const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
@@ -45,7 +45,13 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     if configured.is_some()
         && node.as_ref().is_err_and(|error| may_query_default_node(named_file.is_some(), error))
     {
-        node = block_on(fetch_views(&client))?.or(node);
+        let fallback = block_on(fetch_views(&client))?;
+        if let (Ok(_), Err(error), Some(file)) = (&fallback, &node, &file)
+            && let Some(warning) = fallback_warning(file, error)
+        {
+            print_note(format_args!("{warning}"));
+        }
+        node = fallback.or(node);
     }
     // A user without a token can still check the host.
     let is_token_rejected = matches!(node, Err(ClientError::Unauthorized(..)))
@@ -76,6 +82,17 @@ fn may_query_default_node(is_file_named: bool, error: &ClientError) -> bool {
     }
 }
 
+/// The warning for checking the default node after the node of `file` failed with `error`. Returns
+/// `None` if only the token differs.
+fn fallback_warning(file: &Path, error: &ClientError) -> Option<String> {
+    (!may_query_default_node(true, error)).then(|| {
+        format!(
+            "warning: checking the node at {DEFAULT_URL} instead of the node configured in {}: {error}",
+            file.display()
+        )
+    })
+}
+
 fn rejected_token_finding() -> Finding {
     Finding {
         check: "ready",
@@ -100,6 +117,15 @@ async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fallback_to_another_node_is_reported() {
+        let file = Path::new("lb.yaml");
+        let stopped = ClientError::NotListening("http://127.0.0.1:9901".parse().unwrap());
+        assert!(fallback_warning(file, &stopped).unwrap().contains(DEFAULT_URL));
+        let rejected = ClientError::Unauthorized(DEFAULT_URL.parse().unwrap(), String::new());
+        assert_eq!(fallback_warning(file, &rejected), None);
+    }
 
     #[test]
     fn named_file_never_selects_another_node() {
