@@ -34,6 +34,7 @@ mod names;
 mod overrides;
 mod packaging;
 mod purge;
+mod resolve;
 mod show_config;
 mod split;
 mod tail;

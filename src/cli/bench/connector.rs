@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 
 use super::failure::{Failure, FailureKind};
 use super::plan::BenchTls;
-use crate::base::{Endpoint, Host};
+use crate::base::Endpoint;
+use crate::cli::resolve::resolve;
 use crate::net::tls::Originator;
 use crate::net::{TcpOptions, connect};
 
@@ -40,20 +41,13 @@ impl Connector {
         protocols: &[&[u8]],
         reset: bool,
     ) -> Result<Connector, Failure> {
-        let address = match &target.host {
-            Host::Ip(ip) => SocketAddr::new(*ip, target.port),
-            Host::Name(name) => {
-                let connect_failure = |error: io::Error| Failure::from_connect_error(&error);
-                let addresses = tokio::net::lookup_host((&**name, target.port)).await;
-                let addresses: Vec<SocketAddr> = addresses.map_err(connect_failure)?.collect();
-                match *addresses {
-                    [only] => only,
-                    _ => {
-                        let first =
-                            TcpStream::connect(&*addresses).await.map_err(connect_failure)?;
-                        first.peer_addr().map_err(connect_failure)?
-                    }
-                }
+        let connect_failure = |error: io::Error| Failure::from_connect_error(&error);
+        let addresses = resolve(target).await.map_err(connect_failure)?;
+        let address = match *addresses {
+            [only] => only,
+            _ => {
+                let first = TcpStream::connect(&*addresses).await.map_err(connect_failure)?;
+                first.peer_addr().map_err(connect_failure)?
             }
         };
         let tls = tls.map(|tls| {

@@ -8,7 +8,6 @@ mod summary;
 mod tests;
 
 use std::io;
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -22,7 +21,8 @@ pub use summary::Summary;
 
 use self::disconnect::Disconnect;
 use crate::base::text::masked;
-use crate::base::{Endpoint, Host, time};
+use crate::base::{Endpoint, time};
+use crate::cli::resolve::resolve;
 use crate::net::tls::{OriginatePlan, Originator};
 
 /// Time allowed for connecting, including the TLS handshake.
@@ -190,11 +190,8 @@ impl Client<'_> {
 
     async fn connect(&self) -> Result<Connection, Disconnect> {
         let target = &self.options.target;
-        let stream = match &target.host {
-            Host::Ip(ip) => TcpStream::connect(SocketAddr::new(*ip, target.port)).await,
-            Host::Name(name) => TcpStream::connect((&**name, target.port)).await,
-        };
-        let stream = stream.map_err(Disconnect::Connect)?;
+        let addresses = resolve(target).await.map_err(Disconnect::Connect)?;
+        let stream = TcpStream::connect(&*addresses).await.map_err(Disconnect::Connect)?;
         // Do not let Nagle's algorithm delay a line.
         let _ = stream.set_nodelay(true);
         let Some(originator) = &self.originator else {

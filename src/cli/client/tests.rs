@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::base::Host;
 use crate::base::drain::{DrainSignal, drain_signal};
 use crate::cli::backend_server::{Backend, Mode, build_terminator};
 use crate::cli::certs;
@@ -76,6 +77,14 @@ async fn replies_are_counted_by_upstream() {
     assert_eq!(summary.upstreams()["b1"], 3);
     let text = summary.to_string();
     assert!(text.contains("\n    3 from b1\n") && text.contains("  latency     min "), "{text}");
+}
+
+#[tokio::test]
+async fn host_name_is_resolved() {
+    let (mut target, _signal) = spawn_backend(Backend::quiet("b1", Mode::Lines)).await;
+    target.host = Host::Name("localhost".into());
+    let (printed, summary) = run_to_completion(&options(target, 1)).await;
+    assert_eq!(summary.replies(), 1, "{printed:?}");
 }
 
 /// The backend's greeting counts as the reply to the first line, so only one reply names `b1`.

@@ -15,8 +15,9 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::discovery::{resolve, uses_shared_config};
+use super::discovery::uses_shared_config;
 use crate::cli::console::{CliError, block_on, failed, print, print_note};
+use crate::cli::resolve::resolve;
 
 /// Default gossip port.
 const DEFAULT_GOSSIP_PORT: u16 = 9090;
@@ -276,7 +277,7 @@ enum ProbeError {
 /// uses TCP on the gossip port by default.
 async fn probe(member: &Endpoint) -> Result<(), ProbeError> {
     let mut last_error = ProbeError::Resolve("the name resolves to no address".to_owned());
-    for address in resolve(member).await.map_err(ProbeError::Resolve)? {
+    for address in resolve(member).await.map_err(|error| ProbeError::Resolve(error.to_string()))? {
         match TcpStream::connect(address).await {
             Ok(_) => return Ok(()),
             Err(error) => last_error = ProbeError::Connect(error),

@@ -1,6 +1,6 @@
 //! Finds out whether the cluster that a node joins uses shared configuration.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,13 +8,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use super::{InitOptions, find_keys_file};
-use crate::base::Endpoint;
+use crate::cli::resolve::resolve;
 use crate::cluster::replication::channel::Channel;
 use crate::cluster::replication::{Request, Response};
 use crate::cluster::transport::keyring::file as keys_file;
 use crate::config::bundle::REPLICATION_PROTOCOL;
 use crate::config::{self, STANDARD_INPUT};
-use crate::net::Resolver;
 
 /// The label of the generated configuration.
 const LABEL: &str = "default";
@@ -35,16 +34,6 @@ pub(super) async fn uses_shared_config(options: &InitOptions) -> bool {
     };
     let probes: FuturesUnordered<_> = options.join.iter().map(&probe).collect();
     tokio::time::timeout(TIMEOUT, probes.any(std::future::ready)).await.unwrap_or(false)
-}
-
-/// The addresses of a member.
-pub(super) async fn resolve(member: &Endpoint) -> Result<Vec<SocketAddr>, String> {
-    if let Some(address) = member.literal() {
-        return Ok(vec![address]);
-    }
-    let resolver = Resolver::from_system().map_err(|error| error.to_string())?;
-    let resolved = resolver.resolve(&member.host).await.map_err(|error| error.to_string())?;
-    Ok(resolved.addresses.into_iter().map(|ip| SocketAddr::new(ip, member.port)).collect())
 }
 
 /// Returns `None` without a valid key file. An invalid one is reported when the file is written.

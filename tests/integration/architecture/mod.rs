@@ -202,6 +202,12 @@ fn listening_sockets_are_bound_through_the_registry() {
     );
 }
 
+/// `getaddrinfo` loads the host's NSS modules, which can crash a static binary.
+#[test]
+fn names_are_not_resolved_by_libc() {
+    forbid(|_| true, &["getaddrinfo", "lookup_host", "ToSocketAddrs", "TcpStream::connect(("]);
+}
+
 #[test]
 fn unsafe_stays_in_one_module() {
     forbid(|source| source.top_module != "net", &["unsafe {", "unsafe fn", "unsafe impl"]);
