@@ -96,11 +96,9 @@ impl SubstituteFiles {
     ) -> io::Result<PathBuf> {
         let dir = match self.dir.take() {
             Some(dir) => dir,
-            None => {
-                let dir = std::env::temp_dir().join(format!("tidegate-{}", random_text()));
-                let dir = std::path::absolute(dir)?;
-                DirBuilder::new().mode(0o700).create(&dir).map(|()| dir)?
-            }
+            // The container image has no /tmp, but container runtimes mount /dev/shm.
+            None => create_private_dir(&std::env::temp_dir())
+                .or_else(|error| create_private_dir(Path::new("/dev/shm")).map_err(|_| error))?,
         };
         let next = self.numbers.len();
         let number = self.numbers.entry(original.to_owned()).or_insert(next);
@@ -123,6 +121,11 @@ impl Drop for SubstituteFiles {
 /// 64 hex digits, which are also valid Base64.
 pub(super) fn random_text() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
+}
+
+fn create_private_dir(parent: &Path) -> io::Result<PathBuf> {
+    let dir = std::path::absolute(parent.join(format!("tidegate-{}", random_text())))?;
+    DirBuilder::new().mode(0o700).create(&dir).map(|()| dir)
 }
 
 /// The generator for the files under the configuration `key`, if they can have a substitute.

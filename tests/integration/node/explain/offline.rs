@@ -250,3 +250,17 @@ fn closest_anchored_regex_is_listed_first() {
         format!("rules: [{{ listen: '127.0.0.1:8080', protocol: http, routes: [{routes}] }}]");
     assert_cases(&config, &["a.test/orders/ | other routes orders:"]);
 }
+
+#[test]
+fn substitutes_are_created_without_a_temporary_directory() {
+    let config = "
+rules:
+  - { listen: '127.0.0.1:8443', tls: { cert: c.pem, key: k.pem }, backends: ['127.0.0.1:1'] }
+";
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("lb.yaml"), config).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+    command.current_dir(&dir).env("TMPDIR", dir.path().join("missing"));
+    let output = command.args(["explain", "-c", "lb.yaml", "a.test:8443"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
