@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
 #[ignore = "needs docker and cargo-deb"]
-fn every_artifact_contains_the_same_binary() {
+fn every_artifact_contains_the_same_binary_and_licenses() {
     // Tests with Docker run one at a time, so no other test is using target/package.
     let requirements = [Requirement::Docker, Requirement::StaticBinary];
     let Some(_permit) = acquire_permit(&requirements) else { return };
@@ -36,6 +36,15 @@ fn every_artifact_contains_the_same_binary() {
         trap 'docker rm $container; docker rmi $IMAGE' EXIT
         docker cp $container:/etc/ssl/certs/ca-certificates.crt - | tar -xO | grep -c CERTIFICATE
         docker cp $container:/tidegate - | tar -xO | cmp - "$BINARY"
+        doc=share/doc/tidegate
+        docker cp $container:/usr/$doc image-doc
+        dpkg-deb --extract *.deb deb
+        tar -xf *-linux.tar.gz
+        for directory in image-doc deb/usr/$doc *-linux/$doc; do
+            grep -q 'Permission is hereby granted' $directory/LICENSE
+            grep -q THIRD-PARTY-LICENSES $directory/NOTICE
+            cmp $directory/THIRD-PARTY-LICENSES image-doc/THIRD-PARTY-LICENSES
+        done
         dpkg-deb --fsys-tarfile *.deb | tar -xO --wildcards '*/bin/tidegate' | cmp - "$BINARY"
         tar -xOf *-linux.tar.gz --wildcards '*/bin/tidegate' | cmp - "$BINARY""#,
     );
@@ -50,6 +59,15 @@ fn every_artifact_contains_the_same_binary() {
     }
     for unlinked in ["proptest", "cc", "serde_derive", "syn", "windows-sys"] {
         assert!(!is_listed(unlinked), "{unlinked}");
+    }
+
+    let licenses =
+        fs::read_to_string(directory.path().join("image-doc/THIRD-PARTY-LICENSES")).unwrap();
+    for name in components.iter().map(|component| component["name"].as_str().unwrap()) {
+        assert!(name.starts_with("tidegate") || licenses.contains(&format!("\n{name} ")), "{name}");
+    }
+    for text in ["Redistribution and use", "Mozilla Public License", "GNU LESSER GENERAL PUBLIC"] {
+        assert!(licenses.contains(text), "{text}");
     }
 }
 
