@@ -1,6 +1,6 @@
 //! The state that the driver thread shares with the rest of the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -62,6 +62,8 @@ pub(super) struct Inputs {
     pub(super) max_fitness: Fitness,
     /// The terms that the previous process has already reported with an event.
     pub(super) inherited_terms: BTreeMap<IpAddr, u32>,
+    /// The addresses whose stranded sessions the previous process has not reset.
+    pub(super) inherited_stranded: BTreeSet<IpAddr>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,6 +81,8 @@ pub(super) struct Status {
     pub(super) interface: Option<String>,
     /// Whether the address is on the interface.
     pub(super) is_leased: bool,
+    /// Whether sessions of an ended lease must be reset once another node holds the address.
+    pub(super) has_stranded_sessions: bool,
     pub(super) problem: Option<Problem>,
     /// How often this node has taken the address.
     pub(super) acquisitions: u64,

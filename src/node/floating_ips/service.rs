@@ -44,6 +44,9 @@ pub(in crate::node) struct InheritedAddress {
     /// A peer's hook may still change the route.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     expects_reroute: bool,
+    /// Sessions of an ended lease have not been reset yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    stranded: bool,
 }
 
 impl FloatingIpService {
@@ -57,6 +60,7 @@ impl FloatingIpService {
             pools: Default::default(),
             max_fitness: Fitness::Ready,
             inherited_terms: Default::default(),
+            inherited_stranded: Default::default(),
         };
         let context = Context {
             hooks: Hooks::new(name.clone(), events.clone(), Arc::clone(&elections), HOOK_TIMEOUT),
@@ -130,9 +134,13 @@ impl FloatingIpService {
             let view = self.context.elections.view(time::now(), address);
             view.is_some_and(|view| view.expects_reroute)
         };
+        let statuses = self.context.statuses.lock().clone();
         let with_hook = |election: SavedElection| InheritedAddress {
             hook_pending: self.context.hooks.is_pending(election.address),
             expects_reroute: expects_reroute(election.address),
+            stranded: statuses
+                .get(&election.address)
+                .is_some_and(|status| status.has_stranded_sessions),
             election,
         };
         self.context.elections.save(time::now()).into_iter().map(with_hook).collect()
@@ -140,10 +148,13 @@ impl FloatingIpService {
 
     /// Continues the tenures of the previous process.
     pub(super) fn restore(&self, addresses: &[InheritedAddress]) {
-        for InheritedAddress { election, hook_pending, expects_reroute } in addresses {
+        for InheritedAddress { election, hook_pending, expects_reroute, stranded } in addresses {
             self.context.elections.restore(time::now(), election, *expects_reroute);
             self.update_inputs(|inputs| {
                 inputs.health = Fitness::Ready;
+                if *stranded {
+                    inputs.inherited_stranded.insert(election.address);
+                }
                 if election.held.is_some() && !hook_pending {
                     inputs.inherited_terms.insert(election.address, election.term);
                 }

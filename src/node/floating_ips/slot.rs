@@ -121,6 +121,7 @@ impl Slot {
         Status {
             interface: self.link.as_ref().map(|link| link.name.clone()),
             is_leased: self.lease.is_some(),
+            has_stranded_sessions: self.stranded.is_some(),
             problem: self.problem.clone().or_else(|| self.warning.reported()),
             acquisitions: self.acquisitions,
         }
@@ -150,6 +151,9 @@ impl Slot {
         view: &ElectionView,
     ) -> Option<Instant> {
         let (now, address) = (time::now(), self.plan.address);
+        if context.inputs.lock().inherited_stranded.remove(&address) && self.lease.is_none() {
+            self.stranded = Some(StrandedSessions::default());
+        }
         self.inquire(now, sockets, view);
         let (Some(holding), Some(link)) = (view.holding, self.link.clone()) else {
             return self.step_down(context, sockets, view);

@@ -33,7 +33,7 @@ fn move_closes_http3_connections_of_an_old_process() {
 #[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
 fn link_failure_closes_sessions_only_if_a_peer_takes_the_address() {
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
-    for has_standby in [false, true] {
+    for (has_standby, upgrades) in [(false, false), (true, false), (true, true)] {
         let mut site = Site::new(1 + usize::from(has_standby));
         let host = site.client.host.clone();
         let backend = host.run_inside(|| TcpListener::bind("10.0.0.50:0")).unwrap();
@@ -57,6 +57,7 @@ fn link_failure_closes_sessions_only_if_a_peer_takes_the_address() {
         if has_standby {
             site.wait_holder(V4, |found| found != holder);
         }
+        let _successor = upgrades.then(|| upgrade(&site, holder));
         site.switch.run(&format!("ip link set port{holder} up"));
         if has_standby {
             assert_closed(upstream);
@@ -86,15 +87,17 @@ fn move_during_download(upgrades: bool) {
     let server = SocketAddr::new(V4.parse().unwrap(), 443);
     let client = thread::spawn(move || host.run_inside(|| download(server, "file", "")));
     let upstream = start_response(&backend, 1);
-    let _successor = upgrades.then(|| {
-        let (succeeded, output) = site.cli(holder, "upgrade");
-        assert!(succeeded, "{output}");
-        Successor(site.nodes[holder].api_view("status")["pid"].as_u64().unwrap() as u32)
-    });
+    let _successor = upgrades.then(|| upgrade(&site, holder));
     assert!(!client.is_finished());
     site.wait_with_holder(V4, 1 - holder, "the address moves", || !site.hosts[holder].has(V4));
     assert_closed(upstream);
     assert!(client.join().unwrap().is_empty());
+}
+
+fn upgrade(site: &Site, holder: usize) -> Successor {
+    let (succeeded, output) = site.cli(holder, "upgrade");
+    assert!(succeeded, "{output}");
+    Successor(site.nodes[holder].api_view("status")["pid"].as_u64().unwrap() as u32)
 }
 
 #[track_caller]
