@@ -49,7 +49,10 @@ impl Api {
     }
 
     fn register(&self, addresses: &[SocketAddr]) {
-        let entry = |address: &SocketAddr| json!({ "Node": { "Address": address.ip() }, "Service": { "Port": address.port() } });
+        let entry = |address: &SocketAddr| {
+            let service = json!({ "Port": address.port(), "Tags": ["canary"] });
+            json!({ "Node": { "Address": address.ip() }, "Service": service })
+        };
         self.respond(HEALTH, 200, &addresses.iter().map(entry).collect());
     }
 
