@@ -68,6 +68,10 @@ impl Node {
         let (snapshot, mut missed) = (self.snapshot.current(), Vec::new());
         let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
         for pool in snapshot.pools().filter(|pool| scope.contains(&pool.plan().rule)) {
+            if reach == Reach::AllAddresses {
+                let takeovers = pool.drain_takeovers(backend).into_iter();
+                missed.extend(takeovers.map(|(address, owner)| format!("{address} ({owner})")));
+            }
             for (address, owner) in pool.shared_addresses(backend) {
                 let can_drain =
                     backend.fixed_address().is_some() || pool.aliases(&address).contains(backend);

@@ -334,6 +334,17 @@ impl Pool {
         shared.collect()
     }
 
+    /// The addresses that another entry takes over if `name` is drained, each with that entry.
+    #[doc(hidden)]
+    pub fn drain_takeovers(&self, name: &Endpoint) -> Vec<(BackendSocket, Endpoint)> {
+        let state = self.inner.state.lock();
+        let takeovers = state.aliases.iter().filter_map(|(address, aliases)| {
+            let alias = aliases.iter().find(|alias| alias.takes_over)?;
+            (state.owner(address) == Some(name)).then(|| (address.clone(), alias.name.clone()))
+        });
+        takeovers.collect()
+    }
+
     /// Describes each host name and SRV name whose last lookup failed.
     #[doc(hidden)]
     pub fn dns_failures(&self) -> Vec<String> {

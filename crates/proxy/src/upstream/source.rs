@@ -50,6 +50,8 @@ pub(super) struct Alias {
     /// Whether draining `name` drains the address. Only a service of the same rank does so: during
     /// maintenance, a drained host name or backup often points to the backend that still serves.
     pub(super) can_drain: bool,
+    /// Whether `name` keeps the address in service if its owner is drained.
+    pub(super) takes_over: bool,
 }
 
 /// The latest report of every source. Reports are boxed, because most slots of the map are empty.
@@ -208,7 +210,9 @@ impl Sources {
     /// settings must not depend on the order of the responses. A tagged service takes precedence,
     /// or else the untagged service would hide all of its instances.
     ///
-    /// A `drained` entry keeps its addresses but wins no others, because it would drain them.
+    /// A `drained` DNS name yields an address to an undrained entry with no more addresses than
+    /// its own, because the name then points to another backend. A longer list is a group that
+    /// contains the drained backend. This ignores `owner`, which a new process does not know.
     pub(super) fn merge<'a>(
         &self,
         drained: &HashSet<Endpoint>,
@@ -228,12 +232,20 @@ impl Sources {
             let address = claims[0].0;
             let positions = || claims.iter().map(|(_, position)| *position);
             let incumbent = owner(address).filter(|name| name.service().is_none());
+            let takes_over = |from: usize, to: usize| {
+                let (name, other) = (&merged[from].0.address, &merged[to].0.address);
+                name.service().is_none()
+                    && name.fixed_address().is_none()
+                    && name != other
+                    && !drained.contains(other)
+                    && merged[to].1.len() <= merged[from].1.len()
+            };
             let winner = positions().min_by_key(|&(index, offset)| {
                 let (plan, targets) = &merged[index];
                 let has_tag =
                     matches!(plan.address.service(), Some(Service::Consul { tag: Some(_), .. }));
-                let yields =
-                    drained.contains(&plan.address) && owner(address) != Some(&plan.address);
+                let yields = drained.contains(&plan.address)
+                    && positions().any(|(other, _)| takes_over(index, other));
                 (yields, targets[offset].rank, incumbent != Some(&plan.address), !has_tag)
             });
             let others = || positions().filter(|position| Some(*position) != winner);
@@ -243,7 +255,8 @@ impl Sources {
                 let name = merged[position.0].0.address.clone();
                 let can_drain =
                     name.service().is_some() && winner.map(rank) == Some(rank(position));
-                Alias { name, can_drain }
+                let takes_over = winner.is_some_and(|(index, _)| takes_over(index, position.0));
+                Alias { name, can_drain, takes_over }
             };
             aliases.insert(address.clone(), others().map(alias).collect());
         }

@@ -153,3 +153,22 @@ async fn sticky_lookup_uses_the_name_only_if_one_instance_is_left() {
     registry.list([instance(102)]);
     wait_until("the name is unique", || find(&sticky) == Some(0)).await;
 }
+
+#[tokio::test]
+async fn new_instance_of_a_drained_service_does_not_serve_as_a_backup() {
+    let (registry, mut plan) = (Registry::pending(), service_plan());
+    let primary = Service::consul("web", Some("primary")).unwrap().endpoint();
+    plan.backends[0].backup = true;
+    plan.backends.insert(0, backend(primary.clone()));
+    registry.list([instance(1)]);
+    let pool = Pool::start(plan, registry.deps(), None, 1);
+    pool.drain([primary.clone()].into());
+    // Both entries list the new instance before the next merge.
+    for name in [service_plan().backends[0].address.clone(), primary] {
+        let state = ServiceState { instances: Some([instance(2)].into()), error: None };
+        let mut pool_state = pool.inner().state.lock();
+        pool_state.sources.set_service(&name, state);
+    }
+    pool.update(Source::Admin, vec![backend(address(3))]);
+    assert_eq!(backend_state(&pool, address(2)), BackendState::Draining);
+}

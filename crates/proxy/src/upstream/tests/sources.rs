@@ -241,3 +241,24 @@ async fn drained_primary_name_does_not_take_over_a_backup() {
     pool.drain([].into());
     assert!(!backend_status(&pool, shared.1).backup);
 }
+
+#[tokio::test]
+async fn drain_of_a_shared_address_does_not_depend_on_the_order_of_events() {
+    let (shared, other) = (dead_backend(), dead_backend());
+    let standby: Endpoint = "standby.test:80".parse().unwrap();
+    let records = [backend(shared.1), backend(other.1)];
+    for (count, expected) in [(1, BackendState::Up), (2, BackendState::Draining)] {
+        for drains_first in [true, false] {
+            let backup = BackendPlan { backup: true, ..backend(standby.clone()) };
+            let (pool, _server) =
+                start_without_dns(ejecting_plan(vec![backend(host_name()), backup]));
+            if drains_first {
+                pool.drain([host_name()].into());
+            }
+            pool.update(Source::Lookup(standby.clone()), records[..count].to_vec());
+            pool.update(dns_source(), vec![backend(shared.1)]);
+            pool.drain([host_name()].into());
+            assert_eq!(backend_state(&pool, shared.1), expected, "drains first: {drains_first}");
+        }
+    }
+}
