@@ -1,5 +1,7 @@
 //! Sequences of configuration changes and restarts, after which the usage must be unchanged.
 
+use tidegate_core::traffic::LimitScope;
+
 use super::*;
 
 /// Sends `count` requests for each of six clients to the nodes in turn, and checks that each client
@@ -97,5 +99,17 @@ fn random_changes_of_overrides_keep_the_usage() {
             }
         }
         assert_admits(&mut harness, 100, u64::from(quota - used));
+    }
+}
+
+#[test]
+fn reload_to_cluster_scope_keeps_token_bucket_usage() {
+    for (quota, remaining) in [(40.0, 10), (50.0, 20)] {
+        let limit = LimitPlan { scope: LimitScope::Node, ..bucket(40.0, 30.0 * DAY) };
+        let mut harness = Harness::new(1, LAN, 3, vec![vec![limit]]);
+        assert_admits(&mut harness, 30, 30);
+        harness.routes[0][0] = bucket(quota, 30.0 * DAY);
+        reload_in_turn(&mut harness);
+        assert_admits(&mut harness, 45, remaining);
     }
 }

@@ -395,7 +395,15 @@ fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut F
     let by_id: HashMap<_, _> =
         limiters.iter().map(|limiter| (limiter.plan().id, &**limiter)).collect();
     replaced.iter().for_each(|old| old.set_aside(by_id.get(&old.plan().id).copied(), former));
-    limiters.iter().for_each(|limiter| limiter.activate());
+    // A successor shares the state of its predecessor, but may have another ID.
+    let mut predecessors: HashMap<_, _> =
+        replaced.iter().map(|old| (Arc::as_ptr(&old.state), old)).collect();
+    for limiter in limiters {
+        if let Some(predecessor) = predecessors.remove(&Arc::as_ptr(&limiter.state)) {
+            limiter.rescale_local_usage(predecessor);
+        }
+        limiter.activate();
+    }
     let Some(now) = limiters.iter().map(|limiter| limiter.created_at()).max() else { return };
     for (limit, key, used) in former.restore(now, |id| Some(by_id.get(&id)?.spec.meter)) {
         by_id[&limit].raise_usage(now, key, used);
