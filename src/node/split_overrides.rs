@@ -3,7 +3,7 @@
 //! A split applies only while the route has the groups and configured weights that it was issued
 //! for. Named groups may be reordered. The backends within a group may change, so that scaling a
 //! service does not undo a rollback. Inline groups are identified by position, so a split does not
-//! apply if one of them has moved to a position with a lower weight.
+//! apply if one of them has moved.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -80,7 +80,7 @@ impl<'a> SplitRoute<'a> {
         split.fingerprint == self.fingerprint()
             && split.weights.len() == self.plan.action.groups().len()
             && split.weights.iter().any(|weight| *weight > 0)
-            && self.moved_weights(split, &split.backend_hashes).iter().all(|(old, new)| new >= old)
+            && self.moved_weights(split, &split.backend_hashes).iter().all(|(old, new)| old == new)
     }
 
     /// The old and new weight under `split` of each inline group that has left its position in the

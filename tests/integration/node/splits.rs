@@ -284,15 +284,3 @@ async fn editing_inline_groups_reports_the_resulting_weights() {
     let output = render_reload_result(&node.get_json::<Status>("/api/v1/status").await.config);
     assert!(output.contains(&format!("2=100 [{}]", c.address)), "{output}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn split_persists_when_a_former_canary_becomes_stable() {
-    let ([a, b], c, host) = (backends().await, Backend::echo().await, unique_host());
-    let node = TestNode::start(host, &inline_groups(host, [&[&a], &[&b]])).await;
-    expect_output(&node, "split site 100 0", "is split").await;
-    for stable in [&a, &b] {
-        let config = inline_groups(host, [&[stable], &[&c]]);
-        assert_eq!(node.reload(&config).await, ReloadOutcome::Applied);
-        expect_output(&node, "status", "site/shop 1=100 2=0: split").await;
-    }
-}
