@@ -58,7 +58,7 @@ fn former_holder_closes_its_flows() {
         client.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let move_to = |node: usize| site.cli(node, &format!("ips move {address} n{node}")).0;
         let has_flow = || {
-            let (succeeded, listing) = site.cli(0, "connections");
+            let (succeeded, listing) = site.cli(0, "connections --local");
             succeeded.then(|| listing.contains("relaying"))
         };
         site.wait("the holder has a flow", || {
