@@ -113,7 +113,7 @@ pub(super) fn discovery_api_is_unreachable() -> Replay {
         free_loopback_addr()
     ));
     node.signal(libc::SIGHUP);
-    node.wait_for_log("cannot discover backends");
+    wait_for_metric(&node, "tidegate_discovery_ok", &[], |ok| ok < 1.0);
     timeline.finish_steady(&[&node])
 }
 
