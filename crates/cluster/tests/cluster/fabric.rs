@@ -408,6 +408,11 @@ impl Fabric {
     /// Starts a new process on host `index`, with a new boot ID. The node keeps its node ID and
     /// saved state only if the host has a disk.
     pub(crate) fn start(&mut self, index: usize) {
+        self.start_with(index, |_| {});
+    }
+
+    /// Like [`Fabric::start`], but calls `prepare` before the state machine first runs.
+    pub(crate) fn start_with(&mut self, index: usize, prepare: impl FnOnce(&mut GossipMachine)) {
         let elapsed_ms = self.now.duration_since(self.started_at).as_millis() as u64;
         let (new_node_id, boot) = (self.rng.next_u64() | 1, BootId::new(self.rng.next_u64()));
         let host = &mut self.hosts[index];
@@ -443,12 +448,19 @@ impl Fabric {
             ticket_lifetime: self.ticket_lifetime,
             ..Setup::new(actor, host.name.as_str().into(), host.advertised)
         };
-        self.start_with_setup(index, setup);
+        prepare(self.create_machine(index, setup));
+        self.input(index, Input::Tick);
     }
 
-    /// Starts the process of host `index` with `setup`, and connects its gossip state machine to
-    /// the host's limiters, health verdicts, overrides and ticket keys.
+    /// Starts the process of host `index` with `setup`.
     pub(crate) fn start_with_setup(&mut self, index: usize, setup: Setup) {
+        self.create_machine(index, setup);
+        self.input(index, Input::Tick);
+    }
+
+    /// Creates the gossip state machine of host `index`, and connects it to the host's limiters,
+    /// health verdicts, overrides and ticket keys.
+    fn create_machine(&mut self, index: usize, setup: Setup) -> &mut GossipMachine {
         let setup = Setup { keys: setup.keys.or_else(|| self.keys.clone()), ..setup };
         let host = &mut self.hosts[index];
         let mut deps = MachineDeps::empty();
@@ -492,9 +504,8 @@ impl Fabric {
             true
         });
         host.boot = setup.actor.boot.bits();
-        host.machine = Some(GossipMachine::new(setup, deps, self.now));
         host.stalled = false;
-        self.input(index, Input::Tick);
+        host.machine.insert(GossipMachine::new(setup, deps, self.now))
     }
 
     /// Offsets a host's wall clock by `offset_ms`. Its process notices shortly afterward.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_cluster::cluster::limits::requests::RequestId;
 use tidegate_cluster::cluster::limits::sync::Snapshot;
+use tidegate_cluster::cluster::limits::usage_file::{UsageFile, restore_locally};
 use tidegate_cluster::cluster::machine::Input;
 use tidegate_core::base::LimitId;
 use tidegate_core::traffic::cluster_api::NoCluster;
@@ -148,10 +149,7 @@ impl Harness {
     pub(super) fn start_without_limits(&mut self, node: usize) {
         let seeds = self.fabric.hosts.iter().map(|host| host.source).collect();
         self.fabric.hosts[node].seeds = seeds;
-        let registry = Arc::new(LimiterRegistry::new());
-        // This marks the node as a cluster member. The harness sends the queries itself.
-        registry.set_owner_client(Arc::new(NoCluster));
-        self.fabric.hosts[node].registry = Some(registry);
+        self.replace_registry(node);
         self.fabric.start(node);
         let usage_file = self.nodes[node].usage_file.take();
         if let Some((bytes, machine)) =
@@ -162,14 +160,47 @@ impl Harness {
         self.nodes[node] = Node { usage_file, ..Node::default() };
     }
 
+    /// Replaces the process without leaving the cluster. Unlike after a restart, the new process
+    /// loads its limits before it receives the usage.
+    pub(super) fn upgrade(&mut self, node: usize) {
+        let (now, unix_ms) = (self.fabric.now, self.unix_ms(node));
+        let old = self.fabric.hosts[node].registry.clone().expect("a started node");
+        let mut buckets = UsageFile::default();
+        buckets.push_identities(unix_ms, &*old);
+        old.export_buckets(now, &mut |saved| buckets.push_local(unix_ms, &saved));
+        let tables = self.snapshot(node).file.finish();
+        self.kill(node);
+        self.nodes[node] = Node::default();
+        let new = self.replace_registry(node);
+        self.reload(node, false);
+        restore_locally((now, unix_ms), &buckets.finish(), &*new).expect("valid buckets");
+        self.fabric.start_with(node, |machine| {
+            machine.resume(now);
+            machine.restore_usage(now, &tables).expect("valid tables");
+        });
+    }
+
+    fn replace_registry(&mut self, node: usize) -> Arc<LimiterRegistry> {
+        let registry = Arc::new(LimiterRegistry::new());
+        // This marks the node as a cluster member. The harness sends the queries itself.
+        registry.set_owner_client(Arc::new(NoCluster));
+        Arc::clone(self.fabric.hosts[node].registry.insert(registry))
+    }
+
+    fn unix_ms(&self, node: usize) -> u64 {
+        (EPOCH_MS + (self.fabric.now - self.fabric.started_at).as_millis() as u64)
+            .saturating_add_signed(self.fabric.hosts[node].clock_offset_ms)
+    }
+
+    fn snapshot(&mut self, node: usize) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        while !self.fabric.machine(node).extend_snapshot(self.fabric.now, &mut snapshot) {}
+        snapshot
+    }
+
     /// Loads the limits of `node`, optionally with each list reversed.
     pub(super) fn reload(&mut self, node: usize, reversed: bool) {
-        let at = self.fabric.now;
-        let origin = ClockOrigin {
-            at,
-            unix_ms: (EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64)
-                .saturating_add_signed(self.fabric.hosts[node].clock_offset_ms),
-        };
+        let origin = ClockOrigin { at: self.fabric.now, unix_ms: self.unix_ms(node) };
         let previous = std::mem::take(&mut self.nodes[node].limits);
         let previous = previous.iter().flatten().collect();
         let load = |(route, limits): (usize, &Vec<LimitPlan>)| {
@@ -274,13 +305,10 @@ impl Harness {
     }
 
     pub(super) fn save(&mut self, node: usize) {
-        let mut snapshot = Snapshot::default();
-        while !self.fabric.machine(node).extend_snapshot(self.fabric.now, &mut snapshot) {}
+        let mut snapshot = self.snapshot(node);
         // Only limits with node scope save their local tables, so that no cache hides a loss by the owners.
-        let (now, host) = (self.fabric.now, &self.fabric.hosts[node]);
-        let unix_ms = (EPOCH_MS + (now - self.fabric.started_at).as_millis() as u64)
-            .saturating_add_signed(host.clock_offset_ms);
-        let registry = host.registry.as_ref().expect("a started node");
+        let (now, unix_ms) = (self.fabric.now, self.unix_ms(node));
+        let registry = self.fabric.hosts[node].registry.as_ref().expect("a started node");
         registry.save_buckets(now, &mut |saved| {
             if registry
                 .find(saved.limit)
