@@ -8,9 +8,10 @@ use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::usage_file::{self, Table, UsageFile, UsageFileError};
 use crate::cluster::wire::usage::{
-    FetchedRow, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
+    FetchedRow, LimitInfo, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
 };
 use crate::traffic::LevelSink;
+use crate::traffic::cluster_api::NoCluster;
 use crate::traffic::limiter::meter::Meter;
 
 /// A usage file that is built in small steps, so that a large table does not delay gossip.
@@ -81,6 +82,11 @@ impl LimitSync {
         let mut buckets = Vec::new();
         let metadata =
             usage_file::read_with_metadata(bytes, unix_ms, |table, records| match table {
+                // An upgrade has already loaded its limits. A resized table first keeps its old
+                // size, as at a restart, so that the usage above the new cap reaches its tiers.
+                Table::Owned if self.is_resized(&records.limit, levels) => {
+                    self.merge_records(now, &records, None, &NoCluster);
+                }
                 Table::Owned => self.merge_records(now, &records, None, levels),
                 Table::Local => buckets.extend(usage_file::local_buckets(now, &records)),
             })?;
@@ -89,6 +95,12 @@ impl LimitSync {
         buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
         metadata.resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
         Ok(())
+    }
+
+    /// Whether the first load of the limits gives the `saved` limit another quota.
+    fn is_resized(&self, saved: &LimitInfo, levels: &dyn LevelSink) -> bool {
+        let spec = levels.limit_spec(LimitId(saved.id), self.started_at);
+        self.catalog.is_none() && spec.is_some_and(|spec| saved.algorithm != spec.algorithm.into())
     }
 
     /// Merges usage records from a peer or the usage file into an owner table. If `forward_from`
