@@ -20,6 +20,8 @@ use crate::traffic::plan::{LimitKey, LimitScope};
 #[derive(Default)]
 pub(super) struct IncomingKeys {
     keys: Vec<(TableKey, Arc<Limiter>)>,
+    /// The same for a plan, whose owners copy the usage from the limit's other tiers.
+    plan_keys: Vec<(TableKey, Arc<Limiter>)>,
     /// Set for the tier of a new or changed plan: the limiter whose keys all move.
     all_keys: Option<Arc<Limiter>>,
     /// Plans that may have counted more usage than this limiter's predecessor could hold.
@@ -127,6 +129,18 @@ impl Limiter {
         incoming.at = Some(now);
     }
 
+    /// Like [`Limiter::expect_key`], for the tier of a plan and a key that has lost its override.
+    pub(in crate::traffic) fn expect_key_in_plan(
+        &self,
+        key: TableKey,
+        source: &Arc<Limiter>,
+        now: Instant,
+    ) {
+        let mut incoming = self.incoming.lock();
+        incoming.plan_keys.push((key, Arc::clone(source)));
+        incoming.at = Some(now);
+    }
+
     /// Like [`Limiter::expect_key`], for every key of `source`. Owners copy each key on its next use.
     pub(in crate::traffic) fn expect_all_keys(&self, source: &Arc<Limiter>, now: Instant) {
         let mut incoming = self.incoming.lock();
@@ -184,7 +198,7 @@ impl Limiter {
     /// Copies the local usage of the keys passed to [`Limiter::expect_key`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<MovedKey>) {
-        let IncomingKeys { keys, all_keys, larger_plans, at } =
+        let IncomingKeys { keys, plan_keys, all_keys, larger_plans, at } =
             std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
         if let Some(source) = all_keys {
@@ -197,9 +211,19 @@ impl Limiter {
                 }
             });
         }
+        let usage_in = |source: &Limiter, key| {
+            self.spec.meter.carry_over(&source.spec.meter, source.tokens_used(key, now))
+        };
+        for (key, source) in plan_keys {
+            let key = KeyHash(key.hash());
+            let used = usage_in(&source, key);
+            if used > 0.0 {
+                self.raise_usage(now, key, used);
+            }
+        }
         for (key, source) in keys {
             let key = KeyHash(key.hash());
-            let used = self.spec.meter.carry_over(&source.spec.meter, source.tokens_used(key, now));
+            let used = usage_in(&source, key);
             // If the key returns to this limit, its owners would add the cached usage to their own.
             let cached = if self.tokens_used(key, now) > 0.0 { 0.0 } else { used };
             if used > 0.0 {

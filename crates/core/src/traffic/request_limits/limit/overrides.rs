@@ -181,6 +181,13 @@ impl RequestLimit {
         for key in new.into_iter().flat_map(|new| new.keys.keys()).chain(removed) {
             let key = TableKey::new(*key);
             let (current, target) = (previous.limiter_for(key), self.limiter_for(key));
+            if previous.tier_of(key).is_some() && self.tier_of(key).is_none() {
+                // The limit's own bucket may be too small to pass the usage on to the plans.
+                let plans = self.plan_limiters().skip(1);
+                for plan in plans.filter(|plan| plan.lasts_as_long_as(current)) {
+                    plan.expect_key_in_plan(key, current, origin.at);
+                }
+            }
             let source = previous.usage_source(current, target);
             if source.shares_state_with(target) {
                 continue;
