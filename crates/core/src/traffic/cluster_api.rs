@@ -161,6 +161,12 @@ pub trait LevelSink: Send + Sync {
     fn take_moved_keys(&self) -> Vec<MovedKey> {
         Vec::new()
     }
+
+    /// Takes the usage of the limits that have changed from node scope to cluster scope.
+    #[doc(hidden)]
+    fn take_node_usage(&self) -> Vec<NodeUsage> {
+        Vec::new()
+    }
 }
 
 /// A key whose usage must follow it to another limit, because its override has changed.
@@ -174,6 +180,22 @@ pub struct MovedKey {
     /// The limit that counts the key now.
     pub to: LimitId,
     /// The tokens used according to the local table, or 0 if the new limit already knows the key.
+    pub used: f64,
+}
+
+/// The admissions of one key that this node counted while their limit had node scope.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct NodeUsage {
+    /// The key.
+    pub key: KeyHash,
+    /// The limit or tier that admitted the requests. Usage from different sources adds up.
+    pub source: LimitId,
+    /// A limit or tier that counts the key now.
+    pub limit: LimitId,
+    /// The admitted tokens.
+    pub total: u32,
+    /// The part of `total` that still counts in `limit`.
     pub used: f64,
 }
 
@@ -281,6 +303,13 @@ pub struct SavedBuckets {
     /// `used` lists only this node's admissions that no owner has counted. They are part of the
     /// buckets that were saved before them.
     pub is_unreported: bool,
+}
+
+impl SavedBuckets {
+    /// Whether the buckets belong to a fixed window that has ended by `now`.
+    pub(super) fn has_window_ended(&self, now: Instant) -> bool {
+        !self.window_left.is_zero() && now - self.at >= self.window_left
+    }
 }
 
 /// The parameters of a limit.

@@ -23,6 +23,7 @@ pub(in crate::traffic) mod registry;
 mod rejections;
 mod remaining;
 pub(in crate::traffic) mod renames;
+mod scope_change;
 pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;

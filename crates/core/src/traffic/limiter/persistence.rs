@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::former_usage::FormerUsage;
 use super::meter::Meter;
-use super::table::{Entry, Slot, TableKey};
+use super::table::Slot;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
 use super::{Accounting, Limiter};
@@ -101,15 +101,13 @@ impl Limiter {
     /// Adds the `buckets` from `saved` to the table, unless their window has ended.
     pub(super) fn restore(&self, saved: &SavedBuckets, buckets: &[(KeyHash, f64)]) {
         let now = saved.at.max(self.state.origin.at);
-        if !saved.window_left.is_zero() && now - saved.at >= saved.window_left {
+        if saved.has_window_ended(now) {
             return;
         }
         let burst = self.meter_since(now).burst();
         let source = Meter::new(saved.algorithm, 0);
         for (key, used) in buckets {
-            if saved.is_unreported {
-                self.restore_unreported(now, *key, used.round() as u32);
-            } else if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
+            if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
                 self.apply_low_level(now, *key, (burst - used) as f32);
             } else {
                 // As a 32-bit level, the usage of a large quota would lose its last digits.
@@ -117,35 +115,12 @@ impl Limiter {
             }
         }
     }
-
-    /// Marks `tokens` of the restored bucket of `key` as this node's admissions, for the next report.
-    fn restore_unreported(&self, now: Instant, key: KeyHash, tokens: u32) {
-        let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let location = self.state.table.locate(key);
-        let mut shard = self.state.table.lock(location);
-        let meter = *shard.meter();
-        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
-        // An upgrade may restore the same usage twice.
-        let (missing, unacked) =
-            (tokens.saturating_sub(reports.tenure(slot)), reports.unacked(slot));
-        let entry = Entry { slot: &mut *slot, reports: &mut *reports };
-        self.record_admission(entry, &meter, (location, now), missing);
-        // Unacknowledged tokens would be added to the next restored level, which includes them.
-        reports.ack(slot, unacked);
-    }
 }
 
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
 /// restored into the limiter that counts it now.
 pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
     let find = |id| limiters.iter().find(|limiter| limiter.plan.id == id);
-    if saved.is_unreported {
-        // Owners copy reported usage to the other tiers.
-        if let Some(limiter) = find(saved.limit) {
-            limiter.restore(saved, &saved.used);
-        }
-        return;
-    }
     let parent = if let Some(limiter) = find(saved.limit) {
         limiter.restore(saved, &saved.used);
         find(limiter.family())

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::meter::Meter;
-use super::table::{Entry, TableSpec};
+use super::table::TableSpec;
 use super::ticks::Ticks;
 use super::{ClockOrigin, Limiter};
 use crate::traffic::cluster_api::ClusterSize;
@@ -20,24 +20,6 @@ impl Limiter {
     /// Switches the table to this limiter's plan.
     pub(super) fn activate(&self) {
         self.apply_spec(self.spec.effective_at);
-    }
-
-    /// Preserves this node's recent admissions when a reload changes the scope of `predecessor`.
-    /// A token bucket stores them as a drain time, which depends on the node count. Call it before
-    /// [`Limiter::activate`], which reads them with the new count.
-    pub(super) fn rescale_local_usage(&self, predecessor: &Limiter) {
-        let (old_nodes, nodes) = (predecessor.nodes(), self.nodes());
-        if old_nodes == nodes || !self.state.spec.lock().meter.refills() {
-            return;
-        }
-        let now = self.spec.effective_at;
-        for mut shard in self.state.table.shards() {
-            let meter = *shard.meter();
-            for (_, Entry { slot, .. }) in shard.entries() {
-                let tokens = meter.local_usage(slot.local_usage, now, old_nodes).round() as u32;
-                slot.local_usage = meter.add_local_usage(meter.full(now), now, nodes, tokens);
-            }
-        }
     }
 
     /// Aligns fixed windows to a new reading of the wall clock. Returns whether the clock had changed.

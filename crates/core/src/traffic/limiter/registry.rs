@@ -15,11 +15,11 @@ use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
 use super::renames::{Renames, find_renames, identities_of, rename};
 use super::ticks::duration;
-use super::{ClockOrigin, Limiter};
+use super::{ClockOrigin, Limiter, scope_change};
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKey,
-    SavedBuckets, TokenOutcome, UsageReport, UsageSource,
+    NodeUsage, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
@@ -36,6 +36,8 @@ pub struct LimiterRegistry {
     catalog: Mutex<Option<Arc<LimitCatalog>>>,
     /// Keys that have moved to another limit, until the cluster takes them.
     moved_keys: Mutex<Vec<MovedKey>>,
+    /// The usage of limits that have just got cluster scope, until the cluster takes it.
+    node_usage: Mutex<Vec<NodeUsage>>,
     exact: Arc<ExactChannel>,
     /// Selects the limiter that the next drain starts with.
     drain_rotation: AtomicUsize,
@@ -81,6 +83,7 @@ impl LimiterRegistry {
             all_limiters: Mutex::default(),
             catalog: Mutex::default(),
             moved_keys: Mutex::default(),
+            node_usage: Mutex::default(),
             exact: Arc::default(),
             drain_rotation: AtomicUsize::new(0),
             initial: Mutex::new(InitialState {
@@ -146,7 +149,7 @@ impl LimiterRegistry {
         let saved_identities = std::mem::take(&mut initial.saved_identities);
         initial.renames.extend(find_renames(&saved_identities, &identities_of(&limiters)));
         for saved in std::mem::take(&mut initial.saved) {
-            restore(&limiters, &rename(&initial.renames, saved));
+            self.restore(&limiters, &rename(&initial.renames, saved));
         }
         if !initial.renames.is_empty() {
             let ids: HashSet<_> = limiters.iter().map(|limiter| limiter.plan().id).collect();
@@ -157,9 +160,12 @@ impl LimiterRegistry {
             limiter.take_over_keys(&mut moved_keys);
             usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
         }
+        let mut node_usage = Vec::new();
+        scope_change::collect_after_reload(&replaced, &limiters, &mut node_usage);
         let catalog = Arc::new(build_catalog(&shared, &initial.renames));
         self.shared.publish(shared);
         self.moved_keys.lock().append(&mut moved_keys);
+        self.queue_node_usage(node_usage);
         *self.catalog.lock() = Some(catalog);
         *self.all_limiters.lock() = limiters;
         self.exact.wakeup.notify();
@@ -212,6 +218,22 @@ impl LimiterRegistry {
         // A standalone node hashes keys differently, so no owner can use its admissions.
         if self.owner_client.get().is_some() {
             limiters.iter().for_each(|limiter| limiter.save_unreported(now, save));
+        }
+    }
+
+    fn restore(&self, limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
+        if !saved.is_unreported {
+            return restore(limiters, saved);
+        }
+        let mut node_usage = Vec::new();
+        scope_change::restore(limiters, saved, &mut node_usage);
+        self.queue_node_usage(node_usage);
+    }
+
+    fn queue_node_usage(&self, usage: Vec<NodeUsage>) {
+        // A standalone node would never empty the queue.
+        if self.owner_client.get().is_some() {
+            self.node_usage.lock().extend(usage);
         }
     }
 
@@ -360,6 +382,10 @@ impl LevelSink for LimiterRegistry {
         std::mem::take(&mut *self.moved_keys.lock())
     }
 
+    fn take_node_usage(&self) -> Vec<NodeUsage> {
+        std::mem::take(&mut *self.node_usage.lock())
+    }
+
     fn identities(&self) -> Vec<LimitIdentity> {
         let initial = self.initial.lock();
         let loaded = identities_of(&self.all_limiters.lock());
@@ -383,7 +409,7 @@ impl LevelSink for LimiterRegistry {
     fn restore_buckets(&self, saved: SavedBuckets) {
         let mut initial = self.initial.lock();
         match self.catalog() {
-            Some(_) => restore(&self.all_limiters.lock(), &rename(&initial.renames, saved)),
+            Some(_) => self.restore(&self.all_limiters.lock(), &rename(&initial.renames, saved)),
             None => initial.saved.push(saved),
         }
     }
@@ -395,15 +421,7 @@ fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut F
     let by_id: HashMap<_, _> =
         limiters.iter().map(|limiter| (limiter.plan().id, &**limiter)).collect();
     replaced.iter().for_each(|old| old.set_aside(by_id.get(&old.plan().id).copied(), former));
-    // A successor shares the state of its predecessor, but may have another ID.
-    let mut predecessors: HashMap<_, _> =
-        replaced.iter().map(|old| (Arc::as_ptr(&old.state), old)).collect();
-    for limiter in limiters {
-        if let Some(predecessor) = predecessors.remove(&Arc::as_ptr(&limiter.state)) {
-            limiter.rescale_local_usage(predecessor);
-        }
-        limiter.activate();
-    }
+    limiters.iter().for_each(|limiter| limiter.activate());
     let Some(now) = limiters.iter().map(|limiter| limiter.created_at()).max() else { return };
     for (limit, key, used) in former.restore(now, |id| Some(by_id.get(&id)?.spec.meter)) {
         by_id[&limit].raise_usage(now, key, used);

@@ -46,6 +46,7 @@ impl LimitSync {
         if !had_renames && !catalog.renamed_at_start.is_empty() {
             self.copy_renamed_tiers(now, levels);
         }
+        self.adopt_node_usage(now, levels);
         self.move_keys(now, levels);
         self.claims.rename_limits(&catalog.aliases);
         self.sweep(now, levels);

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use crate::base::{KeyHash, LimitId};
+use crate::base::id::stable_hash;
+use crate::base::{Actor, BootId, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::traffic::LevelSink;
-use crate::traffic::cluster_api::MovedKey;
+use crate::traffic::cluster_api::{MovedKey, NodeUsage};
 
 /// How long after a reload the usage that peers report under a key's previous limit is copied.
 const MOVE_RETENTION: Duration = Duration::from_secs(600);
@@ -65,6 +66,21 @@ impl LimitSync {
             if used > 0.0 {
                 self.merge_moved(now, to, &KeyCopy { key, used, totals: Vec::new() }, levels);
             }
+        }
+    }
+
+    /// Hands the usage of limits that have just got cluster scope to its owners. Each source gets a
+    /// new reporter, so that owners add the usage to the admissions that they have already counted.
+    pub(super) fn adopt_node_usage(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let uptime = now.saturating_duration_since(self.started_at).as_nanos().to_le_bytes();
+        for NodeUsage { key, source, limit, total, used } in levels.take_node_usage() {
+            let family = self.owners.family(limit);
+            let boot = stable_hash(self.local.boot.bits() ^ source.0 ^ family.0, &uptime);
+            let actor = Actor { boot: BootId::new(boot), ..self.local };
+            let actor = self.rename_for_tier(actor, family, limit);
+            let reporter = self.reporters.get_or_assign(now, actor);
+            let totals = Vec::from_iter(reporter.map(|reporter| (reporter, total, used)));
+            self.merge_moved(now, limit, &KeyCopy { key, used, totals }, levels);
         }
     }
 
