@@ -11,6 +11,7 @@ mod plans;
 mod resets;
 mod resizes;
 mod restarts;
+mod rollouts;
 
 use std::num::NonZeroU32;
 use std::time::Duration;

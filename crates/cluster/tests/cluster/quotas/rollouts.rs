@@ -1,0 +1,145 @@
+//! Every way of rolling out an edit of plans, overrides and scope must keep the same usage.
+
+use std::sync::Arc;
+
+use tidegate_core::traffic::LimitScope;
+use tidegate_core::traffic::request_limits::charge::{ChargePlan, CostSource};
+
+use super::changes::{reload_in_turn, start};
+use super::plans::configure_plans;
+use super::*;
+
+const NODES: [usize; 3] = [0, 1, 2];
+/// The limit's own quota if a plan or an override applies. Each node admits more than this.
+const FALLBACK: u32 = 4;
+/// The scope before and after an edit.
+const SCOPES: [(LimitScope, LimitScope); 3] = [
+    (LimitScope::Cluster, LimitScope::Cluster),
+    (LimitScope::Node, LimitScope::Node),
+    (LimitScope::Node, LimitScope::Cluster),
+];
+
+/// The setting that gives the clients their quota.
+#[derive(Clone, Copy, Debug)]
+enum Setting {
+    Limit(u32),
+    Plan(u32),
+    Override(u32),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Rollout {
+    Reload,
+    RollingRestart,
+    FullRestart,
+    Upgrade,
+}
+
+type Quota = fn(u32) -> LimitPlan;
+
+impl Setting {
+    fn configure(self, harness: &mut Harness, quota: Quota, scope: LimitScope) {
+        let (limit, plans, overrides) = match self {
+            Setting::Limit(size) => (size, Vec::new(), (0, size)),
+            Setting::Plan(size) => (FALLBACK, vec![("pro", quota(size))], (0, size)),
+            Setting::Override(size) => (FALLBACK, Vec::new(), (6, size)),
+        };
+        harness.routes[0][0] = LimitPlan { scope, ..quota(limit) };
+        configure_plans(harness, &plans);
+        harness.plans.take_if(|_| plans.is_empty());
+        harness.set_overrides(overrides.0, quota(overrides.1).algorithm);
+    }
+
+    fn size(self) -> u64 {
+        let (Setting::Limit(size) | Setting::Plan(size) | Setting::Override(size)) = self;
+        size.into()
+    }
+}
+
+impl Rollout {
+    fn run(self, harness: &mut Harness) {
+        let group_size = match self {
+            Rollout::Reload => return reload_in_turn(harness),
+            Rollout::RollingRestart | Rollout::Upgrade => 1,
+            Rollout::FullRestart => NODES.len(),
+        };
+        for group in NODES.chunks(group_size) {
+            if let Rollout::Upgrade = self {
+                harness.upgrade(group[0]);
+                harness.run_until("the node is back", |harness| harness.is_fully_serving());
+            } else {
+                stop(harness, group);
+                start(harness, group);
+            }
+            (0..400).for_each(|_| harness.step());
+        }
+    }
+}
+
+/// Sends `count` requests for each of six clients to `nodes` in turn, and returns the admissions.
+fn admitted(harness: &mut Harness, nodes: &[usize], count: usize) -> u64 {
+    let total = nodes.iter().cycle().take(count).map(|node| request_on(harness, *node)).sum();
+    (0..100).for_each(|_| harness.step());
+    total
+}
+
+/// Checks that clients get exactly their new quota in total, for every edit and rollout.
+/// `setup` runs before the first load, and `edit` is part of every edit.
+fn assert_keeps_usage(
+    (old_scope, new_scope): (LimitScope, LimitScope),
+    setup: fn(&mut Harness),
+    edit: fn(&mut Harness),
+) {
+    use Rollout::*;
+    use Setting::*;
+    let nodes = if new_scope == LimitScope::Node { &NODES[..1] } else { &NODES };
+    let quotas: [(&str, Quota); 2] =
+        [("window", daily_window), ("bucket", |size| bucket(size.into(), 30.0 * DAY))];
+    let mut failures = Vec::new();
+    for (algorithm, quota) in quotas {
+        for old in [Limit(30), Plan(30), Override(30)] {
+            for new in [Limit(40), Plan(30), Plan(40), Plan(25), Override(30), Override(40)] {
+                for rollout in [Reload, RollingRestart, FullRestart, Upgrade] {
+                    let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![quota(1)]]);
+                    harness.request_plans = &["pro"];
+                    setup(&mut harness);
+                    old.configure(&mut harness, quota, old_scope);
+                    harness.reload_all();
+                    let before = admitted(&mut harness, nodes, 18);
+                    assert_eq!(before, 6 * 18);
+                    new.configure(&mut harness, quota, new_scope);
+                    edit(&mut harness);
+                    rollout.run(&mut harness);
+                    let total = before + admitted(&mut harness, nodes, 45);
+                    if total != 6 * new.size() {
+                        let average = total as f64 / 6.0;
+                        failures.push(format!(
+                            "{algorithm}, {old:?} to {new:?} by {rollout:?}: {average} admitted"
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{old_scope:?} to {new_scope:?}:\n{}", failures.join("\n"));
+}
+
+#[test]
+fn edits_keep_the_usage() {
+    SCOPES.into_iter().for_each(|scopes| assert_keeps_usage(scopes, |_| {}, |_| {}));
+}
+
+#[test]
+fn edits_keep_the_usage_of_a_metered_limit() {
+    let setup = |harness: &mut Harness| {
+        let source = CostSource::Header("cost".into());
+        harness.charge = Some(Arc::new(ChargePlan { source, reserve: 1, drain_timeout: SECOND }));
+    };
+    SCOPES.into_iter().for_each(|scopes| assert_keeps_usage(scopes, setup, |_| {}));
+}
+
+#[test]
+fn edits_keep_the_usage_of_a_limit_whose_id_changes() {
+    let add_neighbor = |harness: &mut Harness| harness.routes[0].push(daily_window(500));
+    SCOPES.into_iter().for_each(|scopes| assert_keeps_usage(scopes, |_| {}, add_neighbor));
+}
