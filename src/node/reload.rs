@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::change_warnings::ChangeWarnings;
 use super::changes::{ConfigChanges, keys_requiring_restart};
 use super::instance::Node;
 use super::problems::LIST_ERRORS_HINT;
@@ -128,9 +129,7 @@ impl Node {
         if let Err(error) = self.check_new_services(&plan).await {
             return self.reject_reload(&error);
         }
-        let service_warnings = self.new_service_warnings(&plan).await;
-        let server_warning = self.new_server_warning(&plan).await;
-        let name_warning = self.new_name_warning(&plan).await;
+        let ChangeWarnings { routing, unresolved_names } = self.change_warnings(&plan).await;
         if let Err(error) = self.check_moves(&plan) {
             return self.reject_reload(&error);
         }
@@ -141,14 +140,11 @@ impl Node {
         }
         let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
         let mut changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
-        changes.warnings = self.split_warnings(&plan);
-        changes.warnings.extend(self.drain_warnings(&plan));
+        changes.warnings = routing;
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
-                changes.warnings.extend(service_warnings);
-                changes.warnings.extend(server_warning);
-                changes.warnings.extend(name_warning.or_else(|| self.dns_failure()));
+                changes.warnings.extend(unresolved_names.or_else(|| self.dns_failure()));
                 log_changes(&changes);
                 Box::pin(self.end_obsolete_splits()).await;
                 let summary = match changes.rules.len() {

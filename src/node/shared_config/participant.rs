@@ -112,12 +112,9 @@ impl Context<'_> {
         self.node.check_new_services(&staged.plan).await.map_err(Objection::Rejected)?;
         self.node.check_moves(&staged.plan).map_err(Objection::Rejected)?;
         self.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
-        let mut warnings =
-            [self.node.split_warnings(&staged.plan), staged.warnings.clone()].concat();
-        let name_warning = self.node.new_name_warning(&staged.plan).await;
-        warnings.extend(name_warning);
-        warnings.extend(self.node.drain_warnings(&staged.plan));
-        warnings.extend(self.node.new_service_warnings(&staged.plan).await);
+        let changes = self.node.change_warnings(&staged.plan).await;
+        let mut warnings = [changes.routing, staged.warnings.clone()].concat();
+        warnings.extend(changes.unresolved_names);
         // Writing now finds a full disk before any node activates the revision, also in a dry run.
         self.write_store(move |store| store.prepare(&payload))
             .await
