@@ -2,6 +2,8 @@
 #
 #   docker build -f deploy/Dockerfile -t tidegate:local .
 #
+# This image lacks the license texts that redistribution requires. deploy/release builds an image that has them.
+#
 # Profile-guided optimization compiles everything twice. `--build-arg BUILD_PROFILE=release` skips it and fat LTO.
 # The file works with both the classic builder and BuildKit, so it uses no cache mounts and no syntax line.
 
