@@ -249,14 +249,8 @@ fn usage_files() -> Vec<Vec<u8>> {
         let (at, window_left) = (time::now(), Duration::from_secs(60));
         let used = vec![(KeyHash(7), 10.0), (KeyHash(8), 0.5)];
         let mut file = UsageFile::default();
-        let buckets = SavedBuckets {
-            limit: LimitId(1),
-            algorithm,
-            at,
-            window_left,
-            used,
-            is_unreported: false,
-        };
+        let buckets =
+            SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used, node_period: None };
         file.push_local(RESTART_MS - 10_000, &buckets);
         file.push_resets(RESTART_MS - 10_000, &[RESET]);
         let mut bytes = file.finish();

@@ -162,6 +162,12 @@ pub trait LevelSink: Send + Sync {
         Vec::new()
     }
 
+    /// The tier of `limit` that counts `key`, if the key has an override.
+    #[doc(hidden)]
+    fn override_tier(&self, _limit: LimitId, _key: KeyHash) -> Option<LimitId> {
+        None
+    }
+
     /// Takes the usage of the limits that have changed from node scope to cluster scope.
     #[doc(hidden)]
     fn take_node_usage(&self) -> Vec<NodeUsage> {
@@ -189,8 +195,8 @@ pub struct MovedKey {
 pub struct NodeUsage {
     /// The key.
     pub key: KeyHash,
-    /// The limit or tier that admitted the requests. Usage from different sources adds up.
-    pub source: LimitId,
+    /// Identifies the period of node scope. The usage of different periods adds up.
+    pub period: u64,
     /// A limit or tier that counts the key now.
     pub limit: LimitId,
     /// The admitted tokens.
@@ -268,6 +274,8 @@ pub struct LimitCatalog {
     pub metered: BTreeSet<LimitId>,
     /// For each limit with plans: its own ID, and the IDs of its plans' tiers.
     pub plans: BTreeMap<LimitId, Arc<[LimitId]>>,
+    /// The limits with node scope. Owner tables can still have their usage with cluster scope.
+    pub node_limits: BTreeSet<LimitId>,
 }
 
 /// The properties by which an HTTP limit is recognized after an edit has changed its ID. The
@@ -300,16 +308,9 @@ pub struct SavedBuckets {
     pub window_left: Duration,
     /// Tokens used by each key.
     pub used: Vec<(KeyHash, f64)>,
-    /// `used` lists only this node's admissions that no owner has counted. They are part of the
-    /// buckets that were saved before them.
-    pub is_unreported: bool,
-}
-
-impl SavedBuckets {
-    /// Whether the buckets belong to a fixed window that has ended by `now`.
-    pub(super) fn has_window_ended(&self, now: Instant) -> bool {
-        !self.window_left.is_zero() && now - self.at >= self.window_left
-    }
+    /// If set, `used` lists only the admissions in this period of node scope, for the limit and all
+    /// its tiers. They are part of the buckets that were saved before them, and do not refill.
+    pub node_period: Option<u64>,
 }
 
 /// The parameters of a limit.

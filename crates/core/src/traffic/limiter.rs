@@ -184,6 +184,8 @@ struct LimiterState {
     refusals: Refusals,
     /// The number of metered costs that were added.
     charges: AtomicU64,
+    /// Identifies the current or next period in which the limit has node scope.
+    node_period: AtomicU64,
 }
 
 /// The start of a limiter's clock.
@@ -228,6 +230,7 @@ impl Limiter {
             full_until: AtomicU64::new(0),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
+            node_period: AtomicU64::new(stable_hash(secret, &origin.unix_ms.to_le_bytes())),
         };
         Limiter::with_state(plan, spec, (salt, secret), Arc::new(state))
     }

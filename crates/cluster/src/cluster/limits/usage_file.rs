@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::base::id::stable_hash;
-use crate::base::{KeyHash, LimitId};
+use crate::base::{Actor, BootId, KeyHash, LimitId, NodeId};
 use crate::cluster::wire::encoding::{decode, encode};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::{LimitInfo, MAX_RESET_ROWS, ResetRow, UsageRecords, UsageRow};
@@ -23,7 +23,8 @@ const MAGIC: &[u8] = b"tidegate usage 1\n";
 const RESETS: u8 = 3;
 /// The table number of a block with the identity of one limit.
 const IDENTITY: u8 = 4;
-/// The table number of a block of admissions that no owner has counted.
+/// The table number of a block of admissions that no owner has counted. Its only actor identifies
+/// the period of node scope.
 const UNREPORTED: u8 = 5;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
@@ -60,8 +61,10 @@ pub(super) struct Metadata {
 impl Metadata {
     /// The admissions that no owner has counted. Restore them after the local buckets.
     pub(super) fn unreported(&self, now: Instant) -> impl Iterator<Item = SavedBuckets> {
-        let blocks = self.unreported.iter().filter_map(move |records| local_buckets(now, records));
-        blocks.map(|saved| SavedBuckets { is_unreported: true, ..saved })
+        self.unreported.iter().filter_map(move |records| {
+            let node_period = Some(records.actors.first()?.node.0);
+            Some(SavedBuckets { node_period, ..local_buckets(now, records)? })
+        })
     }
 }
 
@@ -113,11 +116,13 @@ impl UsageFile {
             max_keys: 0,
             window_left_ms: window_left,
         };
-        let table = if saved.is_unreported { UNREPORTED } else { Table::Local as u8 };
+        let table = if saved.node_period.is_some() { UNREPORTED } else { Table::Local as u8 };
+        let period = saved.node_period.map(|id| Actor { node: NodeId(id), boot: BootId::new(0) });
         for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
             let rows =
                 chunk.iter().map(|(key, used)| UsageRow::new(key.0.to_be_bytes(), *used, &[]));
-            let records = UsageRecords { limit, actors: Vec::new(), rows: rows.collect() };
+            let records =
+                UsageRecords { limit, actors: Vec::from_iter(period), rows: rows.collect() };
             self.push_block(table, unix_ms, &records);
         }
     }
@@ -189,7 +194,7 @@ pub(super) fn read_with_metadata(
         if *table == IDENTITY {
             metadata.identities.push(decode(body).map_err(|_| Corrupt)?);
         } else if *table == UNREPORTED {
-            metadata.unreported.extend(age_records(decode(body).map_err(|_| Corrupt)?, elapsed));
+            metadata.unreported.push(decode(body).map_err(|_| Corrupt)?);
         } else if *table == RESETS {
             let rows: Vec<ResetRow> = decode(body).map_err(|_| Corrupt)?;
             metadata.resets.extend(rows.into_iter().filter_map(|row| {
@@ -219,7 +224,7 @@ pub fn local_buckets(now: Instant, records: &UsageRecords) -> Option<SavedBucket
             .iter()
             .map(|row| (KeyHash::from_be_bytes(row.key), row.exact_used()))
             .collect(),
-        is_unreported: false,
+        node_period: None,
     })
 }
 
@@ -272,7 +277,7 @@ mod tests {
                     at,
                     window_left,
                     used,
-                    is_unreported: false,
+                    node_period: None,
                 },
             );
         }

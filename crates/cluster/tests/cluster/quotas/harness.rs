@@ -335,7 +335,16 @@ impl Harness {
     }
 
     pub(super) fn discard_usage_file(&mut self, node: usize) {
-        self.nodes[node].usage_file = None;
+        self.replace_usage_file(node, None);
+    }
+
+    /// Returns the previous file.
+    pub(super) fn replace_usage_file(
+        &mut self,
+        node: usize,
+        file: Option<Vec<u8>>,
+    ) -> Option<Vec<u8>> {
+        std::mem::replace(&mut self.nodes[node].usage_file, file)
     }
 
     /// Whether all running nodes see each other and serve requests.

@@ -18,6 +18,10 @@ const SCOPES: [(LimitScope, LimitScope); 3] = [
     (LimitScope::Node, LimitScope::Node),
     (LimitScope::Node, LimitScope::Cluster),
 ];
+const QUOTAS: [(&str, Quota); 2] =
+    [("window", daily_window), ("bucket", |size| bucket(size.into(), 30.0 * DAY))];
+const ROLLOUTS: [Rollout; 4] =
+    [Rollout::Reload, Rollout::RollingRestart, Rollout::FullRestart, Rollout::Upgrade];
 
 /// The setting that gives the clients their quota.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +80,12 @@ impl Rollout {
     }
 }
 
+fn new_harness(quota: Quota) -> Harness {
+    let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![quota(FALLBACK)]]);
+    harness.request_plans = &["pro"];
+    harness
+}
+
 /// Sends `count` requests for each of six clients to `nodes` in turn, and returns the admissions.
 fn admitted(harness: &mut Harness, nodes: &[usize], count: usize) -> u64 {
     let total = nodes.iter().cycle().take(count).map(|node| request_on(harness, *node)).sum();
@@ -90,18 +100,14 @@ fn assert_keeps_usage(
     setup: fn(&mut Harness),
     edit: fn(&mut Harness),
 ) {
-    use Rollout::*;
     use Setting::*;
     let nodes = if new_scope == LimitScope::Node { &NODES[..1] } else { &NODES };
-    let quotas: [(&str, Quota); 2] =
-        [("window", daily_window), ("bucket", |size| bucket(size.into(), 30.0 * DAY))];
     let mut failures = Vec::new();
-    for (algorithm, quota) in quotas {
+    for (algorithm, quota) in QUOTAS {
         for old in [Limit(30), Plan(30), Override(30)] {
             for new in [Limit(40), Plan(30), Plan(40), Plan(25), Override(30), Override(40)] {
-                for rollout in [Reload, RollingRestart, FullRestart, Upgrade] {
-                    let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![quota(1)]]);
-                    harness.request_plans = &["pro"];
+                for rollout in ROLLOUTS {
+                    let mut harness = new_harness(quota);
                     setup(&mut harness);
                     old.configure(&mut harness, quota, old_scope);
                     harness.reload_all();
@@ -142,4 +148,72 @@ fn edits_keep_the_usage_of_a_metered_limit() {
 fn edits_keep_the_usage_of_a_limit_whose_id_changes() {
     let add_neighbor = |harness: &mut Harness| harness.routes[0].push(daily_window(500));
     SCOPES.into_iter().for_each(|scopes| assert_keeps_usage(scopes, |_| {}, add_neighbor));
+}
+
+/// Runs `scenario` with each algorithm, kind of tier and rollout. Clients must get 40 admissions in
+/// total, of which `scenario` returns the number that they have used.
+fn assert_sequence(scenario: fn(&mut Harness, Quota, Setting, Rollout) -> u64) {
+    for (algorithm, quota) in QUOTAS {
+        for tier in [Setting::Plan(40), Setting::Override(40)] {
+            for rollout in ROLLOUTS {
+                let mut harness = new_harness(quota);
+                let before = scenario(&mut harness, quota, tier, rollout);
+                let total = before + admitted(&mut harness, &NODES, 45);
+                assert_eq!(total, 6 * 40, "{algorithm}, {tier:?} by {rollout:?}");
+            }
+        }
+    }
+}
+
+/// Rolls out `setting` and `scope`, and then sends `count` requests for each client.
+fn roll_out(
+    harness: &mut Harness,
+    (setting, quota, scope): (Setting, Quota, LimitScope),
+    rollout: Rollout,
+    count: usize,
+) -> u64 {
+    setting.configure(harness, quota, scope);
+    rollout.run(harness);
+    admitted(harness, &NODES, count)
+}
+
+#[test]
+fn usage_survives_a_period_of_node_scope_and_a_smaller_limit() {
+    use LimitScope::*;
+    assert_sequence(|harness, quota, tier, rollout| {
+        roll_out(harness, (Setting::Limit(30), quota, Node), Rollout::Reload, 18)
+            + roll_out(harness, (tier, quota, Node), rollout, 3)
+            + roll_out(harness, (tier, quota, Cluster), rollout, 0)
+    });
+    assert_sequence(|harness, quota, tier, rollout| {
+        roll_out(harness, (Setting::Limit(30), quota, Cluster), Rollout::Reload, 12)
+            + roll_out(harness, (tier, quota, Node), rollout, 6)
+            + roll_out(harness, (tier, quota, Cluster), rollout, 0)
+    });
+}
+
+#[test]
+fn reset_during_node_scope_clears_removed_tiers() {
+    use LimitScope::*;
+    assert_sequence(|harness, quota, tier, rollout| {
+        roll_out(harness, (Setting::Plan(30), quota, Cluster), Rollout::Reload, 18);
+        roll_out(harness, (tier, quota, Node), rollout, 0);
+        harness.reset(6);
+        roll_out(harness, (tier, quota, Cluster), Rollout::Reload, 0)
+    });
+}
+
+#[test]
+fn old_file_does_not_repeat_the_usage_of_node_scope() {
+    use LimitScope::*;
+    assert_sequence(|harness, quota, tier, rollout| {
+        let before = roll_out(harness, (tier, quota, Node), Rollout::Reload, 18);
+        harness.save(0);
+        let old_file = harness.replace_usage_file(0, None);
+        roll_out(harness, (tier, quota, Cluster), rollout, 0);
+        harness.kill(0);
+        harness.replace_usage_file(0, old_file);
+        start(harness, &[0]);
+        before
+    });
 }

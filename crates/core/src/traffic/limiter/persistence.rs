@@ -6,13 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::former_usage::FormerUsage;
 use super::meter::Meter;
-use super::table::Slot;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
 use super::{Accounting, Limiter};
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::SavedBuckets;
-use crate::traffic::plan::LimitScope;
 
 /// Buckets that refill sooner than this are not saved, because a restart takes longer.
 pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
@@ -28,46 +26,28 @@ impl Limiter {
         min_refill: Duration,
         save: &mut dyn FnMut(SavedBuckets),
     ) {
-        self.save_usage(now, min_refill, false, save);
-    }
-
-    /// Saves the admissions that a limit with node scope must report if it gets cluster scope. The
-    /// buckets cannot replace them, because buckets also count other plans and earlier cluster usage.
-    pub(super) fn save_unreported(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
-        if self.plan.scope == LimitScope::Node {
-            self.save_usage(now, MIN_REFILL_TIME, true, save);
-        }
-    }
-
-    fn save_usage(
-        &self,
-        now: Instant,
-        min_refill: Duration,
-        is_unreported: bool,
-        save: &mut dyn FnMut(SavedBuckets),
-    ) {
         let ticks = self.ticks(now);
         for mut shard in self.state.table.shards() {
             let meter = *shard.meter();
             let refilled = meter.full(ticks + ticks_of(min_refill));
             let in_use = shard.entries().filter(|(_, entry)| entry.slot.used > refilled);
-            let tokens = |slot: &Slot| {
-                if is_unreported {
-                    let recent = meter.local_usage(slot.local_usage, ticks, self.nodes());
-                    recent.min(f64::from(slot.unreported()))
-                } else {
-                    meter.tokens_used(slot.used, ticks)
-                }
-            };
             let used: Vec<_> = in_use
-                .map(|(key, entry)| (KeyHash(key.hash()), tokens(entry.slot)))
-                .filter(|(_, tokens)| *tokens > 0.0)
+                .map(|(key, entry)| {
+                    (KeyHash(key.hash()), meter.tokens_used(entry.slot.used, ticks))
+                })
                 .collect();
             drop(shard);
             if !used.is_empty() {
                 let (limit, algorithm) = (self.plan.id, self.plan.algorithm);
                 let window_left = meter.window_left(ticks);
-                save(SavedBuckets { limit, algorithm, at: now, window_left, used, is_unreported });
+                save(SavedBuckets {
+                    limit,
+                    algorithm,
+                    at: now,
+                    window_left,
+                    used,
+                    node_period: None,
+                });
             }
         }
     }
@@ -101,7 +81,7 @@ impl Limiter {
     /// Adds the `buckets` from `saved` to the table, unless their window has ended.
     pub(super) fn restore(&self, saved: &SavedBuckets, buckets: &[(KeyHash, f64)]) {
         let now = saved.at.max(self.state.origin.at);
-        if saved.has_window_ended(now) {
+        if !saved.window_left.is_zero() && now - saved.at >= saved.window_left {
             return;
         }
         let burst = self.meter_since(now).burst();

@@ -160,9 +160,8 @@ impl LimiterRegistry {
             limiter.take_over_keys(&mut moved_keys);
             usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
         }
-        let mut node_usage = Vec::new();
-        scope_change::collect_after_reload(&replaced, &limiters, &mut node_usage);
-        let catalog = Arc::new(build_catalog(&shared, &initial.renames));
+        let node_usage = scope_change::take_after_reload(&replaced, &limiters);
+        let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));
         self.shared.publish(shared);
         self.moved_keys.lock().append(&mut moved_keys);
         self.queue_node_usage(node_usage);
@@ -217,17 +216,15 @@ impl LimiterRegistry {
         limiters.iter().for_each(|limiter| limiter.save(now, min_refill, save));
         // A standalone node hashes keys differently, so no owner can use its admissions.
         if self.owner_client.get().is_some() {
-            limiters.iter().for_each(|limiter| limiter.save_unreported(now, save));
+            scope_change::save(&limiters, now, save);
         }
     }
 
     fn restore(&self, limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
-        if !saved.is_unreported {
-            return restore(limiters, saved);
+        match saved.node_period {
+            Some(period) => self.queue_node_usage(scope_change::restore(limiters, saved, period)),
+            None => restore(limiters, saved),
         }
-        let mut node_usage = Vec::new();
-        scope_change::restore(limiters, saved, &mut node_usage);
-        self.queue_node_usage(node_usage);
     }
 
     fn queue_node_usage(&self, usage: Vec<NodeUsage>) {
@@ -238,7 +235,8 @@ impl LimiterRegistry {
     }
 
     fn rebuild_catalog(&self, renames: &Renames) {
-        *self.catalog.lock() = Some(Arc::new(build_catalog(&self.shared.current(), renames)));
+        let catalog = build_catalog(&self.shared.current(), &self.all_limiters.lock(), renames);
+        *self.catalog.lock() = Some(Arc::new(catalog));
         self.exact.wakeup.notify();
     }
 }
@@ -382,6 +380,10 @@ impl LevelSink for LimiterRegistry {
         std::mem::take(&mut *self.moved_keys.lock())
     }
 
+    fn override_tier(&self, limit: LimitId, key: KeyHash) -> Option<LimitId> {
+        self.shared.current().get(&limit)?.tier_index.lock().as_ref()?.tier_of(key)
+    }
+
     fn take_node_usage(&self) -> Vec<NodeUsage> {
         std::mem::take(&mut *self.node_usage.lock())
     }
@@ -430,8 +432,14 @@ fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut F
 
 /// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
 /// older nodes do, or its ID before a reload or restart. An alias never shadows a current ID.
-fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>, renames: &Renames) -> LimitCatalog {
+fn build_catalog(
+    shared: &HashMap<LimitId, Arc<Limiter>>,
+    all: &[Arc<Limiter>],
+    renames: &Renames,
+) -> LimitCatalog {
     let mut catalog = LimitCatalog::default();
+    let node_limiters = all.iter().filter(|limiter| limiter.plan().scope == LimitScope::Node);
+    catalog.node_limits.extend(node_limiters.map(|limiter| limiter.family()));
     catalog.renamed_at_start.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
     catalog.aliases.extend(&catalog.renamed_at_start);
     for (id, limiter) in shared {

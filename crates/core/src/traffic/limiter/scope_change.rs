@@ -1,150 +1,183 @@
 //! Passes the admissions that a limit counted with node scope to the cluster.
 //!
-//! Usage reports cannot carry them, because the same edit can remove or shrink the tier that has
-//! admitted them. The local tables follow such an edit, so each admission is handed over for every
-//! tier that counts its key afterward.
+//! Usage reports cannot carry them, because an edit can remove or shrink the tier that has admitted
+//! them. The local tables follow such an edit, so a key's admissions are summed over all tiers and
+//! handed over for every tier that counts the key afterward.
+//!
+//! Each period of node scope has an ID, which is saved with the admissions. Owners therefore
+//! recognize admissions that a node restores from an old file and hands over again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use super::Limiter;
 use super::meter::BucketState;
+use super::persistence::MIN_REFILL_TIME;
 use super::table::{Entry, TableKey};
-use super::tiers::tier_name;
+use super::ticks::ticks_of;
+use super::tiers::TierIndex;
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::{NodeUsage, SavedBuckets};
 use crate::traffic::plan::LimitScope;
 
-/// Collects the usage of each limit that has cluster scope in `limiters`, but not in `replaced`.
+/// Takes the admissions of each limit that has cluster scope in `limiters`, but not in `replaced`.
 /// Call it after the keys have moved to their new tiers.
-pub(super) fn collect_after_reload(
+pub(super) fn take_after_reload(
     replaced: &[Arc<Limiter>],
     limiters: &[Arc<Limiter>],
-    out: &mut Vec<NodeUsage>,
-) {
-    let is_limit_with = |scope| {
-        move |limiter: &&Arc<Limiter>| limiter.parent.is_none() && limiter.plan.scope == scope
+) -> Vec<NodeUsage> {
+    let state_of = |limit: &Limiter| Arc::as_ptr(&limit.state);
+    let node_limits = Family::find(replaced, |limit| limit.plan.scope == LimitScope::Node);
+    let predecessors: HashMap<_, _> =
+        node_limits.map(|family| (state_of(family.limit), family)).collect();
+    let has_changed = |limit: &Limiter| {
+        limit.plan.scope == LimitScope::Cluster && predecessors.contains_key(&state_of(limit))
     };
-    let successors = limiters.iter().filter(is_limit_with(LimitScope::Cluster));
-    let successors: HashMap<_, _> =
-        successors.map(|limiter| (Arc::as_ptr(&limiter.state), limiter)).collect();
-    let mut families = BTreeMap::new();
-    for old in replaced.iter().filter(is_limit_with(LimitScope::Node)) {
-        if let Some(successor) = successors.get(&Arc::as_ptr(&old.state)) {
-            families.insert(old.plan.id, (*successor, BTreeMap::new()));
+    let mut usage = Vec::new();
+    for family in Family::find(limiters, has_changed) {
+        let period = family.limit.state.node_period.fetch_add(1, Relaxed);
+        let admissions = predecessors[&state_of(family.limit)].unreported(mark_handed_over);
+        for admitted in admissions {
+            usage.extend(family.usage(family.limit.created_at(), period, admitted));
         }
     }
-    for old in replaced {
-        if let Some((_, admissions)) = families.get_mut(&old.family()) {
-            old.take_unreported(admissions);
-        }
-    }
-    for (limit, admissions) in families.into_values() {
-        let family = Family::new(limit, limiters);
-        for (key, tokens) in admissions {
-            family.collect(limit.created_at(), limit.plan.id, (key, tokens), out);
+    usage
+}
+
+/// Saves the admissions that each limit with node scope would hand over. Its buckets cannot replace
+/// them, because buckets also count earlier usage with cluster scope.
+pub(super) fn save(limiters: &[Arc<Limiter>], now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+    let is_slow = |tier: &&Limiter| tier.spec.meter.period() > ticks_of(MIN_REFILL_TIME);
+    let families = Family::find(limiters, |limit| limit.plan.scope == LimitScope::Node);
+    for family in families.filter(|family| family.members.values().any(is_slow)) {
+        let period = family.limit.state.node_period.load(Relaxed);
+        let in_use = |admitted: (KeyHash, u32)| {
+            let usage = family.usage(now, period, admitted).map(|usage| usage.used);
+            Some((admitted.0, usage.reduce(f64::max)?.ceil()))
+        };
+        let used: Vec<_> = family.unreported(|_| {}).into_iter().filter_map(in_use).collect();
+        if !used.is_empty() {
+            save(SavedBuckets {
+                limit: family.limit.plan.id,
+                algorithm: family.limit.plan.algorithm,
+                at: now,
+                window_left: Duration::ZERO,
+                used,
+                node_period: Some(period),
+            });
         }
     }
 }
 
-/// Restores admissions that were saved with node scope, after the buckets that include them. If the
-/// limit now has cluster scope, they are added to `out`.
-pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets, out: &mut Vec<NodeUsage>) {
-    let find = |id| limiters.iter().find(|limiter| limiter.plan.id == id);
-    let (source, name) = (find(saved.limit), tier_name(saved.algorithm));
-    let limit = match source {
-        Some(source) => find(source.family()),
-        None => limiters.iter().find(|limiter| limiter.plan.id.part(&name) == saved.limit),
+/// Restores the admissions that [`save`] recorded in `period`, after the buckets that include them.
+/// Returns them instead if the limit now has cluster scope.
+pub(super) fn restore(
+    limiters: &[Arc<Limiter>],
+    saved: &SavedBuckets,
+    period: u64,
+) -> Vec<NodeUsage> {
+    let Some(family) = Family::find(limiters, |limit| limit.plan.id == saved.limit).next() else {
+        return Vec::new();
     };
-    let Some(limit) = limit else { return };
-    let (family, now) = (Family::new(limit, limiters), saved.at.max(limit.state.origin.at));
-    if saved.has_window_ended(now) {
-        return;
+    let admissions = saved.used.iter().map(|(key, used)| (*key, used.round() as u32));
+    if family.limit.plan.scope == LimitScope::Cluster {
+        let now = saved.at.max(family.limit.created_at());
+        return admissions.flat_map(|admitted| family.usage(now, period, admitted)).collect();
     }
-    for &(key, used) in &saved.used {
-        let tokens = used.round() as u32;
-        if limit.plan.scope == LimitScope::Cluster {
-            family.collect(now, saved.limit, (key, tokens), out);
-        } else if let Some(tier) = source.or_else(|| family.largest_tier(key)) {
-            tier.restore_unreported(now, key, tokens);
-        }
+    family.limit.state.node_period.store(period, Relaxed);
+    for (key, tokens) in admissions {
+        _ = family.tiers(key).any(|tier| tier.restore_unreported(key, tokens));
     }
+    Vec::new()
 }
 
 /// A limit and its tiers.
 struct Family<'a> {
     limit: &'a Limiter,
-    members: HashMap<LimitId, &'a Arc<Limiter>>,
+    index: Option<TierIndex>,
+    /// The limit and its tiers, including retired ones.
+    members: HashMap<LimitId, &'a Limiter>,
 }
 
 impl<'a> Family<'a> {
-    fn new(limit: &'a Limiter, limiters: &'a [Arc<Limiter>]) -> Self {
-        let members = limiters.iter().filter(|limiter| limiter.family() == limit.plan.id);
-        Family { limit, members: members.map(|limiter| (limiter.plan.id, limiter)).collect() }
+    /// The families of the limits among `limiters` that `matches` accepts.
+    fn find(
+        limiters: &'a [Arc<Limiter>],
+        matches: impl Fn(&Limiter) -> bool,
+    ) -> impl Iterator<Item = Self> {
+        let mut families = BTreeMap::new();
+        for limit in limiters.iter().filter(|limit| limit.parent.is_none() && matches(limit)) {
+            let index = limit.tier_index.lock().clone();
+            families.insert(limit.plan.id, Family { limit, index, members: HashMap::new() });
+        }
+        for member in limiters {
+            if let Some(family) = families.get_mut(&member.family()) {
+                family.members.insert(member.plan.id, member);
+            }
+        }
+        families.into_values()
     }
 
     /// The limiters that count `key`: its override's tier, or else the limit and all its plans.
-    fn tiers(&self, key: KeyHash) -> impl Iterator<Item = &'a Arc<Limiter>> {
-        let ids = match &*self.limit.tier_index.lock() {
-            Some(index) => index.tier_of(key).map_or_else(|| index.plans.to_vec(), |id| vec![id]),
-            None => vec![self.limit.plan.id],
+    fn tiers(&self, key: KeyHash) -> impl Iterator<Item = &'a Limiter> {
+        let (single, plans) = match &self.index {
+            Some(index) => index.tier_of(key).map_or((None, &*index.plans), |id| (Some(id), &[])),
+            None => (Some(self.limit.plan.id), &[][..]),
         };
-        ids.into_iter().filter_map(|id| self.members.get(&id).copied())
+        let ids = single.into_iter().chain(plans.iter().copied());
+        ids.filter_map(|id| self.members.get(&id).copied())
     }
 
-    fn largest_tier(&self, key: KeyHash) -> Option<&'a Arc<Limiter>> {
-        self.tiers(key).max_by(|a, b| a.spec.meter.burst().total_cmp(&b.spec.meter.burst()))
-    }
-
-    /// Adds the part of the `total` admissions that has not refilled in each tier to `out`.
-    fn collect(
-        &self,
-        now: Instant,
-        source: LimitId,
-        (key, total): (KeyHash, u32),
-        out: &mut Vec<NodeUsage>,
-    ) {
-        for tier in self.tiers(key) {
-            let used = tier.tokens_used(key, now).min(total.into());
-            if used > 0.0 {
-                out.push(NodeUsage { key, source, limit: tier.plan.id, total, used });
+    /// Sums the unreported tokens of each key over all members, and calls `visit` for each entry.
+    fn unreported(&self, visit: fn(Entry<'_>)) -> BTreeMap<KeyHash, u32> {
+        let mut admissions = BTreeMap::new();
+        for mut shard in self.members.values().flat_map(|member| member.state.table.shards()) {
+            for (key, entry) in shard.entries().filter(|(_, entry)| entry.slot.unreported() > 0) {
+                let sum: &mut u32 = admissions.entry(KeyHash(key.hash())).or_default();
+                *sum = sum.saturating_add(entry.slot.unreported());
+                visit(entry);
             }
         }
+        admissions
+    }
+
+    /// The part of a key's `total` admissions that has not refilled, for each tier that counts it.
+    fn usage(
+        &self,
+        now: Instant,
+        period: u64,
+        (key, total): (KeyHash, u32),
+    ) -> impl Iterator<Item = NodeUsage> {
+        self.tiers(key).filter_map(move |tier| {
+            let used = tier.tokens_used(key, now).min(total.into());
+            (used > 0.0).then_some(NodeUsage { key, period, limit: tier.plan.id, total, used })
+        })
     }
 }
 
-impl Limiter {
-    /// Moves the unreported tokens of every key to `admissions`, so that no report includes them.
-    fn take_unreported(&self, admissions: &mut BTreeMap<KeyHash, u32>) {
-        for mut shard in self.state.table.shards() {
-            for (key, Entry { slot, reports }) in shard.entries() {
-                let tokens = slot.unreported();
-                if tokens > 0 {
-                    let unacked = reports.unacked(slot).saturating_sub(tokens);
-                    slot.total -= u64::from(tokens);
-                    reports.ack(slot, unacked);
-                    slot.local_usage = BucketState::default();
-                    let sum = admissions.entry(KeyHash(key.hash())).or_default();
-                    *sum = sum.saturating_add(tokens);
-                }
-            }
-        }
-    }
+/// Removes the unreported tokens from the total of `entry`, so that no report includes them.
+fn mark_handed_over(Entry { slot, reports }: Entry<'_>) {
+    let tokens = slot.unreported();
+    let unacked = reports.unacked(slot).saturating_sub(tokens);
+    slot.total -= u64::from(tokens);
+    slot.local_usage = BucketState::default();
+    reports.ack(slot, unacked);
+}
 
-    /// Marks `tokens` of the restored bucket of `key` as this node's unreported admissions.
-    fn restore_unreported(&self, now: Instant, key: KeyHash, tokens: u32) {
-        let (now, key) = (self.ticks(now), TableKey::new(key.0));
+impl Limiter {
+    /// Marks `tokens` of the bucket of `key` as unreported. Returns whether the table has the key.
+    fn restore_unreported(&self, key: KeyHash, tokens: u32) -> bool {
+        let key = TableKey::new(key.0);
         let location = self.state.table.locate(key);
         let mut shard = self.state.table.lock(location);
-        let meter = *shard.meter();
-        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
+        let Some(mut entry) = shard.find(location, key) else { return false };
+        let unacked = entry.reports.unacked(entry.slot);
         // An upgrade may restore the same usage twice.
-        let (missing, unacked) =
-            (tokens.saturating_sub(reports.tenure(slot)), reports.unacked(slot));
-        let entry = Entry { slot: &mut *slot, reports: &mut *reports };
-        self.record_admission(entry, &meter, (location, now), missing);
+        entry.record_admission(tokens.saturating_sub(entry.reports.tenure(entry.slot)));
         // Unacknowledged tokens would be added to the next restored level, which includes them.
-        reports.ack(slot, unacked);
+        entry.reports.ack(entry.slot, unacked);
+        true
     }
 }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use crate::base::id::stable_hash;
 use crate::base::{Actor, BootId, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
 use crate::cluster::limits::owner_table::KeyCopy;
@@ -69,15 +68,12 @@ impl LimitSync {
         }
     }
 
-    /// Hands the usage of limits that have just got cluster scope to its owners. Each source gets a
-    /// new reporter, so that owners add the usage to the admissions that they have already counted.
+    /// Hands the usage of limits that have just got cluster scope to its owners. Each period of node
+    /// scope is a reporter of its own, so that owners add its usage once, even across restarts.
     pub(super) fn adopt_node_usage(&mut self, now: Instant, levels: &dyn LevelSink) {
-        let uptime = now.saturating_duration_since(self.started_at).as_nanos().to_le_bytes();
-        for NodeUsage { key, source, limit, total, used } in levels.take_node_usage() {
-            let family = self.owners.family(limit);
-            let boot = stable_hash(self.local.boot.bits() ^ source.0 ^ family.0, &uptime);
-            let actor = Actor { boot: BootId::new(boot), ..self.local };
-            let actor = self.rename_for_tier(actor, family, limit);
+        for NodeUsage { key, period, limit, total, used } in levels.take_node_usage() {
+            let actor = Actor { boot: BootId::new(period), ..self.local };
+            let actor = self.rename_for_tier(actor, self.owners.family(limit), limit);
             let reporter = self.reporters.get_or_assign(now, actor);
             let totals = Vec::from_iter(reporter.map(|reporter| (reporter, total, used)));
             self.merge_moved(now, limit, &KeyCopy { key, used, totals }, levels);

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use crate::base::{KeyHash, LimitId};
-use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
+use crate::base::LimitId;
+use crate::cluster::limits::owner_table::{KeyCopy, OwnerTable, TableTime};
 use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::LimitInfo;
 use crate::traffic::limiter::former_usage::FormerUsage;
@@ -100,7 +100,7 @@ pub(super) enum Resize {
     /// Tiers may have usage that did not fit in the previous bucket.
     Grown(Meter),
     /// The listed keys have used more tokens than the new bucket holds.
-    Shrunk(Meter, Vec<(KeyHash, f64)>),
+    Shrunk(Meter, Vec<KeyCopy>),
 }
 
 impl Resize {
@@ -112,11 +112,8 @@ impl Resize {
         }
         (meter.refills() && meter.burst() < old.burst()).then(|| {
             let keys = table.keys.keys_in_use(now, &old, 0..usize::MAX, Duration::ZERO);
-            let capped = keys.filter_map(|key| {
-                let used = old.burst() - table.keys.level_of(now, &old, key)?;
-                (used > meter.burst()).then_some((key, used))
-            });
-            Resize::Shrunk(old, capped.collect())
+            let copies = keys.filter_map(|key| table.keys.copy_of(now, &old, key));
+            Resize::Shrunk(old, copies.filter(|copy| copy.used > meter.burst()).collect())
         })
     }
 }

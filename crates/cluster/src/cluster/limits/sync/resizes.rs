@@ -8,8 +8,7 @@ use std::time::Instant;
 
 use super::LimitSync;
 use super::limit_tables::Resize;
-use crate::base::{KeyHash, LimitId};
-use crate::cluster::limits::LimitedKey;
+use crate::base::LimitId;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
@@ -44,7 +43,8 @@ impl LimitSync {
                 && used > old.burst()
                 && let Some(source) = self.meter(tier, levels)
             {
-                self.raise_owned_usage(now, (limit, key), (&source, used), levels);
+                let copy = KeyCopy { key, used, totals: Vec::new() };
+                self.raise_owned_usage(now, limit, (&source, copy), levels);
             }
         }
     }
@@ -53,32 +53,32 @@ impl LimitSync {
         &mut self,
         now: Instant,
         (limit, old): (LimitId, &Meter),
-        capped: &[(KeyHash, f64)],
+        capped: &[KeyCopy],
         levels: &dyn LevelSink,
     ) {
         let mut plans = self.plan_tiers(limit).map(|tiers| tiers.to_vec()).unwrap_or_default();
         plans.retain(|tier| *tier != limit && self.plans_since.get(tier) == Some(&now));
-        for &(key, used) in capped {
-            let new_override = self.moves.targets.get(&(limit, key)).copied();
-            for tier in plans.iter().copied().chain(new_override) {
-                self.raise_owned_usage(now, (tier, key), (old, used), levels);
+        for copy in capped {
+            for tier in plans.iter().copied().chain(levels.override_tier(limit, copy.key)) {
+                let copy = self.rename_copy(now, copy, limit, tier);
+                self.raise_owned_usage(now, tier, (old, copy), levels);
             }
         }
     }
 
-    /// Raises the usage of `key` to the tokens `used` under `source`, unless that period is longer.
+    /// Merges a `copy` of the usage under `source` into `limit`, unless that period is longer.
     fn raise_owned_usage(
         &mut self,
         now: Instant,
-        (limit, key): LimitedKey,
-        (source, used): (&Meter, f64),
+        limit: LimitId,
+        (source, copy): (&Meter, KeyCopy),
         levels: &dyn LevelSink,
     ) {
         if let Some(meter) =
             self.meter(limit, levels).filter(|meter| meter.lasts_as_long_as(source))
         {
-            self.merge_siblings(now, (limit, key), levels);
-            let copy = KeyCopy { key, used: meter.carry_over(source, used), totals: Vec::new() };
+            self.merge_siblings(now, (limit, copy.key), levels);
+            let copy = KeyCopy { used: meter.carry_over(source, copy.used), ..copy };
             self.merge_moved(now, limit, &copy, levels);
         }
     }

@@ -78,10 +78,6 @@ impl LimitSync {
     }
 
     /// Copies `key` from the table of `from`, for the table of `to`.
-    ///
-    /// A node has a separate cumulative total in each tier. The copy therefore renames each
-    /// reporter by XOR with both IDs. Merging then adds the usage of both tiers, and counts
-    /// nothing twice if a copy is repeated or the key moves back, which restores the names.
     pub(super) fn copy_for_tier(
         &mut self,
         now: Instant,
@@ -90,11 +86,26 @@ impl LimitSync {
     ) -> Option<KeyCopy> {
         let table = self.tables.get(&from)?;
         let copy = table.keys.copy_of(self.table_time(now), &table.meter, key)?;
-        let totals = self.totals_by_actor(&copy).into_iter().filter_map(|(actor, total, share)| {
+        Some(self.rename_copy(now, &copy, from, to))
+    }
+
+    /// Converts a `copy` from the table of `from` for the table of `to`.
+    ///
+    /// A node has a separate cumulative total in each tier. The copy therefore renames each
+    /// reporter by XOR with both IDs. Merging then adds the usage of both tiers, and counts
+    /// nothing twice if a copy is repeated or the key moves back, which restores the names.
+    pub(super) fn rename_copy(
+        &mut self,
+        now: Instant,
+        copy: &KeyCopy,
+        from: LimitId,
+        to: LimitId,
+    ) -> KeyCopy {
+        let totals = self.totals_by_actor(copy).into_iter().filter_map(|(actor, total, share)| {
             let renamed = self.rename_for_tier(actor, from, to);
             Some((self.reporters.get_or_assign(now, renamed)?, total, share))
         });
-        Some(KeyCopy { totals: totals.collect(), ..copy })
+        KeyCopy { totals: totals.collect(), ..*copy }
     }
 
     /// Applies [`LimitSync::follow_renamed_tier`] to the keys of all tiers.
@@ -187,7 +198,8 @@ impl LimitSync {
         }
         let mut found = Vec::new();
         for (name, unknown) in by_name {
-            let parents = catalog.positional.keys().chain(catalog.aliases.keys());
+            let parents =
+                catalog.positional.keys().chain(catalog.aliases.keys()).chain(&catalog.node_limits);
             let tiers = parents.map(|parent| (parent.part(&name), *parent));
             found.extend(tiers.filter(|(tier, _)| unknown.contains(tier)));
         }
