@@ -217,3 +217,26 @@ fn old_file_does_not_repeat_the_usage_of_node_scope() {
         before
     });
 }
+
+/// Until it loads the edit, an owner has a table with the size from the earlier cluster scope.
+#[test]
+fn outdated_owner_table_does_not_cap_the_usage_of_node_scope() {
+    use LimitScope::*;
+    assert_sequence(|harness, quota, _, rollout| {
+        roll_out(harness, (Setting::Limit(FALLBACK), quota, Cluster), Rollout::Reload, 1)
+            + roll_out(harness, (Setting::Limit(40), quota, Node), Rollout::Reload, 18)
+            + roll_out(harness, (Setting::Limit(40), quota, Cluster), rollout, 0)
+    });
+}
+
+#[test]
+fn owner_that_adopts_a_smaller_size_from_its_peers_keeps_the_usage() {
+    use LimitScope::*;
+    assert_sequence(|harness, quota, tier, rollout| {
+        let before = roll_out(harness, (Setting::Limit(30), quota, Cluster), Rollout::Reload, 12)
+            + roll_out(harness, (tier, quota, Node), Rollout::Reload, 6);
+        // An owner keeps the size of a limit that it lacks for 5 s.
+        (0..6000).for_each(|_| harness.step());
+        before + roll_out(harness, (tier, quota, Cluster), rollout, 0)
+    });
+}

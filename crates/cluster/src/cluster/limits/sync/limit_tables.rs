@@ -24,7 +24,7 @@ const MAX_DECLARED_FOREIGN_KEYS: usize = 1 << 24;
 /// A foreign limit's table is dropped once it is empty and has had no report for this long.
 pub(super) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
 /// If peers disagree about a foreign limit, the first spec applies until no node has reported it
-/// for this long.
+/// for this long. A larger size applies immediately, because a smaller bucket would cap the usage.
 pub(super) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Owner table of one limit.
@@ -178,13 +178,24 @@ impl LimitSync {
             .reported
             .get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
         reported.last_report = now;
-        if table.algorithm == algorithm
-            || now.saturating_duration_since(reported.last_matching_report) > FOREIGN_SPEC_TIMEOUT
-        {
-            reported.last_matching_report = now;
-            table.set_algorithm(table_time, algorithm, meter);
+        let is_larger_bucket = table.meter.refills() && meter.burst() > table.meter.burst();
+        let is_contested = table.algorithm != algorithm
+            && !is_larger_bucket
+            && now.saturating_duration_since(reported.last_matching_report) <= FOREIGN_SPEC_TIMEOUT;
+        if is_contested {
+            return Some(table.meter);
         }
-        Some(table.meter)
+        reported.last_matching_report = now;
+        let (old, resize) = (table.algorithm, Resize::new(table, &meter, table_time));
+        table.set_algorithm(table_time, algorithm, meter);
+        if let Some(Resize::Shrunk(_, capped)) = resize {
+            // This node does not know the tiers that need the usage above the cap. They find it in
+            // a sibling with the old size.
+            for copy in &capped {
+                self.merge_into_tier(now, (limit, copy), (limit, old), levels);
+            }
+        }
+        Some(meter)
     }
 
     /// Like [`LimitSync::ensure_table`], for a limit that a peer or the usage file describes.

@@ -11,6 +11,7 @@ use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId, NodeId};
 use crate::cluster::limits::LimitedKey;
 use crate::cluster::limits::owner_table::KeyCopy;
+use crate::cluster::wire::limits::WireAlgorithm;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 use crate::traffic::limiter::tiers::tier_name;
@@ -131,16 +132,29 @@ impl LimitSync {
         if family == from || self.owners.separates_tiers() {
             return;
         }
-        let Some(quota) = self.tables.get(&from).map(|table| table.algorithm) else { return };
+        let Some(table) = self.tables.get(&from) else { return };
+        if let Some(copy) = table.keys.copy_of(self.table_time(now), &table.meter, key) {
+            self.merge_into_tier(now, (from, &copy), (parent, table.algorithm), levels);
+        }
+    }
+
+    /// Merges a `copy` from the table of `from` into the tier of `parent` that has `quota`, and
+    /// forwards it to the key's owners. That tier need not be configured.
+    pub(super) fn merge_into_tier(
+        &mut self,
+        now: Instant,
+        (from, copy): (LimitId, &KeyCopy),
+        (parent, quota): (LimitId, WireAlgorithm),
+        levels: &dyn LevelSink,
+    ) {
         let Some(algorithm) = quota.to_algorithm() else { return };
         let to = parent.part(&tier_name(algorithm));
         // The family determines whether a new table is metered.
         self.owners.parents_mut().insert(to, parent);
-        if let Some(copy) = self.copy_for_tier(now, (from, key), to)
-            && let Some(meter) = self.ensure_table(now, to, Some(quota), levels)
-        {
+        let copy = self.rename_copy(now, copy, from, to);
+        if let Some(meter) = self.ensure_table(now, to, Some(quota), levels) {
             self.merge_copy(now, (to, &meter), &copy, levels);
-            self.forward_to_owners((to, key), None);
+            self.forward_to_owners((to, copy.key), None);
         }
     }
 
