@@ -7,7 +7,7 @@ use super::ca::{Ca, CaOptions};
 use super::front::{Action, CERTIFICATE, Extensions, FINALIZE, NEW_ORDER, RENEWAL_INFO};
 use super::scenario;
 use super::site::{REDIRECT, Site, TIMEOUT, rules, wait_for};
-use crate::harness::{Requirement, binary, run};
+use crate::harness::{Requirement, run};
 
 const FAKETIME: [Requirement; 1] = [Requirement::Tool("faketime", "faketime")];
 
@@ -25,7 +25,8 @@ fn start(site: &mut Site, ca: &Ca, names: &[&str], offset: &str) {
     // The wrapper itself would stay between the test and the node.
     let library =
         run(Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]), TIMEOUT);
-    let mut command = Command::new(binary());
+    // `TIDEGATE_BIN` may be a static binary, which cannot load the library.
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.env("LD_PRELOAD", library.trim()).env("FAKETIME_TIMESTAMP_FILE", set_clock(site, "+0"));
     command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     site.nodes[0].relaunch_with(command);
