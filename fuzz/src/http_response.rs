@@ -6,10 +6,11 @@ use tidegate::http::error::HeadError;
 use tidegate::http::forward::{ResponseHop, write_response};
 use tidegate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES};
 use tidegate::http::header_list::HeaderList;
-use tidegate::http::message::{MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
+use tidegate::http::message::{ResponseHead, Version};
 use tidegate::http::response::parse_response;
 
-use super::{hyper_peer, parse_with_prefixes};
+use super::hyper_peer::{self, MAX_TOTAL_FIELDS};
+use super::parse_with_prefixes;
 
 /// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };
@@ -61,9 +62,7 @@ fn check_forwarded(head: &ResponseHead<'_>, method: &str, version: Version, via:
     let reparsed = match parse_response(&sent, &mut storage, &HeadLimits::default(), method) {
         Ok(Some(reparsed)) => reparsed,
         // The allowance for fields added by proxies is bounded.
-        Err(HeadError::TooManyFields) if head.fields.len() + 5 > MAX_FIELDS + PROXY_FIELDS => {
-            return;
-        }
+        Err(HeadError::TooManyFields) if head.fields.len() + 5 > MAX_TOTAL_FIELDS => return,
         other => panic!("{other:?} for the forwarded response: {text}"),
     };
     assert_eq!((reparsed.status, reparsed.reason), (head.status, head.reason), "{text}");

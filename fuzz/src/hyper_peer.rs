@@ -14,7 +14,11 @@ use hyper::body::{Body, Incoming};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
-use tidegate::http::message::Framing;
+use tidegate::http::message::{Framing, MAX_FIELDS, PROXY_FIELDS};
+
+/// Maximum number of fields that tidegate accepts in a head. hyper's default of 100 has no
+/// allowance for the fields that proxies add.
+pub const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 
 /// A message as hyper reads it.
 #[derive(Debug)]
@@ -38,8 +42,9 @@ pub fn request(bytes: &[u8]) -> Option<ParsedMessage> {
         pending::<Result<Response<String>, Infallible>>()
     });
     let io = MemoryIo { incoming: bytes, readable: true };
-    let server = hyper::server::conn::http1::Builder::new().serve_connection(io, service);
-    let mut server = pin!(server);
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.max_headers(MAX_TOTAL_FIELDS);
+    let mut server = pin!(builder.serve_connection(io, service));
     _ = poll(server.as_mut());
     let (head, body) = received.take()?.into_parts();
     let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
@@ -55,6 +60,7 @@ pub fn response(head: &[u8], method: &str) -> Option<ParsedMessage> {
     let bytes = [head, LAST_CHUNK].concat();
     let io = MemoryIo { incoming: &bytes, readable: false };
     let mut builder = hyper::client::conn::http1::Builder::new();
+    builder.max_headers(MAX_TOTAL_FIELDS);
     // A proxy must accept these spaces (RFC 9112, section 5.1).
     builder.allow_spaces_after_header_name_in_responses(true);
     let Poll::Ready(Ok((mut sender, client))) = poll(pin!(builder.handshake(io))) else {
