@@ -1,8 +1,8 @@
 //! The drop-in for floating IPs grants what a holder uses.
 
-use std::fs;
 use std::process::Command;
 
+use super::trace::read_trace;
 use super::unit::Unit;
 use crate::floating_ips::site::{Site, TIMEOUT, V4};
 use crate::harness::{Requirement, acquire_permit, binary};
@@ -31,7 +31,7 @@ fn holder_needs_the_drop_in_and_nothing_more() {
     site.nodes[0].signal(libc::SIGTERM);
     assert!(site.nodes[0].wait_exit(TIMEOUT).0.success());
 
-    let trace = fs::read_to_string(trace).unwrap();
+    let trace = read_trace(&trace);
     // The calls before the last `execve` are those of `setpriv`.
     let trace = trace.rsplit_once("execve(").unwrap().1;
     let mut denied = extended.violations(trace);

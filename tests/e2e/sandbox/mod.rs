@@ -5,6 +5,7 @@ mod floating_ips;
 mod notify;
 mod reload;
 mod restrictions;
+mod trace;
 mod unit;
 
 use std::fs;

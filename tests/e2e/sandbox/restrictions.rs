@@ -9,6 +9,7 @@ use std::process::Command;
 
 use tidegate_test_support::udp::{FlowClient, PathReporter};
 
+use super::trace::read_trace;
 use super::unit::Unit;
 use super::{IP, Process};
 use crate::harness::backend::Backend;
@@ -111,12 +112,7 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
     run(&mut traced_command("ExecReload"), DEFAULT_TIMEOUT);
     node.stop();
 
-    let exit = [&node.0.id().to_string(), "+++", "exited", "with", "0", "+++"];
-    let (trace, _) = wait_until("strace has written the exit", DEFAULT_TIMEOUT, || {
-        let trace = fs::read_to_string(root.join("ExecStart")).unwrap();
-        trace.lines().any(|line| line.split_whitespace().eq(exit)).then_some(trace)
-    });
-    trace + &fs::read_to_string(root.join("ExecReload")).unwrap()
+    read_trace(&root.join("ExecStart")) + &read_trace(&root.join("ExecReload"))
 }
 
 /// Writes a configuration that uses every feature with its own threads, files or system calls.
