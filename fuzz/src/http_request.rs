@@ -13,12 +13,11 @@ use tidegate::http::forward::{ForwardedHeaders, RequestHop, write_request};
 use tidegate::http::h2::encode::HeadBuilder;
 use tidegate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES};
 use tidegate::http::header_list::HeaderList;
-use tidegate::http::message::{Framing, RequestHead, Version};
+use tidegate::http::message::{Framing, MAX_TOTAL_FIELDS, RequestHead, Version};
 use tidegate::http::partial::read_partial;
 use tidegate::http::request::parse_request;
 
-use super::hyper_peer::{self, MAX_TOTAL_FIELDS};
-use super::parse_with_prefixes;
+use super::{hyper_peer, parse_with_prefixes};
 
 /// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };

@@ -6,11 +6,10 @@ use tidegate::http::error::HeadError;
 use tidegate::http::forward::{ResponseHop, write_response};
 use tidegate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES};
 use tidegate::http::header_list::HeaderList;
-use tidegate::http::message::{ResponseHead, Version};
+use tidegate::http::message::{MAX_TOTAL_FIELDS, ResponseHead, Version};
 use tidegate::http::response::parse_response;
 
-use super::hyper_peer::{self, MAX_TOTAL_FIELDS};
-use super::parse_with_prefixes;
+use super::{hyper_peer, parse_with_prefixes};
 
 /// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };

@@ -2,6 +2,7 @@
 //! about the end of a message allow request smuggling.
 //!
 //! The connections use in-memory buffers and are polled manually, without a runtime or sockets.
+//! hyper gets the field limit of tidegate, because its default has no allowance for proxy headers.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -14,11 +15,7 @@ use hyper::body::{Body, Incoming};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
-use tidegate::http::message::{Framing, MAX_FIELDS, PROXY_FIELDS};
-
-/// Maximum number of fields that tidegate accepts in a head. hyper's default of 100 has no
-/// allowance for the fields that proxies add.
-pub const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
+use tidegate::http::message::{Framing, MAX_TOTAL_FIELDS};
 
 /// A message as hyper reads it.
 #[derive(Debug)]

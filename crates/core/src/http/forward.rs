@@ -13,7 +13,7 @@ use super::field_name::{Role, equals_lowercase, is_always_end_to_end, names_equa
 use super::forwarded::can_append_to;
 use super::header_list::HeaderList;
 use super::hops::{PSEUDONYM, parse_max_forwards};
-use super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, RequestHead, Version};
+use super::message::{Field, Framing, MAX_FIELDS, MAX_TOTAL_FIELDS, RequestHead, Version};
 use super::sink::{FieldSink, HeadSink};
 use super::upgrade::offered;
 
@@ -347,7 +347,7 @@ fn write_received_values(out: &mut Vec<u8>, received: &[Field<'_>], role: Role) 
 #[derive(Clone, Copy, Default)]
 pub(super) struct ConnectionListed(u128);
 
-const _: () = assert!(MAX_FIELDS + PROXY_FIELDS <= 128, "every field index needs a bit");
+const _: () = assert!(MAX_TOTAL_FIELDS <= 128, "every field index needs a bit");
 
 impl ConnectionListed {
     pub(super) fn contains(self, index: usize) -> bool {

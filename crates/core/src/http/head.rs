@@ -4,7 +4,7 @@ use std::mem::MaybeUninit;
 
 use super::error::HeadError;
 use super::field_name::Role;
-use super::message::{Field, MAX_FIELDS, PROXY_FIELDS, Version};
+use super::message::{Field, MAX_FIELDS, MAX_TOTAL_FIELDS, Version};
 
 /// Extra bytes allowed beyond the head limit for headers that proxies added.
 pub const PROXY_BYTES: usize = 2 * 1024;
@@ -82,8 +82,6 @@ impl HeadLimits {
 /// costs nothing.
 #[derive(Debug)]
 pub struct FieldStorage<'b>(pub(super) [MaybeUninit<Field<'b>>; MAX_TOTAL_FIELDS]);
-
-const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 
 impl FieldStorage<'_> {
     /// Creates empty storage.

@@ -9,6 +9,10 @@ pub const MAX_FIELDS: usize = 100;
 /// Additional fields allowed for those that proxies add.
 pub const PROXY_FIELDS: usize = 28;
 
+/// Maximum number of fields in a head, including those that proxies add.
+#[doc(hidden)]
+pub const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
+
 /// The HTTP version of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {

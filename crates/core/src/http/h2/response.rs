@@ -6,7 +6,7 @@ use super::super::error::HeadError;
 use super::super::framing::response_framing;
 use super::super::grpc::is_grpc;
 use super::super::head::HeadLimits;
-use super::super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
+use super::super::message::{Field, Framing, MAX_TOTAL_FIELDS, ResponseHead, Version};
 use super::field_block::FieldBlock;
 
 /// The stream state needed to interpret a response head.
@@ -62,7 +62,7 @@ pub fn read<'b>(
         body => body,
     };
     let fields: &[Field<'_>] = fields;
-    if fields.len() > MAX_FIELDS + PROXY_FIELDS {
+    if fields.len() > MAX_TOTAL_FIELDS {
         return Err(HeadError::TooManyFields);
     }
     let length = fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
