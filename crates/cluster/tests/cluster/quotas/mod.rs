@@ -5,6 +5,7 @@ mod changes;
 mod clocks;
 mod costs;
 mod harness;
+mod many_limits;
 mod metered;
 mod overrides;
 mod plans;

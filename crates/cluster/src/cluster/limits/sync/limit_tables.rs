@@ -17,6 +17,8 @@ use crate::traffic::{LevelSink, LimitSpec};
 
 /// Maximum number of foreign limits.
 pub(super) const MAX_FOREIGN_LIMITS: usize = 4096;
+/// The same bound until the limits are loaded, because any of them may turn out to be local.
+const MAX_LIMITS_BEFORE_LOAD: usize = 1 << 18;
 /// Maximum number of keys across all foreign limits.
 const MAX_FOREIGN_KEYS: usize = 1 << 18;
 /// The same bound for limits whose `max_keys` a peer or the usage file has declared.
@@ -153,7 +155,10 @@ impl LimitSync {
                 reported: None,
             };
             if local_spec.is_none() {
-                if self.foreign.limits >= MAX_FOREIGN_LIMITS {
+                let is_loaded = self.catalog.is_some();
+                let max_limits =
+                    if is_loaded { MAX_FOREIGN_LIMITS } else { MAX_LIMITS_BEFORE_LOAD };
+                if self.foreign.limits >= max_limits {
                     return None;
                 }
                 self.foreign.add(&table);

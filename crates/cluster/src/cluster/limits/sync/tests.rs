@@ -328,6 +328,7 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
 fn foreign_limit_count_is_bounded() {
     let now = time::now();
     let mut node2 = Node::new(2, now);
+    node2.sync.catalog = Some(Arc::default());
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
     for limit in 100..10_000 {
