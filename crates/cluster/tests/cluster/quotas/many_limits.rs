@@ -1,5 +1,7 @@
 //! Thousands of limits, as large override files create them.
 
+use tidegate_cluster::cluster::limits::sync::Snapshot;
+
 use super::changes::start;
 use super::*;
 
@@ -33,4 +35,14 @@ fn full_restart_keeps_the_usage_of_every_limit() {
     stop(&mut harness, &NODES);
     start(&mut harness, &NODES);
     assert_eq!(request_each_limit(&mut harness), 0);
+}
+
+/// A node pauses after each step, so a step per limit would delay every save by many seconds.
+#[test]
+fn small_tables_share_a_step_of_the_save() {
+    let harness = exhausted_cluster();
+    let (now, mut snapshot) = (harness.fabric.now, Snapshot::default());
+    let machine = harness.fabric.machine(NODES[0]);
+    let steps = (1..).find(|_| machine.extend_snapshot(now, &mut snapshot)).unwrap();
+    assert!((2..50).contains(&steps), "{steps} steps");
 }

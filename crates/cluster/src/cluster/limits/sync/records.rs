@@ -14,6 +14,9 @@ use crate::traffic::LevelSink;
 use crate::traffic::cluster_api::NoCluster;
 use crate::traffic::limiter::meter::Meter;
 
+/// The work of visiting a table during a snapshot, expressed in table entries.
+const TABLE_COST: usize = 16;
+
 /// A usage file that is built in small steps, so that a large table does not delay gossip.
 #[derive(Debug, Default)]
 pub struct Snapshot {
@@ -45,28 +48,30 @@ impl LimitSync {
             snapshot.file.push_identities(unix_ms, levels);
         }
         let (first_limit, position) = snapshot.cursor;
-        let Some((&limit, table)) = self.tables.range(LimitId(first_limit)..).next() else {
-            return true;
-        };
-        let start = if limit.0 == first_limit { position } else { 0 };
-        let end = start + SCAN_STEP;
-        let meter = self.meter(limit, levels).unwrap_or(table.meter);
-        let mut keys =
-            table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL_TIME);
-        let mut left_over = None;
-        loop {
-            let (records, next) =
-                self.pack_keys(now, limit, left_over.into_iter().chain(&mut keys), levels);
-            records.iter().for_each(|records| snapshot.file.push(Table::Owned, unix_ms, records));
-            let Some(next) = next else { break };
-            left_over = Some(next);
+        let mut budget = SCAN_STEP;
+        for (&limit, table) in self.tables.range(LimitId(first_limit)..) {
+            let start = if limit.0 == first_limit { position } else { 0 };
+            let (end, size) = (start + budget, table.keys.capacity());
+            let meter = self.meter(limit, levels).unwrap_or(table.meter);
+            let mut keys =
+                table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL_TIME);
+            let mut left_over = None;
+            loop {
+                let (records, next) =
+                    self.pack_keys(now, limit, left_over.into_iter().chain(&mut keys), levels);
+                records
+                    .iter()
+                    .for_each(|records| snapshot.file.push(Table::Owned, unix_ms, records));
+                let Some(next) = next else { break };
+                left_over = Some(next);
+            }
+            budget = budget.saturating_sub(size.saturating_sub(start) + TABLE_COST);
+            if budget == 0 {
+                snapshot.cursor = (limit.0, end);
+                return false;
+            }
         }
-        let next = if end < table.keys.capacity() {
-            Some((limit.0, end))
-        } else {
-            limit.0.checked_add(1).map(|limit| (limit, 0))
-        };
-        next.map(|next| snapshot.cursor = next).is_none()
+        true
     }
 
     /// Merges a usage file into the owner tables and the local tables.
