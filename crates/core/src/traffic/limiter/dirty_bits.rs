@@ -1,11 +1,13 @@
 //! Dirty bits that mark the table sets which the gossip agent must read. The bitmap has a fixed
 //! size, and marking an already marked set is only a read, so it never delays a decision.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 #[derive(Debug)]
 pub(in crate::traffic) struct DirtyBits {
     words: Box<[AtomicU64]>,
+    /// Whether any set may be marked. A node can have thousands of bitmaps, most of them empty.
+    has_marks: AtomicBool,
     /// Where the next scan starts, so that interrupted scans do not starve any set.
     next_word: AtomicUsize,
 }
@@ -24,15 +26,15 @@ pub(in crate::traffic) enum Visit {
 impl DirtyBits {
     pub(in crate::traffic) fn new(sets: usize) -> Self {
         let words = (0..sets.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
-        DirtyBits { words, next_word: AtomicUsize::new(0) }
+        DirtyBits { words, has_marks: AtomicBool::new(false), next_word: AtomicUsize::new(0) }
     }
 
     /// Marks a set. Call it after the change, while holding the set's lock.
     #[inline]
     pub(in crate::traffic) fn mark(&self, set: usize) {
-        let (word, bit) = (&self.words[set / 64], 1 << (set % 64));
-        if word.load(Ordering::Relaxed) & bit == 0 {
-            word.fetch_or(bit, Ordering::Relaxed);
+        let (index, bit) = (set / 64, 1 << (set % 64));
+        if self.words[index].load(Ordering::Relaxed) & bit == 0 {
+            self.set_bits(index, bit);
         }
     }
 
@@ -40,9 +42,12 @@ impl DirtyBits {
     /// marked and whether the scan continues. The mark is cleared before the visit takes the set's
     /// lock, so a concurrent change is never missed.
     pub(in crate::traffic) fn visit(&self, mut visit: impl FnMut(usize) -> Visit) {
+        if !self.has_marks.load(Ordering::Relaxed) {
+            return;
+        }
+        self.has_marks.swap(false, Ordering::Acquire);
         let first = self.next_word.load(Ordering::Relaxed);
-        for step in 0..self.words.len() {
-            let index = (first + step) % self.words.len();
+        for index in (first..self.words.len()).chain(0..first) {
             if self.words[index].load(Ordering::Relaxed) == 0 {
                 continue;
             }
@@ -54,7 +59,7 @@ impl DirtyBits {
                     Visit::Done => {}
                     Visit::Revisit => revisit |= bit,
                     Visit::Stop => {
-                        self.words[index].fetch_or(revisit | marked, Ordering::Relaxed);
+                        self.set_bits(index, revisit | marked);
                         self.next_word.store(index, Ordering::Relaxed);
                         return;
                     }
@@ -62,9 +67,16 @@ impl DirtyBits {
                 marked &= marked - 1;
             }
             if revisit != 0 {
-                self.words[index].fetch_or(revisit, Ordering::Relaxed);
+                self.set_bits(index, revisit);
             }
         }
+    }
+
+    /// Sets the flag last, so that a scan either sees the bits or leaves the flag set. A plain store
+    /// would not publish the bits of another thread that has just set the flag.
+    fn set_bits(&self, index: usize, bits: u64) {
+        self.words[index].fetch_or(bits, Ordering::Relaxed);
+        self.has_marks.swap(true, Ordering::Release);
     }
 }
 
@@ -89,6 +101,30 @@ mod tests {
         }
         assert_eq!(collect_visited(&bits, |_| Visit::Done), [0, 63, 64, 199]);
         assert!(collect_visited(&bits, |_| Visit::Done).is_empty());
+    }
+
+    #[test]
+    fn bitmap_without_marks_is_not_scanned() {
+        let bits = DirtyBits::new(200);
+        bits.mark(5);
+        assert_eq!(collect_visited(&bits, |_| Visit::Done), [5]);
+        // Only a scan would find this bit.
+        bits.words[1].store(1, Ordering::Relaxed);
+        assert!(collect_visited(&bits, |_| Visit::Done).is_empty());
+    }
+
+    #[test]
+    fn concurrent_marks_are_never_lost() {
+        const SETS: usize = 100_000;
+        let (bits, mut seen) = (&DirtyBits::new(SETS), 0);
+        std::thread::scope(|scope| {
+            let mark_half = |first| move || (first..SETS).step_by(2).for_each(|set| bits.mark(set));
+            let markers = [0, 1].map(|first| scope.spawn(mark_half(first)));
+            while !markers.iter().all(|marker| marker.is_finished()) {
+                seen += collect_visited(bits, |_| Visit::Done).len();
+            }
+        });
+        assert_eq!(seen + collect_visited(bits, |_| Visit::Done).len(), SETS);
     }
 
     #[test]

@@ -249,17 +249,19 @@ impl UsageSource for LimiterRegistry {
         }
         self.wakeup.rearm();
         let drain_rotation = self.drain_rotation.fetch_add(1, Ordering::Relaxed);
-        let start_len = out.len();
+        let first = drain_rotation % shared.len();
+        let (share, max_len) = ((max / shared.len()).max(1), out.len() + max);
         // The first pass gives each limiter an equal share, so that a flood on one cannot starve
-        // the others. The second pass fills the remaining space.
-        for share in [(max / shared.len()).max(1), max] {
-            for limiter in
-                shared.values().cycle().skip(drain_rotation % shared.len()).take(shared.len())
-            {
-                let end = (out.len() + share).min(start_len + max);
-                limiter.drain(now, include_all, end, out);
+        // the others. The limiters that used their whole share then fill the remaining space.
+        let mut unfinished = Vec::new();
+        for limiter in shared.values().skip(first).chain(shared.values().take(first)) {
+            let end = (out.len() + share).min(max_len);
+            limiter.drain(now, include_all, end, out);
+            if out.len() == end {
+                unfinished.push(limiter);
             }
         }
+        unfinished.into_iter().for_each(|limiter| limiter.drain(now, include_all, max_len, out));
     }
 
     fn report(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport> {
