@@ -13,6 +13,7 @@ mod exact;
 mod former_totals;
 pub mod former_usage;
 mod keys;
+mod limiter_set;
 pub mod meter;
 pub(in crate::traffic) mod optimistic;
 pub(in crate::traffic) mod owner_client;

@@ -1,10 +1,10 @@
 //! Saving and restoring a limiter's local table across a restart, or a change that is undone.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::former_usage::FormerUsage;
+use super::limiter_set::LimiterSet;
 use super::meter::Meter;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
@@ -99,14 +99,14 @@ impl Limiter {
 
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
 /// restored into the limiter that counts it now.
-pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
-    let find = |id| limiters.iter().find(|limiter| limiter.plan.id == id);
+pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
+    let find = |id| limiters.find(id);
     let parent = if let Some(limiter) = find(saved.limit) {
         limiter.restore(saved, &saved.used);
         find(limiter.family())
     } else {
         let name = tier_name(saved.algorithm);
-        limiters.iter().find(|limiter| limiter.plan.id.part(&name) == saved.limit)
+        limiters.limits().find(|limiter| limiter.plan.id.part(&name) == saved.limit)
     };
     let Some(parent) = parent else {
         if let Some(limit) = current_id(limiters, saved).filter(|limit| *limit != saved.limit) {
@@ -148,7 +148,7 @@ pub(super) fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
 
 /// Finds the limit or tier that continues `saved` after an edit has changed its ID. The quota must
 /// be unchanged, so that a limit does not inherit the usage of a different limit that was removed.
-fn current_id(limiters: &[Arc<Limiter>], saved: &SavedBuckets) -> Option<LimitId> {
+fn current_id(limiters: &LimiterSet, saved: &SavedBuckets) -> Option<LimitId> {
     let (source, name) = (Meter::new(saved.algorithm, 0), tier_name(saved.algorithm));
     let has_same_quota = |limiter: &Limiter| {
         let meter = Meter::new(limiter.plan.algorithm, 0);
@@ -156,12 +156,12 @@ fn current_id(limiters: &[Arc<Limiter>], saved: &SavedBuckets) -> Option<LimitId
             && meter.lasts_as_long_as(&source)
             && source.lasts_as_long_as(&meter)
     };
-    limiters.iter().find_map(|base| {
+    limiters.limits().find_map(|base| {
         let ids = base.alternate_ids()?.saved_as;
         if ids.iter().any(|id| id.part(&name) == saved.limit) {
             limiters
-                .iter()
-                .find(|tier| tier.parent == Some(base.plan.id) && has_same_quota(tier))
+                .tiers_of(base.plan.id)
+                .find(|tier| has_same_quota(tier))
                 .map(|tier| tier.plan.id)
         } else {
             (ids.contains(&saved.limit) && has_same_quota(base)).then_some(base.plan.id)

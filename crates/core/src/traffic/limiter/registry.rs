@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::exact::ExactChannel;
 use super::former_totals::FormerTotals;
 use super::former_usage::FormerUsage;
+use super::limiter_set::LimiterSet;
 use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
 use super::renames::{Renames, find_renames, identities_of, rename};
@@ -31,7 +32,7 @@ const TOTAL_MARGIN: u64 = 1 << 20;
 pub struct LimiterRegistry {
     shared: Publisher<HashMap<LimitId, Arc<Limiter>>>,
     /// The limiters of either scope.
-    all_limiters: Mutex<Vec<Arc<Limiter>>>,
+    all_limiters: Mutex<Arc<LimiterSet>>,
     /// `None` until the limits are first loaded.
     catalog: Mutex<Option<Arc<LimitCatalog>>>,
     /// Keys that have moved to another limit, until the cluster takes them.
@@ -108,6 +109,7 @@ impl LimiterRegistry {
     /// Call this *before* workers see the new limiters. Peers remember the totals that this process
     /// has reported, so new totals must not start below those of the removed limiters.
     pub fn replace(&self, limiters: Vec<Arc<Limiter>>) {
+        let limiters = LimiterSet::new(limiters);
         let mut initial = self.initial.lock();
         let previous = self.shared.current();
         let shared: HashMap<_, _> = limiters
@@ -166,7 +168,7 @@ impl LimiterRegistry {
         self.moved_keys.lock().append(&mut moved_keys);
         self.queue_node_usage(node_usage);
         *self.catalog.lock() = Some(catalog);
-        *self.all_limiters.lock() = limiters;
+        *self.all_limiters.lock() = Arc::new(limiters);
         self.exact.wakeup.notify();
     }
 
@@ -183,7 +185,7 @@ impl LimiterRegistry {
     /// The current limiter with this ID, of either scope.
     #[doc(hidden)]
     pub fn find(&self, limit: LimitId) -> Option<Arc<Limiter>> {
-        self.all_limiters.lock().iter().find(|limiter| limiter.plan().id == limit).cloned()
+        self.all_limiters.lock().find(limit).cloned()
     }
 
     /// Makes all current and future limiters request their tokens from `delegate`, or with `None`,
@@ -220,7 +222,7 @@ impl LimiterRegistry {
         }
     }
 
-    fn restore(&self, limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
+    fn restore(&self, limiters: &LimiterSet, saved: &SavedBuckets) {
         match saved.node_period {
             Some(period) => self.queue_node_usage(scope_change::restore(limiters, saved, period)),
             None => restore(limiters, saved),
@@ -421,14 +423,15 @@ impl LevelSink for LimiterRegistry {
 
 /// Switches the tables from the `replaced` limiters to `limiters`. Usage that no longer fits is kept
 /// in `former`, and usage that fits again is restored from there.
-fn activate(limiters: &[Arc<Limiter>], replaced: &[Arc<Limiter>], former: &mut FormerUsage) {
-    let by_id: HashMap<_, _> =
-        limiters.iter().map(|limiter| (limiter.plan().id, &**limiter)).collect();
-    replaced.iter().for_each(|old| old.set_aside(by_id.get(&old.plan().id).copied(), former));
+fn activate(limiters: &LimiterSet, replaced: &[Arc<Limiter>], former: &mut FormerUsage) {
+    let find = |id| limiters.find(id).map(Arc::as_ref);
+    replaced.iter().for_each(|old| old.set_aside(find(old.plan().id), former));
     limiters.iter().for_each(|limiter| limiter.activate());
     let Some(now) = limiters.iter().map(|limiter| limiter.created_at()).max() else { return };
-    for (limit, key, used) in former.restore(now, |id| Some(by_id.get(&id)?.spec.meter)) {
-        by_id[&limit].raise_usage(now, key, used);
+    for (limit, key, used) in former.restore(now, |id| Some(find(id)?.spec.meter)) {
+        if let Some(limiter) = find(limit) {
+            limiter.raise_usage(now, key, used);
+        }
     }
 }
 
