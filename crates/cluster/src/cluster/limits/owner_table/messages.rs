@@ -131,6 +131,11 @@ impl OwnerTable {
         LowLevelCheck::Warn { key: KeyHash(slot.0), level: level as f32, reporters }
     }
 
+    /// Whether [`OwnerTable::take_changed`] would return any key.
+    pub fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     /// Takes the keys that had reports since the last call.
     pub fn take_changed(&mut self) -> Vec<KeySlot> {
         let slots = std::mem::take(&mut self.changed);

@@ -170,7 +170,8 @@ impl LimitSync {
 
     /// Corrects even small errors in reporters' views, and repeats warnings for falling keys.
     pub(super) fn send_periodic_levels(&mut self, now: Instant, levels: &dyn LevelSink) {
-        let limits: Vec<LimitId> = self.tables.keys().copied().collect();
+        let changed = self.tables.iter().filter(|(_, table)| table.keys.has_changed());
+        let limits: Vec<LimitId> = changed.map(|(limit, _)| *limit).collect();
         for limit in limits {
             let Some(meter) = self.meter(limit, levels) else { continue };
             let Some(table) = self.tables.get_mut(&limit) else { continue };
