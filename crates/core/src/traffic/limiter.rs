@@ -29,6 +29,7 @@ pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;
 pub mod tiers;
+mod urgent;
 mod usage_sync;
 
 use std::fmt;
@@ -44,7 +45,6 @@ use super::client_key::{client_hash, client_key};
 use super::cluster_api::{LimitIdentity, NoCluster, UsageReport};
 use super::plan::{Action, LimitKey, LimitPlan};
 use super::refusals::Refusals;
-use super::wakeup::CoalescedWakeup;
 use crate::base::id::stable_hash;
 use crate::base::{KeyHash, LimitId};
 use counts::{LimitCounts, StripedCounters, add};
@@ -59,6 +59,7 @@ use subject::LimitSubject;
 use table::{Fetch, Table, TableKey, TableSpec};
 use ticks::{Ticks, ticks, ticks_of};
 use tiers::TierIndex;
+use urgent::UrgentLimits;
 
 pub use decision::Decision;
 pub(in crate::traffic) use decision::{Grant, LockedKey};
@@ -118,7 +119,7 @@ pub struct Limiter {
     secret: u64,
     state: Arc<LimiterState>,
     /// Notified when a report becomes urgent. Not set for limits with node scope.
-    wakeup: OnceLock<Arc<CoalescedWakeup>>,
+    urgent_limits: OnceLock<Arc<UrgentLimits>>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
     /// Decides in place of this limiter while `is_delegating` is set.
     delegate: OnceLock<Arc<dyn OwnerClient>>,
@@ -175,6 +176,8 @@ struct LimiterState {
     dirty: DirtyBits,
     /// Sets with usage that should be reported immediately.
     urgent: DirtyBits,
+    /// Whether the limit has been added to [`UrgentLimits`] since its last drain.
+    is_listed: AtomicBool,
     /// Reports of evicted keys that wait for the next drain.
     evicted: Mutex<Vec<UsageReport>>,
     /// A limit and its overrides share their counters.
@@ -226,6 +229,7 @@ impl Limiter {
             urgent: DirtyBits::new(table.dirty_bit_count()),
             table,
             spec: Mutex::new(spec),
+            is_listed: AtomicBool::new(false),
             evicted: Mutex::default(),
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
@@ -325,7 +329,7 @@ impl Limiter {
             identity_salt: stable_hash(salt, b"identity"),
             secret,
             state,
-            wakeup: OnceLock::new(),
+            urgent_limits: OnceLock::new(),
             owner_client: OnceLock::new(),
             delegate: OnceLock::new(),
             is_delegating: AtomicBool::new(false),
@@ -492,11 +496,6 @@ impl Limiter {
     /// Sets the client for querying key owners.
     pub(super) fn set_owner_client(&self, owner_client: &Arc<dyn OwnerClient>) {
         let _ = self.owner_client.set(Arc::clone(owner_client));
-    }
-
-    /// Sets the wakeup that is notified when a report becomes urgent.
-    pub(super) fn set_wakeup(&self, wakeup: &Arc<CoalescedWakeup>) {
-        let _ = self.wakeup.set(Arc::clone(wakeup));
     }
 
     /// The ID that the configuration gave this limit, which depends on its position in a list.

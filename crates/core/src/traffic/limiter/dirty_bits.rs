@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 #[derive(Debug)]
 pub(in crate::traffic) struct DirtyBits {
     words: Box<[AtomicU64]>,
-    /// Whether any set may be marked. A node can have thousands of bitmaps, most of them empty.
+    /// Avoids the scan of an empty bitmap. A node can have thousands of bitmaps, most of them empty.
     has_marks: AtomicBool,
     /// Where the next scan starts, so that interrupted scans do not starve any set.
     next_word: AtomicUsize,
@@ -38,11 +38,16 @@ impl DirtyBits {
         }
     }
 
+    /// Whether any set may be marked.
+    pub(in crate::traffic) fn has_marks(&self) -> bool {
+        self.has_marks.load(Ordering::Relaxed)
+    }
+
     /// Calls `visit` with the index of each marked set. Its result decides whether the set stays
     /// marked and whether the scan continues. The mark is cleared before the visit takes the set's
     /// lock, so a concurrent change is never missed.
     pub(in crate::traffic) fn visit(&self, mut visit: impl FnMut(usize) -> Visit) {
-        if !self.has_marks.load(Ordering::Relaxed) {
+        if !self.has_marks() {
             return;
         }
         self.has_marks.swap(false, Ordering::Acquire);

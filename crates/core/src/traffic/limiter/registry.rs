@@ -16,6 +16,7 @@ use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
 use super::renames::{Renames, find_renames, identities_of, rename};
 use super::ticks::duration;
+use super::urgent::UrgentLimits;
 use super::{ClockOrigin, Limiter, scope_change};
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
@@ -23,7 +24,6 @@ use crate::traffic::cluster_api::{
     NodeUsage, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
-use crate::traffic::wakeup::CoalescedWakeup;
 
 /// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
 const TOTAL_MARGIN: u64 = 1 << 20;
@@ -43,7 +43,7 @@ pub struct LimiterRegistry {
     /// Selects the limiter that the next drain starts with.
     drain_rotation: AtomicUsize,
     initial: Mutex<InitialState>,
-    wakeup: Arc<CoalescedWakeup>,
+    urgent: Arc<UrgentLimits>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
 }
 
@@ -97,7 +97,7 @@ impl LimiterRegistry {
                 former_totals: FormerTotals::default(),
                 delegate: None,
             }),
-            wakeup: Arc::default(),
+            urgent: Arc::default(),
             owner_client: OnceLock::new(),
         }
     }
@@ -132,7 +132,7 @@ impl LimiterRegistry {
                 .is_some_and(|existing| Arc::ptr_eq(existing, limiter));
             if is_new {
                 limiter.raise_total_floor(initial.total_floor);
-                limiter.set_wakeup(&self.wakeup);
+                let _ = limiter.urgent_limits.set(Arc::clone(&self.urgent));
                 let _ = limiter.exact.set(Arc::clone(&self.exact));
                 if let Some(owner_client) = self.owner_client.get() {
                     limiter.set_owner_client(owner_client);
@@ -164,6 +164,8 @@ impl LimiterRegistry {
         }
         let node_usage = scope_change::take_after_reload(&replaced, &limiters);
         let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));
+        // A standalone node never drains, so only this removes the IDs of former limits.
+        self.urgent.ids.lock().retain(|id| shared.contains_key(id));
         self.shared.publish(shared);
         self.moved_keys.lock().append(&mut moved_keys);
         self.queue_node_usage(node_usage);
@@ -245,18 +247,23 @@ impl LimiterRegistry {
 
 impl UsageSource for LimiterRegistry {
     fn drain(&self, now: Instant, include_all: bool, max: usize, out: &mut Vec<UsageReport>) {
+        self.urgent.wakeup.rearm();
+        let urgent = std::mem::take(&mut *self.urgent.ids.lock());
         let shared = self.shared.current();
-        if shared.is_empty() {
+        let mut limiters: Vec<_> = match include_all {
+            true => shared.values().collect(),
+            false => urgent.iter().filter_map(|id| shared.get(id)).collect(),
+        };
+        let count = limiters.len();
+        if count == 0 {
             return;
         }
-        self.wakeup.rearm();
-        let drain_rotation = self.drain_rotation.fetch_add(1, Ordering::Relaxed);
-        let first = drain_rotation % shared.len();
-        let (share, max_len) = ((max / shared.len()).max(1), out.len() + max);
+        limiters.rotate_left(self.drain_rotation.fetch_add(1, Ordering::Relaxed) % count);
+        let (share, max_len) = ((max / count).max(1), out.len() + max);
         // The first pass gives each limiter an equal share, so that a flood on one cannot starve
         // the others. The limiters that used their whole share then fill the remaining space.
         let mut unfinished = Vec::new();
-        for limiter in shared.values().skip(first).chain(shared.values().take(first)) {
+        for limiter in limiters {
             let end = (out.len() + share).min(max_len);
             limiter.drain(now, include_all, end, out);
             if out.len() == end {
@@ -272,7 +279,7 @@ impl UsageSource for LimiterRegistry {
 
     fn on_urgent(&self, wake: Box<dyn Fn() + Send + Sync>) {
         let wake: Arc<dyn Fn() + Send + Sync> = wake.into();
-        for wakeup in [&*self.wakeup, &self.exact.wakeup] {
+        for wakeup in [&self.urgent.wakeup, &self.exact.wakeup] {
             let wake = Arc::clone(&wake);
             wakeup.set_callback(Box::new(move || wake()));
         }

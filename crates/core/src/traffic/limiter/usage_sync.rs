@@ -59,8 +59,9 @@ impl Limiter {
         self.state.dirty.mark(location.dirty_bit());
         if f64::from(entry.slot.unreported()) >= self.urgent_threshold(entry.slot, meter, now) {
             self.state.urgent.mark(location.dirty_bit());
-            if let Some(wakeup) = self.wakeup.get() {
-                wakeup.notify();
+            self.list_as_urgent();
+            if let Some(urgent) = self.urgent_limits.get() {
+                urgent.wakeup.notify();
             }
         }
     }
@@ -193,11 +194,13 @@ impl Limiter {
         out: &mut Vec<UsageReport>,
     ) {
         let state = &*self.state;
-        {
+        self.clear_urgent_listing();
+        let has_evicted_reports = {
             let mut evicted = state.evicted.lock();
             let room = max.saturating_sub(out.len()).min(evicted.len());
             out.extend(evicted.drain(..room));
-        }
+            !evicted.is_empty()
+        };
         let now = self.ticks(now);
         let dirty_bits = if include_all { &state.dirty } else { &state.urgent };
         dirty_bits.visit(|dirty_bit| {
@@ -226,6 +229,9 @@ impl Limiter {
             });
             outcome
         });
+        if has_evicted_reports || state.urgent.has_marks() {
+            self.list_as_urgent();
+        }
     }
 
     /// Initializes a new key's slot, and queues a report for the evicted key if its usage still
@@ -258,6 +264,7 @@ impl Limiter {
                     evicted.reserve_exact(MAX_EVICTED_REPORTS);
                 }
                 evicted.push(self.build_report(key, &slot, &reports, meter, now));
+                self.list_as_urgent();
             }
             _ => add(
                 &self.state.counts.stripe(location.shard).unreported,

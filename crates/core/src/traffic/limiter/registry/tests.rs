@@ -76,6 +76,30 @@ fn flooded_limit_does_not_starve_other_reports() {
 /// Peers keep the highest admission total that they have seen. A limit that is removed and added
 /// again must therefore report totals above its old ones. `tenure` counts only the new admissions.
 #[test]
+fn urgent_drain_visits_only_limits_with_urgent_reports() {
+    let start = now();
+    let limiters = [1, 2, 3].map(|id| limiter(id, LimitScope::Cluster, start));
+    let registry = LimiterRegistry::new();
+    registry.replace(limiters.to_vec());
+    registry.set_cluster_size(start, cluster_of(3));
+    // Only a visit of the idle limiter would find this report.
+    let (limit, key) = (LimitId(3), KeyHash(1));
+    let unlisted = UsageReport { limit, key, total: 1, tenure: 1, recent: 1, level: None };
+    limiters[2].state.evicted.lock().push(unlisted);
+    for now in [start, start + Duration::from_secs(20)] {
+        for limiter in &limiters[..2] {
+            (0..3).for_each(|n| exhaust(limiter, client(n), now));
+        }
+        // Reports that do not fit stay urgent.
+        let mut reports = Vec::new();
+        (0..10).for_each(|_| registry.drain(now, false, 1, &mut reports));
+        let count = |id| reports.iter().filter(|report| report.limit == LimitId(id)).count();
+        assert_eq!([1, 2, 3].map(count), [3, 3, 0]);
+    }
+    assert_eq!(drain(&registry, start, 10), [unlisted]);
+}
+
+#[test]
 fn retained_limiter_keeps_totals_and_readded_one_starts_higher() {
     let start = now();
     let old = limiter(1, LimitScope::Cluster, start);
