@@ -73,8 +73,6 @@ fn flooded_limit_does_not_starve_other_reports() {
     assert_eq!(drain(&registry, start, 0), []);
 }
 
-/// Peers keep the highest admission total that they have seen. A limit that is removed and added
-/// again must therefore report totals above its old ones. `tenure` counts only the new admissions.
 #[test]
 fn urgent_drain_visits_only_limits_with_urgent_reports() {
     let start = now();
@@ -99,6 +97,8 @@ fn urgent_drain_visits_only_limits_with_urgent_reports() {
     assert_eq!(drain(&registry, start, 10), [unlisted]);
 }
 
+/// Peers keep the highest admission total that they have seen. A limit that is removed and added
+/// again must therefore report totals above its old ones. `tenure` counts only the new admissions.
 #[test]
 fn retained_limiter_keeps_totals_and_readded_one_starts_higher() {
     let start = now();
