@@ -227,9 +227,9 @@ impl OwnerTable {
         (self.index.len(), self.rows.count())
     }
 
-    /// Whether any row belongs to `reporter`.
-    pub fn has_rows_of(&self, reporter: Reporter) -> bool {
-        self.rows.has_rows_of(reporter)
+    /// The reporters that have rows.
+    pub fn reporters(&self) -> impl Iterator<Item = Reporter> {
+        self.rows.reporters()
     }
 
     /// Current memory usage in bytes.

@@ -8,6 +8,8 @@ use crate::base::Actor;
 
 /// A number is reused once its actor has been silent this long and no row refers to it.
 const IDLE_RETENTION: Duration = Duration::from_secs(60);
+/// Minimum time between searches for idle numbers, each of which visits all numbers and tables.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Actors and their numbers.
 #[derive(Debug, Default)]
@@ -15,6 +17,7 @@ pub struct Reporters {
     actors: Vec<Option<Actor>>,
     numbers: BTreeMap<Actor, (Reporter, Instant)>,
     free: Vec<Reporter>,
+    next_release: Option<Instant>,
 }
 
 impl Reporters {
@@ -44,11 +47,17 @@ impl Reporters {
     }
 
     /// Frees the numbers of long-silent actors, unless they are still `in_use`.
-    pub fn release_idle(&mut self, now: Instant, in_use: impl Fn(Reporter) -> bool) {
+    pub fn release_idle(&mut self, now: Instant, in_use: impl IntoIterator<Item = Reporter>) {
+        if self.next_release.is_some_and(|at| now < at) {
+            return;
+        }
+        self.next_release = Some(now + RELEASE_INTERVAL);
+        let mut is_in_use = vec![false; self.actors.len()];
+        in_use.into_iter().for_each(|number| is_in_use[usize::from(number.0)] = true);
         let (actors, free) = (&mut self.actors, &mut self.free);
         self.numbers.retain(|_, (number, last_report)| {
-            let keep =
-                now.saturating_duration_since(*last_report) <= IDLE_RETENTION || in_use(*number);
+            let keep = now.saturating_duration_since(*last_report) <= IDLE_RETENTION
+                || is_in_use[usize::from(number.0)];
             if !keep {
                 actors[usize::from(number.0)] = None;
                 free.push(*number);
@@ -76,11 +85,25 @@ mod tests {
         assert_ne!(first, second);
         let later = start + IDLE_RETENTION;
         assert_eq!(reporters.get_or_assign(later, actor(1)), Some(first));
-        reporters.release_idle(later + Duration::from_millis(1), |number| number == second);
+        let later = later + Duration::from_millis(1);
+        reporters.release_idle(later, [second]);
         assert_eq!(reporters.actor(second), Some(actor(2)));
-        reporters.release_idle(later + Duration::from_millis(1), |_| false);
+        let later = later + RELEASE_INTERVAL;
+        assert_eq!(reporters.get_or_assign(later, actor(1)), Some(first));
+        reporters.release_idle(later, []);
         assert_eq!((reporters.actor(first), reporters.actor(second)), (Some(actor(1)), None));
         assert_eq!(reporters.get_or_assign(later, actor(3)), Some(second));
+    }
+
+    #[test]
+    fn tables_are_visited_once_per_interval() {
+        let (start, mut reporters, mut visits) = (time::now(), Reporters::default(), 0);
+        let number = reporters.get_or_assign(start, actor(1)).unwrap();
+        for quarter in 0..8 {
+            let in_use = [number].into_iter().inspect(|_| visits += 1);
+            reporters.release_idle(start + RELEASE_INTERVAL / 4 * quarter, in_use);
+        }
+        assert_eq!(visits, 2);
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! The rows of an owner table, which hold each reporter's counter for a key. All rows share one
 //! bounded pool, and the rows of a key form a linked list.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use super::Reporter;
 use crate::cluster::limits::bf16::Bf16;
 use crate::crdt::Counter;
@@ -63,8 +66,9 @@ pub(super) struct RowPool {
     rows: Vec<Row>,
     first_free: u32,
     count: usize,
-    /// Row counts, indexed by reporter number.
-    per_reporter: Vec<u32>,
+    /// The row count of each reporter that has rows. All tables share the reporter numbers, so one
+    /// table may have very few of them.
+    per_reporter: BTreeMap<Reporter, u32>,
 }
 
 impl RowPool {
@@ -77,12 +81,13 @@ impl RowPool {
     }
 
     pub(super) fn memory_usage(&self) -> usize {
-        self.rows.capacity() * size_of::<Row>() + self.per_reporter.capacity() * size_of::<u32>()
+        self.rows.capacity() * size_of::<Row>()
+            + self.per_reporter.len() * size_of::<(Reporter, u32)>()
     }
 
-    /// Whether `reporter` has any rows.
-    pub(super) fn has_rows_of(&self, reporter: Reporter) -> bool {
-        self.per_reporter.get(usize::from(reporter.0)).is_some_and(|rows| *rows > 0)
+    /// The reporters that have rows.
+    pub(super) fn reporters(&self) -> impl Iterator<Item = Reporter> {
+        self.per_reporter.keys().copied()
     }
 
     /// Iterates over the list that starts at `first`.
@@ -117,9 +122,7 @@ impl RowPool {
         } else {
             return false;
         }
-        let reporter_index = usize::from(row.reporter().0);
-        self.per_reporter.resize(self.per_reporter.len().max(reporter_index + 1), 0);
-        self.per_reporter[reporter_index] += 1;
+        *self.per_reporter.entry(row.reporter()).or_default() += 1;
         self.count += 1;
         true
     }
@@ -130,7 +133,12 @@ impl RowPool {
         while let Some(row) = self.rows.get_mut(index as usize) {
             let next = row.next;
             if should_remove(row) {
-                self.per_reporter[usize::from(row.reporter().0)] -= 1;
+                if let Entry::Occupied(mut rows) = self.per_reporter.entry(row.reporter()) {
+                    *rows.get_mut() -= 1;
+                    if *rows.get() == 0 {
+                        rows.remove();
+                    }
+                }
                 self.count -= 1;
                 row.next = std::mem::replace(&mut self.first_free, index);
             } else {

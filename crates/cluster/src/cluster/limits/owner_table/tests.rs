@@ -328,7 +328,7 @@ fn paused_reporter_is_not_double_counted_when_it_resumes() {
     assert!((level(&table, &meter, resumed_ms) - 10.0 / 6.0).abs() < 0.01);
     // A day later, the key and its row are gone.
     (0..SWEEPS_PER_PASS).for_each(|_| table.sweep(at_ms(resumed_ms + 86_400_000), &meter, 2));
-    assert_eq!((table.counts(), table.has_rows_of(A)), ((0, 0), false));
+    assert_eq!((table.counts(), table.reporters().count()), ((0, 0), 0));
 }
 
 /// A restarted node reports under a new boot ID, so its old row is never updated again.
@@ -340,10 +340,10 @@ fn silent_reporter_is_kept_until_bucket_refills() {
     b.spend(&mut table, &meter, 0, 2);
     let mut sweep = |minute: u64| {
         (0..SWEEPS_PER_PASS).for_each(|_| table.sweep(at_ms(minute * 60_000), &meter, 2));
-        (table.has_rows_of(A), table.has_rows_of(B), table.counts().0)
+        (Vec::from_iter(table.reporters()), table.counts().0)
     };
-    assert_eq!(sweep(600), (true, true, 1));
-    assert_eq!(sweep(1440), (false, false, 0));
+    assert_eq!(sweep(600), (vec![A, B], 1));
+    assert_eq!(sweep(1440), (vec![], 0));
 }
 
 /// A legacy node that has forgotten a key requests it with a total of 0.

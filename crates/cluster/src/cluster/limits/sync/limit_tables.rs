@@ -286,10 +286,8 @@ impl LimitSync {
         });
         self.foreign = foreign;
         self.prune_tier_keys(now);
-        let tables = &self.tables;
-        self.reporters.release_idle(now, |number| {
-            tables.values().any(|table| table.keys.has_rows_of(number))
-        });
+        let in_use = self.tables.values().flat_map(|table| table.keys.reporters());
+        self.reporters.release_idle(now, in_use);
         newly_configured
             .into_iter()
             .for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
