@@ -6,7 +6,7 @@
 //!
 //!   entry (32 B per key)     key 8, used 8, first row 4, adopting since 4, low warned at 4,
 //!                            excess 2, changed 1
-//!   row (32 B per reporter)  total 4, share 8, next 4, sent level 4, reported at 4, reporter 2,
+//!   row (32 B per reporter)  total 4, share 8, next 4, sent level 4, reported at 4, reporter 4,
 //!                            rate 2, sent at 2
 //! ```
 //!
@@ -62,11 +62,17 @@ pub struct KeySlot(u64);
 
 /// A reporter's number, which [`Reporters`](super::reporters::Reporters) maps to its actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Reporter(pub u16);
+pub struct Reporter(pub u32);
 
 impl Reporter {
-    /// Maximum number of reporters.
-    pub const MAX_COUNT: usize = 1 << 15;
+    /// Maximum number of reporters. A node has another name for each pair of tiers between which
+    /// its usage is copied, so one edit of large override files can add a million.
+    pub const MAX_COUNT: usize = 1 << 22;
+
+    /// The number as an index.
+    pub(super) fn index(self) -> usize {
+        self.0 as usize
+    }
 }
 
 /// One key.

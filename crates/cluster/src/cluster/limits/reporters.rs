@@ -1,4 +1,4 @@
-//! Numbers reporters, so that a row of an owner table can identify its actor in two bytes.
+//! Numbers reporters, so that a row of an owner table can identify its actor in four bytes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ pub struct Reporters {
 }
 
 impl Reporters {
-    /// Returns the two-byte number that stands for the node `actor` in owner tables, assigning one
+    /// Returns the number that stands for the node `actor` in owner tables, assigning one
     /// if needed, and marks the node active. Returns `None` if no numbers are left.
     pub fn get_or_assign(&mut self, now: Instant, actor: Actor) -> Option<Reporter> {
         if let Some((number, last_report)) = self.numbers.get_mut(&actor) {
@@ -32,18 +32,18 @@ impl Reporters {
             Some(number) => number,
             None if self.actors.len() < Reporter::MAX_COUNT => {
                 self.actors.push(None);
-                Reporter(self.actors.len() as u16 - 1)
+                Reporter(self.actors.len() as u32 - 1)
             }
             None => return None,
         };
-        self.actors[usize::from(number.0)] = Some(actor);
+        self.actors[number.index()] = Some(actor);
         self.numbers.insert(actor, (number, now));
         Some(number)
     }
 
     /// The actor that has `number`.
     pub fn actor(&self, number: Reporter) -> Option<Actor> {
-        self.actors.get(usize::from(number.0)).copied().flatten()
+        self.actors.get(number.index()).copied().flatten()
     }
 
     /// Frees the numbers of long-silent actors, unless they are still `in_use`.
@@ -53,13 +53,13 @@ impl Reporters {
         }
         self.next_release = Some(now + RELEASE_INTERVAL);
         let mut is_in_use = vec![false; self.actors.len()];
-        in_use.into_iter().for_each(|number| is_in_use[usize::from(number.0)] = true);
+        in_use.into_iter().for_each(|number| is_in_use[number.index()] = true);
         let (actors, free) = (&mut self.actors, &mut self.free);
         self.numbers.retain(|_, (number, last_report)| {
             let keep = now.saturating_duration_since(*last_report) <= IDLE_RETENTION
-                || is_in_use[usize::from(number.0)];
+                || is_in_use[number.index()];
             if !keep {
-                actors[usize::from(number.0)] = None;
+                actors[number.index()] = None;
                 free.push(*number);
             }
             keep
@@ -109,9 +109,8 @@ mod tests {
     #[test]
     fn numbers_are_bounded() {
         let (start, mut reporters) = (time::now(), Reporters::default());
-        for node in 0..Reporter::MAX_COUNT as u64 {
-            assert!(reporters.get_or_assign(start, actor(node)).is_some());
-        }
-        assert_eq!(reporters.get_or_assign(start, actor(u64::MAX)), None);
+        reporters.actors = vec![None; Reporter::MAX_COUNT - 1];
+        assert!(reporters.get_or_assign(start, actor(1)).is_some());
+        assert_eq!(reporters.get_or_assign(start, actor(2)), None);
     }
 }

@@ -11,7 +11,7 @@ use crate::crdt::Counter;
 /// The index that ends a list.
 pub(super) const END_OF_LIST: u32 = u32::MAX;
 /// Flag in a row's `reporter_bits`: the reporter subscribes to the key's level.
-const SUBSCRIBED_FLAG: u16 = 1 << 15;
+const SUBSCRIBED_FLAG: u32 = 1 << 31;
 
 /// One reporter of one key.
 #[derive(Clone, Copy, Debug)]
@@ -25,11 +25,13 @@ pub(super) struct Row {
     pub(super) sent_level: f32,
     /// When the reporter last reported.
     pub(super) reported_at: u32,
-    reporter_bits: u16,
+    reporter_bits: u32,
     pub(super) rate: Bf16,
     /// When that level was sent, in wrapping milliseconds.
     pub(super) sent_at: u16,
 }
+
+const _: () = assert!(size_of::<Row>() == 32);
 
 impl Row {
     pub(super) fn new(reporter: Reporter, counter: Counter, reported_at: u32) -> Row {

@@ -187,7 +187,7 @@ fn new_table_sums_reports_that_carry_no_level() {
     for node in 0..10 {
         let report = CounterReport { total: 15, tenure: 15, recent: 15 };
         table
-            .apply_report(at_ms(node), &meter, (KEY, Reporter(node as u16), true), report, None)
+            .apply_report(at_ms(node), &meter, (KEY, Reporter(node as u32), true), report, None)
             .unwrap();
     }
     assert_eq!(level(&table, &meter, 10).round(), 50.0);
@@ -495,7 +495,7 @@ fn cached_usage_is_not_added_to_copies_of_the_same_usage() {
 fn single_key_table_counts_each_report_once_across_restarts() {
     let (now, meter) = (at_ms(0), meter(0.001, 500.0));
     let report = CounterReport { total: 10, tenure: 10, recent: 10 };
-    for nodes in [3u16, 10] {
+    for nodes in [3u32, 10] {
         let mut saved = KeyCopy { key: KEY, used: 0.0, totals: Vec::new() };
         for boot in 0..4 {
             let mut table = OwnerTable::new(1, 1, INTERVAL);
@@ -525,7 +525,7 @@ fn report_without_free_row_debits_recent_usage() {
             table.apply_report(at_ms(0), &meter, (key, reporter, true), report, None).unwrap();
         }
     }
-    for node in 0..40u16 {
+    for node in 0..40 {
         table.apply_report(at_ms(0), &meter, (KEY, Reporter(node), true), report, None).unwrap();
     }
     assert_eq!(table.counts(), (keys, MIN_ROW_CAPACITY));
@@ -536,7 +536,7 @@ fn report_without_free_row_debits_recent_usage() {
 proptest! {
     #[test]
     fn level_stays_bounded_for_arbitrary_reports(
-        reports in vec((0..5u16, any::<u32>(), any::<u32>(), any::<u32>(),
+        reports in vec((0..5u32, any::<u32>(), any::<u32>(), any::<u32>(),
             proptest::option::of(any::<f32>()), 0..400u64), 1..100)
     ) {
         let (mut table, meter) = (table(), meter(1000.0, 200.0));
