@@ -268,6 +268,8 @@ pub struct LimitCatalog {
     pub aliases: BTreeMap<LimitId, LimitId>,
     /// The aliases that are IDs from the previous process.
     pub renamed_at_start: BTreeMap<LimitId, LimitId>,
+    /// The limits that are not tiers.
+    pub base_limits: BTreeSet<LimitId>,
     /// The ID of each override tier, and of the limit that it belongs to.
     pub parents: BTreeMap<LimitId, LimitId>,
     /// The metered limits and their tiers.

@@ -455,7 +455,10 @@ fn build_catalog(
     catalog.renamed_at_start.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
     catalog.aliases.extend(&catalog.renamed_at_start);
     for (id, limiter) in shared {
-        catalog.parents.extend(limiter.parent.map(|parent| (*id, parent)));
+        match limiter.parent {
+            Some(parent) => _ = catalog.parents.insert(*id, parent),
+            None => _ = catalog.base_limits.insert(*id),
+        }
         catalog.metered.extend(limiter.is_metered().then_some(*id));
         if let Some(index) =
             limiter.tier_index.lock().as_ref().filter(|index| index.plans.len() > 1)

@@ -212,8 +212,11 @@ impl LimitSync {
         }
         let mut found = Vec::new();
         for (name, unknown) in by_name {
-            let parents =
-                catalog.positional.keys().chain(catalog.aliases.keys()).chain(&catalog.node_limits);
+            let parents = catalog
+                .base_limits
+                .iter()
+                .chain(catalog.aliases.keys())
+                .chain(&catalog.node_limits);
             let tiers = parents.map(|parent| (parent.part(&name), *parent));
             found.extend(tiers.filter(|(tier, _)| unknown.contains(tier)));
         }
