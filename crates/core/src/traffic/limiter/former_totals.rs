@@ -3,7 +3,7 @@
 //! An owner that merges two copies of a key reads the difference between their totals as
 //! admissions. The total of a key with usage must therefore continue without a gap.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::former_usage::FormerUsage;
@@ -24,17 +24,20 @@ impl FormerTotals {
         next: &HashMap<LimitId, Arc<Limiter>>,
         former: &FormerUsage,
     ) {
+        let previous_states: HashSet<_> =
+            previous.values().map(|old| Arc::as_ptr(&old.state)).collect();
         for (id, limiter) in next {
             let Some(removed) = self.0.remove(id) else { continue };
             let has_totals = Arc::ptr_eq(&removed, &limiter.state)
-                || previous.values().any(|old| old.shares_state_with(limiter));
+                || previous_states.contains(&Arc::as_ptr(&limiter.state));
             if !has_totals {
                 copy_totals(&removed.table, &limiter.state.table);
             }
         }
         let removed = previous.iter().filter(|(id, _)| !next.contains_key(*id));
         self.0.extend(removed.map(|(id, limiter)| (*id, Arc::clone(&limiter.state))));
-        self.0.retain(|id, _| former.contains(*id));
+        let with_usage = former.limits();
+        self.0.retain(|id, _| with_usage.contains(id));
     }
 }
 

@@ -3,7 +3,7 @@
 //! A smaller bucket or a shorter window cannot represent the earlier usage. That usage is therefore
 //! set aside, and keeps refilling at its own rate.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::meter::{BucketState, Meter};
@@ -96,9 +96,9 @@ impl FormerUsage {
         restored
     }
 
-    /// Whether any usage of `limit` is set aside.
-    pub(super) fn contains(&self, limit: LimitId) -> bool {
-        self.tables.iter().any(|table| table.limit == limit)
+    /// The limits that have usage set aside.
+    pub(super) fn limits(&self) -> HashSet<LimitId> {
+        self.tables.iter().map(|table| table.limit).collect()
     }
 
     /// Forgets the usage of `limit`, which has started again from zero.
