@@ -383,6 +383,7 @@ impl GossipMachine {
             row.state.is_active()
                 && digest.is_some_and(|digest| *digest != self.setup.config_digest)
         });
+        let (owned_keys, owned_rows) = self.limit_sync.key_and_row_counts();
         ClusterMetrics {
             sent,
             received,
@@ -391,8 +392,8 @@ impl GossipMachine {
             key_ids: self.key_ids(),
             peer_sessions: self.sessions.as_ref().map_or(0, PeerSessions::len) as u64,
             duplicate_ids: self.duplicate_ids.len() as u64,
-            owned_rows: self.limit_sync.key_and_row_counts().1 as u64,
-            owned_keys: self.limit_sync.key_and_row_counts().0 as u64,
+            owned_rows: owned_rows as u64,
+            owned_keys: owned_keys as u64,
             owner_untracked: self.limit_sync.untracked(),
             owner_failovers: self.limit_sync.totals.failovers,
             reports: self.limit_sync.totals.reported,
