@@ -258,10 +258,15 @@ impl Harness {
 
     /// Makes later reloads give the first `clients` clients an override with `algorithm`.
     pub(super) fn set_overrides(&mut self, clients: u32, algorithm: Algorithm) {
-        let quota = Some(Arc::new(OverrideQuota { algorithm, text: String::new() }));
-        let key = |client: u32| IpAddr::V4(client.into()).to_string().into();
-        let inline =
-            (0..clients).map(|client| KeyOverride { key: key(client), quota: quota.clone() });
+        self.set_overrides_with(clients, |_| algorithm);
+    }
+
+    /// Like [`Harness::set_overrides`], with a separate quota for each client.
+    pub(super) fn set_overrides_with(&mut self, clients: u32, quota: impl Fn(u32) -> Algorithm) {
+        let inline = (0..clients).map(|client| KeyOverride {
+            key: IpAddr::V4(client.into()).to_string().into(),
+            quota: Some(Arc::new(OverrideQuota { algorithm: quota(client), text: String::new() })),
+        });
         let syntax = OverrideSyntax {
             is_fixed_window: false,
             window: STEP,

@@ -19,14 +19,33 @@ fn exhausted_cluster() -> Harness {
 
 /// Sends one request for each limit, and returns the admissions.
 fn request_each_limit(harness: &mut Harness) -> u64 {
+    request_each(harness, NODES[0], (0..LIMITS).map(|route| (route, 1)))
+}
+
+/// Sends one request for each of `clients` to `node`, and returns the admissions.
+fn request_each(harness: &mut Harness, node: usize, clients: impl Iterator<Item = Client>) -> u64 {
     let before = harness.totals.admitted;
-    for route in 0..LIMITS {
-        harness.request(NODES[0], (route, 1));
-        if route % 100 == 99 {
+    for (index, client) in clients.enumerate() {
+        harness.request(node, client);
+        if index % 100 == 99 {
             harness.finish_requests();
         }
     }
+    harness.finish_requests();
     harness.totals.admitted - before
+}
+
+/// A cluster in which each client has sent one request, and has then got another override.
+fn cluster_after_edit(clients: u32, [old, new]: [fn(u32) -> u32; 2]) -> Harness {
+    let limit = LimitPlan { max_keys: 1024, ..daily_window(3) };
+    let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![limit]]);
+    harness.set_overrides_with(clients, |client| daily_window(old(client)).algorithm);
+    harness.reload_all();
+    let admitted = request_each(&mut harness, NODES[0], (0..clients).map(|client| (0, client)));
+    assert_eq!(admitted, u64::from(clients));
+    harness.set_overrides_with(clients, |client| daily_window(new(client)).algorithm);
+    harness.reload_all();
+    harness
 }
 
 #[test]
@@ -45,4 +64,28 @@ fn small_tables_share_a_step_of_the_save() {
     let machine = harness.fabric.machine(NODES[0]);
     let steps = (1..).find(|_| machine.extend_snapshot(now, &mut snapshot)).unwrap();
     assert!((2..50).contains(&steps), "{steps} steps");
+}
+
+#[test]
+fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
+    const CLIENTS: u32 = 1000;
+    let harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
+    let bytes = harness.fabric.machine(NODES[0]).limit_sync().memory_usage();
+    assert!(bytes < 1000 * CLIENTS as usize, "{bytes} B");
+}
+
+/// Each pair of an old and a new quota gives the reporting node another name in the owner tables.
+#[test]
+fn new_node_is_counted_after_moves_between_many_quotas() {
+    const CLIENTS: u32 = 200 * 200;
+    let mut harness =
+        cluster_after_edit(CLIENTS, [|client| 10 + client % 200, |client| 1000 + client / 200]);
+    let new_node = harness.add_node();
+    harness.run_until("the node has joined", |harness| harness.is_fully_serving());
+    let mut admitted = 0;
+    for node in [new_node, new_node, NODES[0], NODES[1], new_node, NODES[0]] {
+        let without_override = (CLIENTS..CLIENTS + 50).map(|client| (0, client));
+        admitted += request_each(&mut harness, node, without_override);
+    }
+    assert_eq!(admitted, 3 * 50);
 }
