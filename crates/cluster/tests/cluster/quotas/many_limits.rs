@@ -5,7 +5,7 @@ use tidegate_cluster::cluster::limits::sync::Snapshot;
 use super::changes::start;
 use super::*;
 
-/// More than the 4,096 limits that an owner keeps for other nodes.
+/// More than four limits with the maximum number of override quotas have.
 const LIMITS: usize = 4200;
 const NODES: [usize; 2] = [0, 1];
 
@@ -88,4 +88,23 @@ fn new_node_is_counted_after_moves_between_many_quotas() {
         admitted += request_each(&mut harness, node, without_override);
     }
     assert_eq!(admitted, 3 * 50);
+}
+
+/// Owners keep the tables of former quotas, like those of quotas that only their peers have.
+#[test]
+fn rollout_is_exact_after_many_edits() {
+    const CLIENTS: u32 = 1000;
+    let mut harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
+    for edit in 2..7 {
+        harness.set_overrides_with(CLIENTS, |client| daily_window(2000 * edit + client).algorithm);
+        harness.reload_all();
+    }
+    harness.set_overrides(CLIENTS, daily_window(4).algorithm);
+    harness.reload(NODES[0], false);
+    let clients = || (0..20).cycle().take(100).map(|client| (0, client));
+    let mut admitted = request_each(&mut harness, NODES[0], clients());
+    assert!(harness.totals.longest_wait < SECOND, "{:?}", harness.totals.longest_wait);
+    harness.reload_all();
+    admitted += request_each(&mut harness, NODES[1], clients());
+    assert_eq!(admitted, 3 * 20);
 }

@@ -15,10 +15,12 @@ use crate::traffic::limiter::former_usage::FormerUsage;
 use crate::traffic::limiter::meter::Meter;
 use crate::traffic::{LevelSink, LimitSpec};
 
-/// Maximum number of foreign limits.
-pub(super) const MAX_FOREIGN_LIMITS: usize = 4096;
-/// The same bound until the limits are loaded, because any of them may turn out to be local.
-const MAX_LIMITS_BEFORE_LOAD: usize = 1 << 18;
+/// Maximum number of foreign limits. They include a node's former tiers, the new tiers of its peers
+/// during a rollout, and all limits until the node has loaded its own.
+pub(super) const MAX_FOREIGN_LIMITS: usize = 1 << 18;
+/// Maximum number of foreign limits without a report for [`FOREIGN_TABLE_RETENTION`]. Each edit of
+/// the overrides can add more, and they must leave room for the limits that are in use.
+pub(super) const MAX_SILENT_FOREIGN_LIMITS: usize = 1 << 16;
 /// Maximum number of keys across all foreign limits.
 const MAX_FOREIGN_KEYS: usize = 1 << 18;
 /// The same bound for limits whose `max_keys` a peer or the usage file has declared.
@@ -53,6 +55,12 @@ struct ReportedSpec {
     last_report: Instant,
     /// Last report whose parameters matched the table's.
     last_matching_report: Instant,
+}
+
+impl ReportedSpec {
+    fn is_silent(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.last_report) > FOREIGN_TABLE_RETENTION
+    }
 }
 
 /// The number of foreign limits, and of their keys.
@@ -155,10 +163,7 @@ impl LimitSync {
                 reported: None,
             };
             if local_spec.is_none() {
-                let is_loaded = self.catalog.is_some();
-                let max_limits =
-                    if is_loaded { MAX_FOREIGN_LIMITS } else { MAX_LIMITS_BEFORE_LOAD };
-                if self.foreign.limits >= max_limits {
+                if self.foreign.limits >= MAX_FOREIGN_LIMITS {
                     return None;
                 }
                 self.foreign.add(&table);
@@ -270,9 +275,7 @@ impl LimitSync {
                         last_report: now,
                         last_matching_report: now,
                     });
-                    let silent = now.saturating_duration_since(reported.last_report)
-                        > FOREIGN_TABLE_RETENTION;
-                    if silent && table.keys.counts().0 == 0 {
+                    if reported.is_silent(now) && table.keys.counts().0 == 0 {
                         return false;
                     }
                     foreign.add(table);
@@ -285,11 +288,28 @@ impl LimitSync {
             true
         });
         self.foreign = foreign;
+        self.drop_oldest_foreign_tables(now);
         self.prune_tier_keys(now);
         let in_use = self.tables.values().flat_map(|table| table.keys.reporters());
         self.reporters.release_idle(now, in_use);
         newly_configured
             .into_iter()
             .for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
+    }
+
+    /// Enforces [`MAX_SILENT_FOREIGN_LIMITS`], once the node knows which limits are its own.
+    fn drop_oldest_foreign_tables(&mut self, now: Instant) {
+        if self.catalog.is_none() || self.foreign.limits <= MAX_SILENT_FOREIGN_LIMITS {
+            return;
+        }
+        let silent_since = |(limit, table): (&LimitId, &LimitTable)| {
+            Some((table.reported.filter(|reported| reported.is_silent(now))?.last_report, *limit))
+        };
+        let mut silent: Vec<_> = self.tables.iter().filter_map(silent_since).collect();
+        let excess = silent.len().saturating_sub(MAX_SILENT_FOREIGN_LIMITS);
+        if excess > 0 {
+            let (oldest, ..) = silent.select_nth_unstable(excess);
+            oldest.iter().for_each(|(_, limit)| _ = self.tables.remove(limit));
+        }
     }
 }

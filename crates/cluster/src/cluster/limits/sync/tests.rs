@@ -1,6 +1,8 @@
 use parking_lot::Mutex;
 
-use super::limit_tables::{FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS};
+use super::limit_tables::{
+    FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS, MAX_SILENT_FOREIGN_LIMITS,
+};
 use super::*;
 use crate::base::{BootId, NodeId, time};
 use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords};
@@ -331,11 +333,20 @@ fn foreign_limit_count_is_bounded() {
     node2.sync.catalog = Some(Arc::default());
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
-    for limit in 100..10_000 {
+    for limit in (100..).take(MAX_FOREIGN_LIMITS + 10) {
         let reports = Reports { seq: 1, limit, algorithm, rows: vec![row] };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
     assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
+    // The limits with the oldest reports make room.
+    let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row] };
+    node2.sync.receive_reports(now + MS, actor(1), &reports, &node2.limiter);
+    let now = now + 2 * FOREIGN_TABLE_RETENTION;
+    node2.sync.sweep(now, &node2.limiter);
+    assert_eq!(node2.sync.tables.len(), MAX_SILENT_FOREIGN_LIMITS);
+    assert!(node2.sync.tables.contains_key(&LimitId(100)));
+    node2.sync.sweep(now, &node2.limiter);
+    let table_count = node2.sync.tables.len();
     // Invalid parameters create no table.
     for algorithm in [
         WireAlgorithm::Bucket { rate: f64::NAN, burst: 10.0 },
@@ -345,7 +356,7 @@ fn foreign_limit_count_is_bounded() {
         let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row] };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
-    assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
+    assert_eq!(node2.sync.tables.len(), table_count);
 }
 
 #[test]
