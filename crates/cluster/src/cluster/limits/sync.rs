@@ -303,6 +303,7 @@ impl LimitSync {
         self.detect_stall(now);
         self.expire_reservations(now, levels);
         self.expire_fetches(now);
+        self.continue_moves(now, levels);
         self.expire_moves(now);
         self.resets.log.expire(now);
         let interval_elapsed = now >= self.next_interval;
@@ -335,6 +336,7 @@ impl LimitSync {
         let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < IDLE_AFTER)
             || self.owner_links.values().any(OwnerLink::is_waiting)
             || !self.handover.is_done()
+            || !self.moves.is_done()
             || self.reservations.iter().next().is_some();
         self.next_poll = now + if busy { BUSY_POLL_INTERVAL } else { self.interval };
         has_more

@@ -1,5 +1,7 @@
 //! Thousands of limits, as large override files create them.
 
+use std::ops::Range;
+
 use tidegate_cluster::cluster::limits::sync::Snapshot;
 
 use super::changes::start;
@@ -107,4 +109,24 @@ fn rollout_is_exact_after_many_edits() {
     harness.reload_all();
     admitted += request_each(&mut harness, NODES[1], clients());
     assert_eq!(admitted, 3 * 20);
+}
+
+/// One long step would block gossip, and peers would mark the node as failed.
+#[test]
+fn large_edit_is_applied_in_steps_and_stays_exact() {
+    const CLIENTS: u32 = 10_000;
+    let mut harness = cluster_after_edit(CLIENTS, [|_| 10, |_| 20]);
+    let key_count =
+        |harness: &Harness| harness.fabric.machine(NODES[0]).limit_sync().key_and_row_counts().0;
+    let keys_in_tiers = |tiers: usize| tiers * CLIENTS as usize;
+    harness.run_until("all keys have moved", |harness| key_count(harness) == keys_in_tiers(2));
+    harness.set_overrides(CLIENTS, daily_window(2).algorithm);
+    NODES.iter().for_each(|node| harness.reload(*node, false));
+    harness.reset(10);
+    harness.step();
+    assert!((keys_in_tiers(2) + 1..keys_in_tiers(3)).contains(&key_count(&harness)));
+    let requests = |clients: Range<u32>| clients.flat_map(|client| [(0, client); 3]);
+    assert_eq!(request_each(&mut harness, NODES[1], requests(10..40)), 30);
+    harness.run_until("all keys have moved", |harness| key_count(harness) >= keys_in_tiers(3) - 10);
+    assert_eq!(request_each(&mut harness, NODES[1], requests(0..10)), 2 * 10);
 }

@@ -1,6 +1,6 @@
 //! Operations on single keys of the owner tables: inspecting, resetting and moving usage.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
@@ -12,6 +12,8 @@ use crate::traffic::cluster_api::{MovedKey, NodeUsage};
 
 /// How long after a reload the usage that peers report under a key's previous limit is copied.
 const MOVE_RETENTION: Duration = Duration::from_secs(600);
+/// Number of moves after which a poll leaves the remaining keys to the next poll.
+const MOVE_STEP: usize = 2048;
 
 /// The keys that recent reloads have moved to another limit.
 #[derive(Debug, Default)]
@@ -19,6 +21,14 @@ pub(super) struct Moves {
     /// The new limit of each key, by its previous limit.
     pub(super) targets: HashMap<LimitedKey, LimitId>,
     expires_at: Option<Instant>,
+    /// The moves whose usage has not been copied yet. A key with plans has one for each plan.
+    pending: BTreeMap<KeyHash, Vec<MovedKey>>,
+}
+
+impl Moves {
+    pub(super) fn is_done(&self) -> bool {
+        self.pending.is_empty()
+    }
 }
 
 impl LimitSync {
@@ -50,15 +60,36 @@ impl LimitSync {
         self.change_count += 1;
     }
 
-    /// Copies the usage of keys whose override has changed to their new limit and its owners.
+    /// Starts copying the usage of keys whose override has changed to their new limit and its owners.
     pub(super) fn move_keys(&mut self, now: Instant, levels: &dyn LevelSink) {
-        for MovedKey { key, from, to, used } in levels.take_moved_keys() {
+        for moved in levels.take_moved_keys() {
+            self.moves.pending.entry(moved.key).or_default().push(moved);
+            self.moves.expires_at = Some(now + MOVE_RETENTION);
+        }
+        self.continue_moves(now, levels);
+    }
+
+    /// Copies the next moved keys. Copying all keys of a large edit in one step would block gossip.
+    pub(super) fn continue_moves(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let mut count = 0;
+        while count < MOVE_STEP
+            && let Some((&key, moves)) = self.moves.pending.first_key_value()
+        {
+            count += moves.len();
+            self.finish_moves(now, key, levels);
+        }
+    }
+
+    /// Copies `key` if it has a pending move. Call it before reading or resetting the key's usage.
+    pub(super) fn finish_moves(&mut self, now: Instant, key: KeyHash, levels: &dyn LevelSink) {
+        let mut merged_into = None;
+        for MovedKey { from, to, used, .. } in self.moves.pending.remove(&key).unwrap_or_default() {
             self.moves.targets.remove(&(to, key));
             self.moves.targets.insert((from, key), to);
-            self.moves.expires_at = Some(now + MOVE_RETENTION);
             // A plan may have counted more usage than the bucket of `from` can hold.
-            if self.siblings((to, key)).any(|tier| tier != from) {
+            if merged_into != Some(to) && self.siblings((to, key)).any(|tier| tier != from) {
                 self.merge_siblings(now, (to, key), levels);
+                merged_into = Some(to);
             }
             self.follow_move(now, (from, key), levels);
             // The key's previous owners may not have reloaded yet.
@@ -107,7 +138,7 @@ impl LimitSync {
 
     /// Stops following moved keys once every node has had time to reload.
     pub(super) fn expire_moves(&mut self, now: Instant) {
-        if self.moves.expires_at.is_some_and(|at| now >= at) {
+        if self.moves.is_done() && self.moves.expires_at.is_some_and(|at| now >= at) {
             self.moves = Moves::default();
         }
     }

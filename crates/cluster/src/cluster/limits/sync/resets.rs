@@ -142,6 +142,7 @@ impl LimitSync {
         (limit, key): LimitedKey,
         levels: &dyn LevelSink,
     ) -> Duration {
+        self.finish_moves(now, key, levels);
         let limit = self.resolve_limit_id(limit.0);
         let mut period = levels.reset_key(now, limit, key);
         self.former.forget(key);

@@ -42,6 +42,7 @@ impl LimitSync {
         (limit, key): LimitedKey,
         levels: &dyn LevelSink,
     ) {
+        self.finish_moves(now, key, levels);
         self.index_tier_key((limit, key));
         // Only the first copy of the same admissions is merged, and a small bucket caps its usage.
         let mut siblings: Vec<_> = self.siblings((limit, key)).collect();
