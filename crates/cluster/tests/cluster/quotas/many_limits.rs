@@ -122,8 +122,8 @@ fn large_edit_is_applied_in_steps_and_stays_exact() {
     harness.run_until("all keys have moved", |harness| key_count(harness) == keys_in_tiers(2));
     harness.set_overrides(CLIENTS, daily_window(2).algorithm);
     NODES.iter().for_each(|node| harness.reload(*node, false));
-    harness.reset(10);
     harness.step();
+    harness.reset(10);
     assert!((keys_in_tiers(2) + 1..keys_in_tiers(3)).contains(&key_count(&harness)));
     let requests = |clients: Range<u32>| clients.flat_map(|client| [(0, client); 3]);
     assert_eq!(request_each(&mut harness, NODES[1], requests(10..40)), 30);
