@@ -12,8 +12,10 @@ use crate::traffic::cluster_api::{MovedKey, NodeUsage};
 
 /// How long after a reload the usage that peers report under a key's previous limit is copied.
 const MOVE_RETENTION: Duration = Duration::from_secs(600);
-/// Number of moves after which a poll leaves the remaining keys to the next poll.
-const MOVE_STEP: usize = 2048;
+/// Number of copies after which the remaining moved keys wait for the next step.
+const MOVE_STEP: usize = 512;
+/// Minimum time between the end of a step and the start of the next one.
+const MOVE_PAUSE: Duration = Duration::from_millis(4);
 
 /// The keys that recent reloads have moved to another limit.
 #[derive(Debug, Default)]
@@ -23,11 +25,19 @@ pub(super) struct Moves {
     expires_at: Option<Instant>,
     /// The moves whose usage has not been copied yet. A key with plans has one for each plan.
     pending: BTreeMap<KeyHash, Vec<MovedKey>>,
+    /// When the next step may start. `None` until the first poll after a step.
+    resume_at: Option<Instant>,
 }
 
 impl Moves {
     pub(super) fn is_done(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// Whether the next step may start. The pause begins at the first call after a step, because a
+    /// step that is slower than the poll interval would otherwise be repeated after every datagram.
+    fn is_step_due(&mut self, now: Instant) -> bool {
+        !self.is_done() && now >= *self.resume_at.get_or_insert(now + MOVE_PAUSE)
     }
 }
 
@@ -66,16 +76,24 @@ impl LimitSync {
             self.moves.pending.entry(moved.key).or_default().push(moved);
             self.moves.expires_at = Some(now + MOVE_RETENTION);
         }
-        self.continue_moves(now, levels);
+        self.copy_next_moves(now, levels);
     }
 
-    /// Copies the next moved keys. Copying all keys of a large edit in one step would block gossip.
+    /// Takes the next step if it is due. Copying all keys of a large edit in one step would block gossip.
     pub(super) fn continue_moves(&mut self, now: Instant, levels: &dyn LevelSink) {
+        if self.moves.is_step_due(now) {
+            self.copy_next_moves(now, levels);
+        }
+    }
+
+    fn copy_next_moves(&mut self, now: Instant, levels: &dyn LevelSink) {
+        self.moves.resume_at = None;
         let mut count = 0;
         while count < MOVE_STEP
             && let Some((&key, moves)) = self.moves.pending.first_key_value()
         {
-            count += moves.len();
+            // Each move also merges the key's other tiers.
+            count += moves.len() + self.tier_keys.of(key).count();
             self.finish_moves(now, key, levels);
         }
     }
@@ -155,5 +173,21 @@ impl LimitSync {
             self.merge_copy(now, (to, &meter), copy, levels);
             self.forward_to_owners((to, copy.key), None);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time;
+
+    #[test]
+    fn pause_starts_after_a_slow_step_has_ended() {
+        let mut moves = Moves::default();
+        moves.pending.insert(KeyHash(1), Vec::new());
+        let step_end = time::now();
+        assert!(!moves.is_step_due(step_end));
+        assert!(!moves.is_step_due(step_end + MOVE_PAUSE / 2));
+        assert!(moves.is_step_due(step_end + MOVE_PAUSE));
     }
 }
