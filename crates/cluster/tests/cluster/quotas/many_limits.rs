@@ -7,7 +7,7 @@ use tidegate_cluster::cluster::limits::sync::Snapshot;
 use super::changes::start;
 use super::*;
 
-/// More than four limits with the maximum number of override quotas have.
+/// Five limits with large override files can have this many tiers.
 const LIMITS: usize = 4200;
 const NODES: [usize; 2] = [0, 1];
 
