@@ -156,9 +156,9 @@ pub trait LevelSink: Send + Sync {
     #[doc(hidden)]
     fn report_full_table(&self, _now: Instant, _limit: LimitId) {}
 
-    /// Takes the keys that reloads have moved to another limit since the last call.
+    /// Takes the keys that each reload since the last call has moved to another limit.
     #[doc(hidden)]
-    fn take_moved_keys(&self) -> Vec<MovedKey> {
+    fn take_moved_keys(&self) -> Vec<MovedKeys> {
         Vec::new()
     }
 
@@ -175,18 +175,28 @@ pub trait LevelSink: Send + Sync {
     }
 }
 
+/// The keys whose override one reload has changed, each with the limit that counts it now.
+#[doc(hidden)]
+pub type MovedKeys = BTreeMap<(KeyHash, LimitId), MovedKey>;
+
 /// A key whose usage must follow it to another limit, because its override has changed.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct MovedKey {
-    /// The key.
-    pub key: KeyHash,
-    /// The limit that counted the key before the reload.
-    pub from: LimitId,
-    /// The limit that counts the key now.
-    pub to: LimitId,
+    /// Shared by all keys that make the same move.
+    pub path: Arc<MovePath>,
     /// The tokens used according to the local table, or 0 if the new limit already knows the key.
     pub used: f64,
+}
+
+/// The limits between which a key moves.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MovePath {
+    /// The limit that counted the key before the reload, followed by the plans that also did.
+    pub from: Vec<LimitId>,
+    /// The limit that counts the key now.
+    pub to: LimitId,
 }
 
 /// The admissions of one key that this node counted while their limit had node scope.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use tidegate_cluster::cluster::limits::sync::Snapshot;
 
 use super::changes::start;
+use super::plans::set_plans;
 use super::*;
 
 /// Five limits with large override files can have this many tiers.
@@ -129,4 +130,31 @@ fn large_edit_is_applied_in_steps_and_stays_exact() {
     assert_eq!(request_each(&mut harness, NODES[1], requests(10..40)), 30);
     harness.run_until("all keys have moved", |harness| key_count(harness) >= keys_in_tiers(3) - 10);
     assert_eq!(request_each(&mut harness, NODES[1], requests(0..10)), 2 * 10);
+}
+
+/// The simulated time in which an edit that adds 10,000 overrides moves the 50 keys that have usage.
+fn time_to_add_overrides(plan_count: u32) -> Duration {
+    const USED_KEYS: u32 = 50;
+    let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![daily_window(3)]]);
+    let names: Vec<_> = (0..plan_count).map(|plan| format!("plan{plan}")).collect();
+    let plans = names.iter().zip(10..).map(|(name, quota)| (name.as_str(), daily_window(quota)));
+    set_plans(&mut harness, &plans.collect::<Vec<_>>());
+    let requests = |count| (0..USED_KEYS).flat_map(move |client| vec![(0, client); count]);
+    assert_eq!(request_each(&mut harness, NODES[0], requests(2)), 2 * u64::from(USED_KEYS));
+    (0..100).for_each(|_| harness.step());
+    let key_count =
+        |harness: &Harness| harness.fabric.machine(NODES[0]).limit_sync().key_and_row_counts().0;
+    let (start, keys_after) = (harness.fabric.now, key_count(&harness) + USED_KEYS as usize);
+    harness.set_overrides(10_000, daily_window(5).algorithm);
+    NODES.iter().for_each(|node| harness.reload(*node, false));
+    harness.run_until("all keys have moved", |harness| key_count(harness) == keys_after);
+    let elapsed = harness.fabric.now - start;
+    assert_eq!(request_each(&mut harness, NODES[1], requests(5)), 3 * u64::from(USED_KEYS));
+    elapsed
+}
+
+#[test]
+fn work_for_unused_keys_does_not_grow_with_the_plans() {
+    let (one_plan, many_plans) = (time_to_add_overrides(1), time_to_add_overrides(32));
+    assert!(many_plans < 2 * one_plan, "{many_plans:?} against {one_plan:?}");
 }

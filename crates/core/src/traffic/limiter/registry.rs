@@ -20,7 +20,7 @@ use super::urgent::UrgentLimits;
 use super::{ClockOrigin, Limiter, scope_change};
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
-    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKey,
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKeys,
     NodeUsage, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
@@ -36,7 +36,7 @@ pub struct LimiterRegistry {
     /// `None` until the limits are first loaded.
     catalog: Mutex<Option<Arc<LimitCatalog>>>,
     /// Keys that have moved to another limit, until the cluster takes them.
-    moved_keys: Mutex<Vec<MovedKey>>,
+    moved_keys: Mutex<Vec<MovedKeys>>,
     /// The usage of limits that have just got cluster scope, until the cluster takes it.
     node_usage: Mutex<Vec<NodeUsage>>,
     exact: Arc<ExactChannel>,
@@ -162,15 +162,19 @@ impl LimiterRegistry {
             limiter.take_over_keys(&mut moved_keys);
             usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
         }
+        let moved_keys = MovedKeys::from_iter(moved_keys);
         let node_usage = scope_change::take_after_reload(&replaced, &limiters);
         let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));
         // A standalone node never drains, so only this removes the IDs of former limits.
         self.urgent.ids.lock().retain(|id| shared.contains_key(id));
         self.shared.publish(shared);
-        self.moved_keys.lock().append(&mut moved_keys);
+        // A standalone node would never empty the queue.
+        if !moved_keys.is_empty() && self.owner_client.get().is_some() {
+            self.moved_keys.lock().push(moved_keys);
+        }
         self.queue_node_usage(node_usage);
-        *self.catalog.lock() = Some(catalog);
         *self.all_limiters.lock() = Arc::new(limiters);
+        *self.catalog.lock() = Some(catalog);
         self.exact.wakeup.notify();
     }
 
@@ -387,7 +391,7 @@ impl LevelSink for LimiterRegistry {
         }
     }
 
-    fn take_moved_keys(&self) -> Vec<MovedKey> {
+    fn take_moved_keys(&self) -> Vec<MovedKeys> {
         std::mem::take(&mut *self.moved_keys.lock())
     }
 
@@ -400,9 +404,11 @@ impl LevelSink for LimiterRegistry {
     }
 
     fn identities(&self) -> Vec<LimitIdentity> {
-        let initial = self.initial.lock();
+        // The gossip thread must not wait for a reload, so only the first load needs the lock.
+        let initial = self.catalog().is_none().then(|| self.initial.lock());
         let loaded = identities_of(&self.all_limiters.lock());
-        if loaded.is_empty() { initial.saved_identities.clone() } else { loaded }
+        let saved = initial.filter(|_| loaded.is_empty());
+        saved.map_or(loaded, |initial| initial.saved_identities.clone())
     }
 
     fn restore_identities(&self, saved: Vec<LimitIdentity>) {

@@ -203,3 +203,14 @@ fn restored_key_continues_its_total_after_an_undone_removal() {
         registry.replace(Vec::new());
     }
 }
+
+/// The gossip thread reads the identities at every save, and a large reload can take seconds.
+#[test]
+fn identities_do_not_wait_for_a_reload() {
+    let registry = Arc::new(LimiterRegistry::new());
+    registry.replace(vec![limiter(1, LimitScope::Cluster, now())]);
+    let _reload = registry.initial.lock();
+    let (reader, (sender, receiver)) = (Arc::clone(&registry), std::sync::mpsc::channel());
+    std::thread::spawn(move || sender.send(reader.identities()));
+    assert!(receiver.recv_timeout(Duration::from_secs(30)).is_ok());
+}

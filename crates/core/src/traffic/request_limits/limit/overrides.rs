@@ -9,6 +9,7 @@
 //! its quota returns, it continues its cumulative totals. A new limiter would start with much higher
 //! totals, and owners that compare them would count the earlier usage twice.
 
+mod moves;
 mod plan_tiers;
 
 use std::collections::{HashMap, HashSet};
@@ -127,7 +128,7 @@ impl RequestLimit {
         let is_needed = plan.is_some() || !overrides.tiers.is_empty() || self.accounts.is_some();
         let mut next = RequestLimit::clone(&self);
         next.overrides = is_needed.then(|| Arc::new(overrides));
-        next.expect_moved_keys(&self, origin);
+        next.expect_moved_keys(&self, origin.at);
         next.expect_plan_usage(&self, origin.at);
         let next = Arc::new(next);
         if let Some(accounts) = &next.accounts {
@@ -171,38 +172,6 @@ impl RequestLimit {
     pub(in crate::traffic) fn unless_exempt(&self, key: TableKey) -> Option<TableKey> {
         let tier = self.overrides.as_ref().and_then(|overrides| overrides.keys.get(&key.hash()));
         (tier != Some(&None)).then_some(key)
-    }
-
-    /// Arranges for each key that `previous` counted in another limiter to keep its usage.
-    fn expect_moved_keys(&self, previous: &RequestLimit, origin: ClockOrigin) {
-        let (old, new) = (previous.overrides.as_deref(), self.overrides.as_deref());
-        let is_removed = |key: &&u64| new.is_none_or(|new| !new.keys.contains_key(*key));
-        let removed = old.into_iter().flat_map(|old| old.keys.keys()).filter(is_removed);
-        for key in new.into_iter().flat_map(|new| new.keys.keys()).chain(removed) {
-            let key = TableKey::new(*key);
-            let (current, target) = (previous.limiter_for(key), self.limiter_for(key));
-            if previous.tier_of(key).is_some() && self.tier_of(key).is_none() {
-                // The limit's own bucket may be too small to pass the usage on to the plans.
-                let plans = self.plan_limiters().skip(1);
-                for plan in plans.filter(|plan| plan.lasts_as_long_as(current)) {
-                    plan.expect_key_in_plan(key, current, origin.at);
-                }
-            }
-            let source = previous.usage_source(current, target);
-            if source.shares_state_with(target) {
-                continue;
-            }
-            target.expect_key(key, source, origin.at);
-            if previous.plan_limiters().any(|plan| plan.shares_state_with(source)) {
-                // The key may have used more under another plan than the source's bucket can hold.
-                let others = previous.plan_limiters().filter(|plan| {
-                    !plan.shares_state_with(source) && !plan.shares_state_with(target)
-                });
-                for plan in others.filter(|plan| target.lasts_as_long_as(plan)) {
-                    target.expect_key(key, plan, origin.at);
-                }
-            }
-        }
     }
 }
 

@@ -1,0 +1,164 @@
+//! The usage that a limiter takes over from others when a reload changes overrides or plans.
+//!
+//! An edit can move many keys that have never sent a request, and each key can have a bucket in
+//! every plan. Keys therefore move in groups, and only the buckets that are in use are copied.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Limiter;
+use crate::base::{KeyHash, LimitId};
+use crate::traffic::cluster_api::{MovePath, MovedKey};
+use crate::traffic::plan::LimitScope;
+
+/// The cost of scanning an empty table, in lookups.
+const SCAN_OVERHEAD: u64 = 256;
+
+/// Keys that make the same move, in ascending order.
+pub(in crate::traffic) type KeyGroup = Arc<[KeyHash]>;
+
+/// Keys that move to a limiter, with the limiters that have counted them so far.
+#[derive(Default)]
+pub(super) struct IncomingKeys {
+    keys: Vec<(KeyGroup, Vec<Arc<Limiter>>)>,
+    /// The same for a plan, whose owners copy the usage from the limit's other tiers.
+    plan_keys: Vec<(KeyGroup, Arc<Limiter>)>,
+    /// Set for the tier of a new or changed plan: the limiter whose keys all move.
+    all_keys: Option<Arc<Limiter>>,
+    /// Plans that may have counted more usage than this limiter's predecessor could hold.
+    larger_plans: Vec<Arc<Limiter>>,
+    /// The time of the reload.
+    at: Option<Instant>,
+}
+
+impl Limiter {
+    /// Makes this limiter take over the usage of `keys` from `sources` when it is registered.
+    pub(in crate::traffic) fn expect_keys(
+        &self,
+        keys: KeyGroup,
+        sources: Vec<Arc<Limiter>>,
+        now: Instant,
+    ) {
+        let mut incoming = self.incoming.lock();
+        incoming.keys.push((keys, sources));
+        incoming.at = Some(now);
+    }
+
+    /// Like [`Limiter::expect_keys`], for the tier of a plan and keys that have lost their override.
+    pub(in crate::traffic) fn expect_keys_in_plan(
+        &self,
+        keys: &KeyGroup,
+        source: &Arc<Limiter>,
+        now: Instant,
+    ) {
+        let mut incoming = self.incoming.lock();
+        incoming.plan_keys.push((Arc::clone(keys), Arc::clone(source)));
+        incoming.at = Some(now);
+    }
+
+    /// Like [`Limiter::expect_keys`], for every key of `source`. Owners copy each key on its next use.
+    pub(in crate::traffic) fn expect_all_keys(&self, source: &Arc<Limiter>, now: Instant) {
+        let mut incoming = self.incoming.lock();
+        (incoming.all_keys, incoming.at) = (Some(Arc::clone(source)), Some(now));
+    }
+
+    /// Makes this limiter take over the usage in `plans` that did not fit in the token bucket of its
+    /// predecessor `source`.
+    pub(in crate::traffic) fn expect_excess_usage<'a>(
+        &self,
+        source: &Limiter,
+        plans: impl Iterator<Item = &'a Arc<Limiter>>,
+        now: Instant,
+    ) {
+        let is_larger = |other: &Limiter| other.spec.meter.burst() > source.spec.meter.burst();
+        if source.spec.meter.refills() && is_larger(self) {
+            let plans = plans.filter(|plan| {
+                is_larger(plan) && self.lasts_as_long_as(plan) && !self.shares_state_with(plan)
+            });
+            let mut incoming = self.incoming.lock();
+            incoming.larger_plans = plans.cloned().collect();
+            incoming.at = Some(now);
+        }
+    }
+
+    /// Whether this limiter has yet to take over the table of another one.
+    pub(in crate::traffic) fn expects_usage(&self) -> bool {
+        self.incoming.lock().all_keys.is_some()
+    }
+
+    /// The incoming usage that activation will cut off, because the reload reduces the token bucket
+    /// of its source. Call it before the sources are activated.
+    pub(super) fn uncapped_usage(&self) -> Vec<(Instant, KeyHash, f64)> {
+        let (incoming, mut usage) = (self.incoming.lock(), Vec::new());
+        let Some(now) = incoming.at else { return usage };
+        let groups = incoming.keys.iter();
+        let groups =
+            groups.flat_map(|(keys, sources)| sources.iter().map(move |s| (Some(keys), s)));
+        for (keys, source) in groups.chain(incoming.all_keys.iter().map(|all| (None, all))) {
+            let (old, new) = (source.state.spec.lock().meter, source.spec.meter);
+            let shrinks = new.refills() && new.burst() < old.burst();
+            if !shrinks || !self.spec.meter.lasts_as_long_as(&old) {
+                continue;
+            }
+            let buckets = source.buckets_in_use(keys, now).into_iter();
+            for (key, used) in buckets.filter(|(_, used)| *used > new.burst()) {
+                usage.push((now, key, self.spec.meter.carry_over(&old, used)));
+            }
+        }
+        usage
+    }
+
+    /// Copies the local usage of the keys passed to [`Limiter::expect_keys`], and lists in `moved`
+    /// the keys that their owners must copy too.
+    pub(super) fn take_over_keys(&self, moved: &mut Vec<((KeyHash, LimitId), MovedKey)>) {
+        let IncomingKeys { keys, plan_keys, all_keys, larger_plans, at } =
+            std::mem::take(&mut *self.incoming.lock());
+        let Some(now) = at else { return };
+        if let Some(source) = all_keys {
+            source.save(now, Duration::ZERO, &mut |saved| self.restore(&saved, &saved.used));
+        }
+        let usage_in = |source: &Limiter, keys| {
+            let (buckets, meter) = (source.buckets_in_use(keys, now), source.spec.meter);
+            let carry_over = move |(key, used)| (key, self.spec.meter.carry_over(&meter, used));
+            buckets.into_iter().map(carry_over).filter(|(_, used)| *used > 0.0)
+        };
+        let larger_plans = larger_plans.iter().map(|plan| (None, plan));
+        for (keys, source) in larger_plans.chain(plan_keys.iter().map(|(k, s)| (Some(k), s))) {
+            usage_in(source, keys).for_each(|(key, used)| self.raise_usage(now, key, used));
+        }
+        for (keys, sources) in &keys {
+            let mut cached = HashMap::new();
+            for (key, used) in sources.iter().flat_map(|source| usage_in(source, Some(keys))) {
+                // If the key returns to this limit, its owners would add the cached usage to their own.
+                if self.tokens_used(key, now) <= 0.0 {
+                    cached.insert(key, used);
+                }
+                self.raise_usage(now, key, used);
+            }
+            if self.plan.scope == LimitScope::Cluster {
+                let from = sources.iter().map(|source| source.plan.id).collect();
+                let path = Arc::new(MovePath { from, to: self.plan.id });
+                moved.extend(keys.iter().map(|key| {
+                    let used = cached.get(key).copied().unwrap_or(0.0);
+                    ((*key, path.to), MovedKey { path: Arc::clone(&path), used })
+                }));
+            }
+        }
+    }
+
+    /// The used tokens of those `keys` that have any, or with `None`, of all such keys.
+    fn buckets_in_use(&self, keys: Option<&KeyGroup>, now: Instant) -> Vec<(KeyHash, f64)> {
+        let scan_cost = self.state.table.key_count() + SCAN_OVERHEAD;
+        if let Some(keys) = keys.filter(|keys| keys.len() as u64 <= scan_cost) {
+            let buckets = keys.iter().map(|key| (*key, self.tokens_used(*key, now)));
+            return buckets.filter(|(_, used)| *used > 0.0).collect();
+        }
+        let is_wanted = |key: &KeyHash| keys.is_none_or(|keys| keys.binary_search(key).is_ok());
+        let mut buckets = Vec::new();
+        self.save(now, Duration::ZERO, &mut |saved| {
+            buckets.extend(saved.used.into_iter().filter(|(key, _)| is_wanted(key)));
+        });
+        buckets
+    }
+}

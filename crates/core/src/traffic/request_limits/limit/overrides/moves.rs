@@ -1,0 +1,59 @@
+//! Finds the keys whose override a reload changes, and the limiters that have their usage.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::RequestLimit;
+use crate::base::KeyHash;
+use crate::traffic::limiter::incoming::KeyGroup;
+use crate::traffic::limiter::table::TableKey;
+
+impl RequestLimit {
+    /// Arranges for each key that `previous` counted in another limiter to keep its usage.
+    pub(super) fn expect_moved_keys(&self, previous: &RequestLimit, now: Instant) {
+        for keys in self.group_by_tiers(previous) {
+            let key = TableKey::new(keys[0].0);
+            let (current, target) = (previous.limiter_for(key), self.limiter_for(key));
+            if previous.tier_of(key).is_some() && self.tier_of(key).is_none() {
+                // The limit's own bucket may be too small to pass the usage on to the plans.
+                let plans = self.plan_limiters().skip(1);
+                for plan in plans.filter(|plan| plan.lasts_as_long_as(current)) {
+                    plan.expect_keys_in_plan(&keys, current, now);
+                }
+            }
+            let source = previous.usage_source(current, target);
+            if source.shares_state_with(target) {
+                continue;
+            }
+            let mut sources = vec![Arc::clone(source)];
+            if previous.plan_limiters().any(|plan| plan.shares_state_with(source)) {
+                // The key may have used more under another plan than the source's bucket can hold.
+                let others = previous.plan_limiters().filter(|plan| {
+                    !plan.shares_state_with(source) && !plan.shares_state_with(target)
+                });
+                sources.extend(others.filter(|plan| target.lasts_as_long_as(plan)).cloned());
+            }
+            target.expect_keys(keys, sources, now);
+        }
+    }
+
+    /// Groups the keys that have an override here or in `previous` by their old and new tier.
+    fn group_by_tiers(&self, previous: &RequestLimit) -> impl Iterator<Item = KeyGroup> {
+        let [old, new] = [previous, self].map(|limit| Some(&*limit.overrides.as_ref()?.keys));
+        let mut groups: BTreeMap<_, Vec<KeyHash>> = BTreeMap::new();
+        for (key, tier) in new.into_iter().flatten() {
+            let old_tier = old.and_then(|old| *old.get(key)?);
+            groups.entry((old_tier, *tier)).or_default().push(KeyHash(*key));
+        }
+        for (key, tier) in old.into_iter().flatten() {
+            if new.is_none_or(|new| !new.contains_key(key)) {
+                groups.entry((*tier, None)).or_default().push(KeyHash(*key));
+            }
+        }
+        groups.into_values().map(|mut keys| {
+            keys.sort_unstable();
+            keys.into()
+        })
+    }
+}
