@@ -78,6 +78,8 @@ pub(super) struct ConnectionRegistry {
     generation: AtomicU32,
     /// How many times all sessions have been woken.
     wake_count: AtomicU32,
+    /// Whether a session has carried a request of a client behind a proxy.
+    has_forwarded_clients: AtomicBool,
     /// The current [`Tick`], which counts from `created_at`.
     tick: AtomicU32,
     created_at: Instant,
@@ -99,6 +101,7 @@ impl Default for ConnectionRegistry {
         ConnectionRegistry {
             generation: AtomicU32::new(0),
             wake_count: AtomicU32::new(0),
+            has_forwarded_clients: AtomicBool::new(false),
             tick: AtomicU32::new(0),
             created_at: time::now(),
             slots: Mutex::default(),
@@ -206,6 +209,14 @@ impl ConnectionRegistry {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Makes [`ConnectionRegistry::close_clients`] wake all sessions from now on. Call this before
+    /// checking bans.
+    pub(super) fn record_forwarded_client(&self) {
+        if !self.has_forwarded_clients.load(Ordering::SeqCst) {
+            self.has_forwarded_clients.store(true, Ordering::SeqCst);
+        }
+    }
+
     /// Closes the sessions for whose client `is_banned` returns true, by marking and waking them.
     /// Returns their number. Slots are scanned in batches, to keep the lock short.
     pub(super) fn close_clients(&self, is_banned: impl Fn(IpAddr) -> bool) -> usize {
@@ -233,6 +244,9 @@ impl ConnectionRegistry {
         }
         let cut_count = wakers.len();
         wakers.into_iter().flatten().for_each(Waker::wake);
+        if self.has_forwarded_clients.load(Ordering::SeqCst) {
+            self.wake_all();
+        }
         cut_count
     }
 

@@ -1,10 +1,12 @@
 //! Access lists, bans, trusted proxies and removed rules apply to open connections.
 
 use tidegate::node::ReloadOutcome;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
 use super::client::{Client, RawHttp2Client, SOURCE, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};
+use crate::node::splits::expect_output;
 use crate::node::world::{TestNode, unique_host};
 
 const FORWARDED: [(&str, &str); 1] = [("x-forwarded-for", "192.0.2.7")];
@@ -19,7 +21,7 @@ async fn ban(node: &TestNode, client: &str) {
     let mut admin = connect(node.address(9900)).await;
     admin.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    tokio::io::AsyncReadExt::read_to_string(&mut admin, &mut response).await.unwrap();
+    admin.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
@@ -101,6 +103,35 @@ async fn ban_of_client_or_its_proxy_applies_to_next_request() {
         for client in &mut clients {
             assert_eq!(client.get("/", &FORWARDED).await, Some(403), "PROXY {accept}, {banned}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ban_with_cut_ends_only_the_requests_of_the_client_behind_a_proxy() {
+    for version in VERSIONS {
+        let (host, backend) = (unique_host(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let address = backend.local_addr().unwrap();
+        let keys = format!("backends: ['{address}'], health_check: {{ type: none }}");
+        let config = format!("trusted_proxies: [{SOURCE}]\n{}", http_rule(host, &keys));
+        let node = TestNode::start(host, &config).await;
+        let start = async |mut client: Client, address: &'static str| {
+            let request = async move { client.get("/", &[("x-forwarded-for", address)]).await };
+            let response = tokio::spawn(request);
+            let (mut upstream, _) = backend.accept().await.unwrap();
+            upstream.read_u8().await.unwrap();
+            (response, upstream)
+        };
+        let first = Client::plain(version, node.address(8001)).await;
+        let second = match &first {
+            Client::Http2(connection) => Client::Http2(connection.clone()),
+            Client::Http1(_) => Client::plain(version, node.address(8001)).await,
+        };
+        let (banned, _unanswered) = start(first, "192.0.2.7").await;
+        let (other, mut upstream) = start(second, "192.0.2.8").await;
+        expect_output(&node, "ban 192.0.2.7 --cut", "is banned").await;
+        assert_eq!(banned.await.unwrap(), None, "{version:?}");
+        upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        assert_eq!(other.await.unwrap(), Some(204), "{version:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Serves one request: runs the route's filters, then forwards the request or replies locally.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -11,12 +12,14 @@ use crate::http::message::Framing;
 use crate::http::path::has_dot_segments;
 use crate::http::template::{Template, Values};
 use crate::proxy::outcome::{Reason, Side};
+use crate::proxy::registry::CloseReason;
 
 use super::cache;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
 use super::forward::forward;
+use super::forwarded_client::ForwardedClient;
 use super::mirror;
 use super::reply::Reply;
 use super::request_buffer;
@@ -36,9 +39,24 @@ pub(super) fn run(cx: RequestContext<'_>) -> impl Future<Output = Disposition> {
     async move {
         let guard = &mut guard;
         continue_empty_upload(&mut guard.cx).await;
-        let disposition = match dispatch(&mut guard.cx).await {
-            Ok(disposition) => disposition,
-            Err(reply) => out_of_line(|| send_reply(&mut guard.cx, reply)).await,
+        let forwarded_client = ForwardedClient::of(&guard.cx);
+        let result = {
+            let mut serving = pin!(dispatch(&mut guard.cx));
+            poll_fn(|task| match serving.as_mut().poll(task) {
+                Poll::Pending if forwarded_client.is_some_and(ForwardedClient::is_cut) => {
+                    Poll::Ready(None)
+                }
+                polled => polled.map(Some),
+            })
+            .await
+        };
+        let disposition = match result {
+            Some(Ok(disposition)) => disposition,
+            Some(Err(reply)) => out_of_line(|| send_reply(&mut guard.cx, reply)).await,
+            None => {
+                guard.cx.record.finish_aborted(Reason::BanCut);
+                Disposition::Reset(CloseReason::Ban.into())
+            }
         };
         guard.is_finished = true;
         disposition

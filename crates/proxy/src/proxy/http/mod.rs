@@ -28,6 +28,7 @@ mod explain;
 mod fetch;
 pub mod filter;
 mod forward;
+mod forwarded_client;
 mod graceful_close;
 mod grpc_call;
 mod h2;

@@ -297,6 +297,12 @@ impl<'c> RequestRecord<'c> {
             false => cut_reason()
                 .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
         };
+        self.finish_aborted(reason);
+    }
+
+    /// Logs a request that the proxy has aborted for `reason`.
+    #[cold]
+    pub(super) fn finish_aborted(&mut self, reason: Reason) {
         // A cut by an operator or a floating IP move is not a failure of this node or a backend.
         if self.status == 0
             && matches!(reason, Reason::BanCut | Reason::KillCut | Reason::ClientReset)
