@@ -157,6 +157,13 @@ impl Entry {
         self.freshness.reported_age + self.elapsed(now).saturating_sub(self.age_offset())
     }
 
+    /// The value of the `Age` header. It includes the lifetime that a soft purge has cut off, so that
+    /// downstream caches also treat the response as stale.
+    #[inline]
+    pub fn downstream_age(&self, now: Instant) -> Duration {
+        self.age(now) + (self.freshness.lifetime - self.current_freshness().lifetime)
+    }
+
     /// The time after `fetched_at` that does not count toward the age.
     #[inline]
     pub fn age_offset(&self) -> Duration {

@@ -254,6 +254,9 @@ async fn soft_purge_allows_revalidation_and_stale_use() {
             response.text() == "old" && response.cache_status().contains(expected),
             "{response:?}"
         );
+        let lifetime: u64 = FRESH.rsplit('=').next().unwrap().parse().unwrap();
+        let looks_stale = response.header("age").parse().is_ok_and(|age: u64| age >= lifetime);
+        assert_eq!(looks_stale, directive != "public", "{response:?}");
     }
 }
 

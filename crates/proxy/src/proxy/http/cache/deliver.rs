@@ -132,7 +132,7 @@ fn encode_head(
     // `Age` tells the client that the backend did not generate the response for this request.
     let age = match head {
         Head::Shared(entry) if result != CacheResult::Miss => {
-            Some(entry.age(now).as_secs().min(1 << 31))
+            Some(entry.downstream_age(now).as_secs().min(1 << 31))
         }
         _ => None,
     };
