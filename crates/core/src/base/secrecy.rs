@@ -54,6 +54,8 @@ const IDENTITY_WORDS: &[&str] = &[
 ];
 /// Minimum length at which a random-looking token is treated as a secret.
 const MIN_RANDOM_LEN: usize = 20;
+/// Names with abbreviations, such as `X-RateLimit-ID`, change their case less often.
+const MIN_CASE_CHANGES: usize = 7;
 
 /// Whether a header or parameter called `name` may contain a credential, as `Authorization`,
 /// `X-Api-Key` and `access_token` do.
@@ -85,12 +87,25 @@ pub fn names_scheme(word: &str) -> bool {
         .any(|scheme| word.eq_ignore_ascii_case(scheme))
 }
 
-/// Whether `word` is a long mix of letters and digits in the base64 alphabets, and is not a path.
 fn looks_random(word: &str) -> bool {
+    word.len() >= MIN_RANDOM_LEN && (mixes_digits(word) || mixes_cases(word))
+}
+
+/// Whether the case of the letters in `word` varies more than in capitalized words. This recognizes
+/// random tokens that have punctuation or few digits.
+fn mixes_cases(word: &str) -> bool {
+    let cases =
+        || word.bytes().filter(u8::is_ascii_alphabetic).map(|byte| byte.is_ascii_uppercase());
+    let (letters, capitals) = (cases().count(), cases().filter(|is_capital| *is_capital).count());
+    let changes = cases().zip(cases().skip(1)).filter(|(left, right)| left != right).count();
+    capitals * 4 >= letters && changes * 4 >= letters && changes >= MIN_CASE_CHANGES
+}
+
+/// Whether `word` is a mix of letters and digits in the base64 alphabets, and is not a path.
+fn mixes_digits(word: &str) -> bool {
     let is_token_char = |byte: u8| byte.is_ascii_alphanumeric() || b"+/_-".contains(&byte);
     let count_of = |kind: fn(&u8) -> bool| word.as_bytes().iter().filter(|byte| kind(byte)).count();
-    word.len() >= MIN_RANDOM_LEN
-        && word.bytes().all(is_token_char)
+    word.bytes().all(is_token_char)
         && count_of(u8::is_ascii_digit) >= 3
         && count_of(u8::is_ascii_alphabetic) >= 3
         && !word.starts_with('/')
@@ -98,6 +113,10 @@ fn looks_random(word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64ct::{Base64, Encoding as _};
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     #[test]
@@ -120,6 +139,9 @@ mod tests {
             "basic dXNlcjpwYXNz",
             "sk_live_4eC39HqLyjWDarjtT1zdp7dc",
             "id=9f86d081884c7d659a2feaa0c55ad015",
+            "SG.kQwZrTbVxLmPdNcHyUaJ.eFgRtYuKoWsXzCvB",
+            "123456789:AAHqWeRtYuIoPzXcVbNm",
+            "tR!pQ#vLx$KmW%zNb*HcY",
         ] {
             assert!(looks_secret(value), "{value}");
         }
@@ -131,8 +153,20 @@ mod tests {
             "max-age=31536000; includeSubDomains",
             "text/html; charset=utf-8",
             "/srv/certificates/2026/server.crt",
+            "Access-Control-Request-Method",
+            "X-RateLimit-Remaining-ID",
+            "InternalBillingGatewayService",
+            "https://www.example.com/Products/Shoes",
         ] {
             assert!(!looks_secret(value), "{value}");
         }
+    }
+
+    #[test]
+    fn nearly_all_random_tokens_are_recognized() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let tokens = (0..10_000).map(|_| Base64::encode_string(&rng.random::<[u8; 24]>()));
+        let missed = tokens.filter(|token| !looks_secret(token)).count();
+        assert!(missed < 50, "{missed}");
     }
 }
