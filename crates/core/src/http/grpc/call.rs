@@ -29,6 +29,17 @@ impl Call {
         self.timeout.is_some_and(|timeout| elapsed + (timeout / 10).min(MAX_MARGIN) >= timeout)
     }
 
+    /// This call with the timeout that was left when a backend had received the request, after
+    /// `delay`. `None` means that the backend is still waiting for the client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn left_for_backend(self, delay: Option<Duration>) -> Call {
+        /// Allows for connecting and forwarding, so that a timeout of exactly 1 s still counts.
+        const NORMAL_DELAY: Duration = Duration::from_millis(100);
+        let lost = delay.map_or(Duration::MAX, |delay| delay.saturating_sub(NORMAL_DELAY));
+        Call { timeout: self.timeout.map(|timeout| timeout.saturating_sub(lost)) }
+    }
+
     /// Whether the timeout is long enough to blame the backend for exceeding it. Clients with very
     /// short deadlines, as in hedged calls, must not get a backend ejected for everyone else.
     pub fn has_reasonable_timeout(&self) -> bool {

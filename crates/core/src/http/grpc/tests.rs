@@ -39,6 +39,14 @@ fn deadline_under_one_second_is_not_a_backend_failure() {
 }
 
 #[test]
+fn time_before_the_backend_has_the_request_does_not_count() {
+    let (ms, call) = (Duration::from_millis, Call { timeout: Some(Duration::from_secs(1)) });
+    let counts = [Some(ms(5)), Some(ms(400)), None]
+        .map(|delay| call.left_for_backend(delay).has_reasonable_timeout());
+    assert_eq!(counts, [true, false, false]);
+}
+
+#[test]
 fn parses_timeout_of_up_to_eight_digits_and_unit() {
     let seconds = |seconds| Some(Duration::from_secs(seconds));
     for (value, timeout) in [

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::base::time;
 use crate::http::grpc::{Call, GrpcStatus};
 use crate::http::header_list::HeaderList;
@@ -26,6 +28,8 @@ struct Statuses {
     call: StatusCell,
     /// Set if the backend reset the latest attempt. A retry may still succeed.
     reset: StatusCell,
+    /// The time from the start of the call until the latest attempt had sent the complete request.
+    send_delay: Mutex<Option<Duration>>,
 }
 
 /// The code of a status plus 1, or 0 while the status is unknown.
@@ -78,9 +82,24 @@ impl GrpcCall {
         }
     }
 
+    /// Records whether the current attempt of the call that started at `started_at` has sent the
+    /// complete request.
+    #[inline(never)]
+    pub(super) fn record_upload(&self, is_complete: bool, started_at: Instant) {
+        let mut delay = self.statuses.send_delay.lock();
+        let elapsed = || time::now().saturating_duration_since(started_at);
+        *delay = is_complete.then(|| delay.unwrap_or_else(elapsed));
+    }
+
+    /// The call as its backend experiences it. A backend is not at fault for the time that the call
+    /// has spent in a queue, in earlier attempts, or waiting for the client's messages.
+    pub(super) fn at_backend(&self) -> Call {
+        self.call.left_for_backend(*self.statuses.send_delay.lock())
+    }
+
     /// The HTTP status by which to evaluate a backend whose response had `http_status`.
     pub(super) fn health_status(&self, http_status: u16) -> u16 {
-        self.status().map_or(http_status, |status| self.call.health_status(status))
+        self.status().map_or(http_status, |status| self.at_backend().health_status(status))
     }
 
     /// The gRPC status to log for a finished call. If the response had no `grpc-status`, it is

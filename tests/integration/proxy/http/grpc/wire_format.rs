@@ -122,6 +122,30 @@ async fn circuit_breaker_counts_grpc_statuses() {
 }
 
 #[tokio::test]
+async fn deadline_counts_against_a_backend_only_if_it_has_the_request() {
+    for has_request in [false, true] {
+        let backend = ManualBackend::new().await;
+        let mut plan = http_plan(&[backend.address]);
+        plan.pool.outlier.max_ejected = tidegate::base::Ratio::percent(100.0);
+        let open_for = Duration::from_secs(3600);
+        plan.pool.breaker = Some(BreakerPlan { failures: 1, open_for, ..BreakerPlan::default() });
+        let proxy = Proxy::start(plan).await;
+        let mut client = Client::connect(&proxy).await;
+        let call = grpc_request("grpc-timeout: 60S\r\n");
+        client
+            .send(if has_request { &call } else { call.strip_suffix("0\r\n\r\n").unwrap() })
+            .await;
+        let mut upstream = backend.accept().await;
+        upstream.read_until(if has_request { "abc\r\n0\r\n\r\n" } else { "abc" }).await;
+        upstream.send(&trailers_only(GrpcStatus::DeadlineExceeded, "")).await;
+        assert!(client.read_head().await.contains("grpc-status: 4\r\n"));
+        let next = grpc_request("grpc-timeout: 100m\r\n");
+        let response = send_call(&mut Client::connect(&proxy).await, &next).await;
+        assert_eq!(response.contains("circuit_open"), has_request, "{response}");
+    }
+}
+
+#[tokio::test]
 async fn grpc_timeout_replaces_first_byte_timeout() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);

@@ -129,6 +129,9 @@ impl<C: Caller> Fetch<'_, C> {
     fn prepare_attempt(&mut self, connection: &mut BackendConnection) -> HeadWait {
         let request = self.caller.request();
         let (framing, timeouts) = (request.framing, request.timeouts);
+        if let Some(call) = request.grpc {
+            call.record_upload(false, timeouts.started_at);
+        }
         // No other connection shares a private connection's login, so a retry would only get a 401.
         let has_connection_auth =
             connection.is_reused && request.connections.private_scope.is_some();
@@ -207,7 +210,12 @@ impl<C: Caller> Fetch<'_, C> {
         wait: &mut HeadWait,
     ) -> Poll<Result<AcceptedHead<C::Body>, AttemptError>> {
         self.caller.observe(FetchEvent::Waiting { is_request_sent: attempt.upload.is_complete() });
-        match self.poll_upload(cx, attempt) {
+        let upload = self.poll_upload(cx, attempt);
+        let request = self.caller.request();
+        if let Some(call) = request.grpc {
+            call.record_upload(attempt.upload.is_complete(), request.timeouts.started_at);
+        }
+        match upload {
             Err(UploadError::ClientGone) => return Poll::Ready(Err(AttemptError::ClientGone)),
             Err(UploadError::Invalid(error)) => {
                 return Poll::Ready(Err(AttemptError::Rejected(error)));

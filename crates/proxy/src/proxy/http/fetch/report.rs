@@ -151,7 +151,7 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(grpc) = request.grpc.filter(|grpc| grpc.call.is_expired(elapsed))
             && was_abandoned
         {
-            if grpc.call.has_reasonable_timeout() {
+            if grpc.at_backend().has_reasonable_timeout() {
                 lease.report_request(stamp, Err(&Reason::GrpcTimeout.label()));
             }
             return;
