@@ -125,7 +125,9 @@ impl Part {
         let head = input.head;
         Some(match self {
             Part::Client => input.client.to_canonical().to_string().into_bytes().into(),
-            Part::Host => split_port(head.host).0.as_bytes().to_ascii_lowercase().into(),
+            Part::Host => {
+                split_port(head.host).0.trim_end_matches('.').as_bytes().to_ascii_lowercase().into()
+            }
             Part::Path => input.path.as_bytes().into(),
             Part::Query => head.query?.as_bytes().into(),
             Part::Parameter(name) => parameters(head.query?, &['&'])
@@ -171,5 +173,15 @@ mod tests {
         for text in ["", "uri", "query:", "header:a b", "{0}", "{path", "{path}}", "$host{path}"] {
             assert_eq!(HashBy::parse(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn host_is_hashed_as_it_is_routed() {
+        let [plain, respelled] = ["a.test", "A.test.:8080"].map(|host| {
+            let head = &RequestHead { host, ..minimal_head("GET", "/", None) };
+            let input = HashInput { head, path: "/", captures: None, client: [10, 0, 0, 1].into() };
+            HashBy::parse("{host}").unwrap().key(input)
+        });
+        assert_eq!(plain, respelled);
     }
 }
