@@ -1,7 +1,7 @@
 //! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
 //! their state.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -326,16 +326,20 @@ fn build_client_pacers(
     })
 }
 
+/// Masks the secrets of each rule in all rules. A CDN also sends its secret to the rules that do not
+/// require it, and a client sends its key to a rule that only redirects to HTTPS.
 fn log_options(plan: &Plan) -> LogOptions {
     let mut options = plan.access_log_options.clone();
-    // A CDN also sends its secret to the rules that do not require it.
-    let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
-    let required = rules.flat_map(|http| http.options.required_headers.iter());
-    for name in required.map(|header| Box::<str>::from(header.name())) {
-        if options.uses_header(&name) && !options.secrets.headers.contains(&name) {
-            options.secrets.headers.push(name);
-        }
+    let (mut headers, mut parameters) = (BTreeSet::new(), BTreeSet::new());
+    for http in plan.rules.iter().filter_map(|rule| rule.http.as_ref()) {
+        let (names, required) = (http.secret_names(), http.options.required_headers.iter());
+        headers
+            .extend(names.headers.into_iter().chain(required.map(|header| header.name().into())));
+        parameters.extend(names.parameters);
     }
+    headers.retain(|name| options.uses_header(name));
+    options.secrets.headers.extend(headers);
+    options.secrets.parameters.extend(parameters);
     options
 }
 

@@ -203,7 +203,7 @@ impl Node {
     pub(super) fn publish_snapshot(&self, mut next: Snapshot, previous: &Snapshot) {
         next.bans = self.bans.view();
         let plan = self.plan();
-        next.tracer = self.services.spans.configure(&plan);
+        next.tracer = self.services.spans.configure(&plan, &next.log_options);
         let limiters =
             [build::limiters(&next), self.services.auto_bans.configure(self, &plan)].concat();
         self.rule_deps.limiters.replace(limiters);

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use crate::base::metrics::Sink;
 use crate::config::Plan;
 use crate::config::effective::secret_values;
+use crate::http::log_options::LogOptions;
 use crate::internal::proxy::otlp::{ExportStats, Exporter, SecretValues, Tracer};
 use crate::net::Resolver;
 
@@ -37,7 +38,7 @@ impl SpanExport {
 
     /// Applies `plan`, and returns the tracer for its snapshot. If tracing was switched off, the
     /// remaining spans go to the previous collector.
-    pub(super) fn configure(&self, plan: &Plan) -> Option<Box<Tracer>> {
+    pub(super) fn configure(&self, plan: &Plan, log: &LogOptions) -> Option<Box<Tracer>> {
         self.is_enabled.store(plan.tracing.is_some(), Relaxed);
         let settings = plan.tracing.as_ref()?;
         let mut export = settings.export.clone();
@@ -51,8 +52,7 @@ impl SpanExport {
                 Err(error) => self.stats.record_failure(&format!("cannot start a thread: {error}")),
             }
         }
-        let secrets = plan.access_log_options.secrets.clone();
-        Some(Box::new(self.exporter.get()?.tracer(settings.sampler, secrets)))
+        Some(Box::new(self.exporter.get()?.tracer(settings.sampler, log.secrets.clone())))
     }
 
     pub(super) fn collect(&self, out: &mut dyn Sink) {

@@ -17,7 +17,7 @@ mod mirror;
 mod quotas;
 mod sticky;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,7 @@ use crate::http::error_page::ErrorPages;
 use crate::http::forward::ForwardedHeaders;
 use crate::http::hash_by::HashBy;
 use crate::http::header_rewrites::HeaderRewrites;
+use crate::http::log_options::SecretNames;
 use crate::http::required_headers::RequiredHeader;
 use crate::http::retry::RetryPlan;
 use crate::http::rewrite::Rewrite;
@@ -88,6 +89,20 @@ impl HttpPlan {
     /// The options of the rule and of each route.
     pub fn all_options(&self) -> impl Iterator<Item = &HttpOptions> {
         iter::once(&*self.options).chain(self.routes.iter().map(|route| &*route.options))
+    }
+
+    /// The headers and parameters that carry limit keys or JWTs.
+    pub fn secret_names(&self) -> SecretNames {
+        let of_routes = self.routes.iter().flat_map(|route| &route.rate_limits);
+        let shared = self.shared_limits.iter().map(|limit| &limit.plan);
+        let limits = self.rate_limits.iter().chain(of_routes).chain(shared);
+        let keys: Vec<_> = limits.flat_map(RequestLimitPlan::value_names).collect();
+        let mut names: BTreeSet<_> = keys.iter().map(String::as_str).collect();
+        for jwt in self.all_options().filter_map(|options| options.jwt()) {
+            // Some clients send the token in the query (RFC 6750), although it is not accepted there.
+            names.extend(jwt.token_headers().chain(["query:access_token"]));
+        }
+        SecretNames::from_limit_keys(names)
     }
 
     /// Applies `update` to all options. Routes that share the rule's options continue to do so.

@@ -81,6 +81,24 @@ async fn every_format_adds_fields_masks_secrets_and_skips_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn limit_keys_are_masked_in_other_rules() {
+    let host = unique_host();
+    let rules = format!(
+        "rules:
+  - {{ name: redirect, listen: '{host}:8001', protocol: http, {ALWAYS_200} }}
+  - {{ name: api, listen: '{host}:8002', protocol: http, {ALWAYS_200},
+      rate_limit: {{ requests_per_second: 1, key: ['query:id', 'header:X-Id'] }} }}
+"
+    );
+    let log_keys = "format: json, add_fields: { id: '{header:X-Id}' }";
+    let site = LoggingNode::start(host, log_keys, &rules).await;
+    let mut client = Client::plain(Version::Http1, site.node.address(8001)).await;
+    assert_eq!(client.get("/a?id=sesame", &[("x-id", "sesame")]).await, Some(200));
+    let log = site.log_with("/a").await;
+    assert!(!log.contains("sesame"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wildcard_listener_is_logged_as_the_local_address() {
     let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
     let rules = format!("rules: [{{ listen: '0.0.0.0:{port}', protocol: http, {ALWAYS_200} }}]\n");

@@ -42,6 +42,13 @@ pub struct RequestLimitPlan {
 }
 
 impl RequestLimitPlan {
+    /// The names by which the request's values for the key are looked up.
+    #[doc(hidden)]
+    pub fn value_names(&self) -> Vec<String> {
+        let parts = KeyParts::parse(self.header.as_deref().unwrap_or_default());
+        parts.value_names().map(str::to_owned).collect()
+    }
+
     /// The name of the key in reports: `user`, or the header's name.
     pub fn value_name(&self) -> Option<&str> {
         if self.per_user { self.claim.as_deref().or(Some("user")) } else { self.header.as_deref() }

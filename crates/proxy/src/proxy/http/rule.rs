@@ -77,13 +77,7 @@ impl HttpRule {
         }
         let matches_trusted_header =
             plan.matched_headers().any(|name| identity_headers.requires_trusted_proxy(name));
-        let limits = parts.iter().chain(&default_parts).flat_map(|parts| &parts.limits);
-        let mut secrets: HashSet<_> = limits.flat_map(|limit| limit.value_names()).collect();
-        for jwt in plan.all_options().filter_map(|options| options.jwt()) {
-            // Some clients send the token in the query (RFC 6750), although it is not accepted there.
-            secrets.extend(jwt.token_headers().chain(["query:access_token"]));
-        }
-        let secret_names = SecretNames::from_limit_keys(secrets);
+        let secret_names = plan.secret_names();
         let sends_proxy_header = parts
             .iter()
             .chain(&default_parts)
