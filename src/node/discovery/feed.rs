@@ -55,8 +55,15 @@ impl Feed {
     }
 
     pub(super) fn update(&self, result: Result<Listing, String>) {
-        let result = result.map(|listing| self.deps.filter.apply(listing));
+        let result = result.map(|listing| self.deps.filter.apply(Some(&self.service), listing));
         self.modify(|tracker, now| tracker.update(result, now));
+    }
+
+    /// Filters the current and the saved list again, because the rules or the lists have changed.
+    pub(super) fn filter_lists(&self) {
+        self.modify(|tracker, _| {
+            tracker.filter_lists(|listing| self.deps.filter.apply(Some(&self.service), listing));
+        });
     }
 
     pub(super) fn confirm(&self) {

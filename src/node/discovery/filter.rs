@@ -1,10 +1,14 @@
 //! Removes the addresses to which a service registration must not direct traffic.
 
 use std::cell::LazyCell;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use parking_lot::Mutex;
+
 use super::listing::Listing;
-use crate::config::NodeSettings;
+use crate::base::Service;
+use crate::config::{NodeSettings, Plan};
 use crate::net::resolver::interface_addresses;
 
 /// The IPv6 metadata service of AWS, which is not link-local.
@@ -16,6 +20,8 @@ pub(super) struct AddressFilter {
     listeners: Vec<SocketAddr>,
     /// Addresses that can lead to this host without being on an interface now.
     aliases: Vec<IpAddr>,
+    /// The listeners of the rules that use each service.
+    rule_listeners: Mutex<HashMap<Service, BTreeSet<SocketAddr>>>,
 }
 
 impl AddressFilter {
@@ -28,15 +34,30 @@ impl AddressFilter {
             listeners.extend(cluster.cache_bind.into_iter().chain(cluster.advertise));
             aliases.extend(cluster.advertise.map(|address| address.ip()));
         }
-        AddressFilter { listeners, aliases }
+        AddressFilter { listeners, aliases, ..AddressFilter::default() }
     }
 
-    pub(super) fn apply(&self, mut listing: Listing) -> Listing {
+    /// Excludes the listeners of the rules of `plan` from the services that those rules use.
+    pub(super) fn set_rules(&self, plan: &Plan) {
+        let mut listeners = HashMap::<_, BTreeSet<_>>::new();
+        for rule in plan.rules.iter() {
+            let backends = rule.pools().flat_map(|pool| &pool.backends);
+            for service in backends.filter_map(|backend| backend.address.service()) {
+                listeners.entry(service.clone()).or_default().extend(rule.listen.iter().copied());
+            }
+        }
+        *self.rule_listeners.lock() = listeners;
+    }
+
+    /// Filters a `listing`. Without its `service`, loops are not detected.
+    pub(super) fn apply(&self, service: Option<&Service>, mut listing: Listing) -> Listing {
+        let rules = service.and_then(|service| self.rule_listeners.lock().get(service).cloned());
+        let rules = rules.unwrap_or_default();
         let interfaces = LazyCell::new(|| interface_addresses().ok());
         // If the interfaces cannot be listed, any address may be local.
         let is_local = |ip: IpAddr| (*interfaces).as_ref().is_none_or(|ips| ips.contains(&ip));
         listing.instances.retain(|instance| {
-            let reason = self.rejection(instance.address, is_local);
+            let reason = self.rejection(instance.address, &rules, is_local);
             reason.inspect(|reason| listing.ignored.add(instance.address, reason)).is_none()
         });
         listing
@@ -45,6 +66,7 @@ impl AddressFilter {
     fn rejection(
         &self,
         address: SocketAddr,
+        rule_listeners: &BTreeSet<SocketAddr>,
         is_local: impl Fn(IpAddr) -> bool,
     ) -> Option<&'static str> {
         let ip = address.ip().to_canonical();
@@ -63,6 +85,8 @@ impl AddressFilter {
             Some("is not a unicast address")
         } else if address.port() == 0 {
             Some("has no valid port")
+        } else if rule_listeners.iter().any(reaches) {
+            Some("is a listener of a rule that uses the service, which would cause a loop")
         } else {
             let is_listener = self.listeners.iter().any(reaches);
             is_listener.then_some("is an admin or cluster listener of this node")
@@ -77,16 +101,24 @@ mod tests {
     #[test]
     fn rejects_special_addresses_and_internal_listeners() {
         let listeners = ["127.0.0.1:9900", "[::]:9090"].map(|text| text.parse().unwrap()).to_vec();
-        let filter = AddressFilter { listeners, aliases: vec![[192, 0, 2, 2].into()] };
+        let filter =
+            AddressFilter { listeners, aliases: vec![[192, 0, 2, 2].into()], ..Default::default() };
         let is_local = |ip: IpAddr| ip == IpAddr::from([192, 0, 2, 1]);
         let rejected = "169.254.0.1:80 [::ffff:169.254.0.1]:80 [fe80::1]:80 0.0.0.0:9900 [::]:80 \
                         224.0.0.1:80 192.0.2.3:0 127.0.0.1:9900 [::ffff:127.0.0.1]:9900 \
                         127.0.0.9:9090 192.0.2.1:9090 192.0.2.2:9090";
         for address in rejected.split(' ') {
-            assert!(filter.rejection(address.parse().unwrap(), is_local).is_some(), "{address}");
+            assert!(
+                filter.rejection(address.parse().unwrap(), &[].into(), is_local).is_some(),
+                "{address}"
+            );
         }
         for address in ["127.0.0.1:80", "192.0.2.1:9900", "192.0.2.3:9090", "[2001:db8::1]:80"] {
-            assert_eq!(filter.rejection(address.parse().unwrap(), is_local), None, "{address}");
+            assert_eq!(
+                filter.rejection(address.parse().unwrap(), &[].into(), is_local),
+                None,
+                "{address}"
+            );
         }
     }
 }

@@ -28,6 +28,9 @@ const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service for Arc<Watches> {
     fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+        if step == Startup::Created {
+            self.deps.filter.set_rules(&node.plan());
+        }
         match (step, &node.boot_plan.acme.state_dir) {
             // The previous process has newer lists than the file.
             (Startup::Created, _) if node.is_successor => {
@@ -53,6 +56,7 @@ impl Service for Arc<Watches> {
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Switch {
+            self.deps.filter.set_rules(plan);
             self.configure(&plan.discovery);
         }
         done()

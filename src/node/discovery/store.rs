@@ -47,7 +47,10 @@ impl SavedList {
         instances.sort_by_key(|instance| instance.address);
         instances.dedup_by_key(|instance| instance.address);
         KnownList {
-            instances: filter.apply(Listing { instances, ..Listing::default() }).instances.into(),
+            instances: filter
+                .apply(None, Listing { instances, ..Listing::default() })
+                .instances
+                .into(),
             hosts: self.hosts.clone(),
             added: now,
             age_when_added: Duration::from_millis(unix_ms.saturating_sub(self.confirmed_ms)),

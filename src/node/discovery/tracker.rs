@@ -123,6 +123,17 @@ impl Tracker {
         }
     }
 
+    /// Applies `filter` to the current and the saved list.
+    pub(super) fn filter_lists(&mut self, filter: impl Fn(Listing) -> Listing) {
+        for list in self.list.iter_mut().chain(&mut self.fallback) {
+            let kept = filter(Listing { instances: list.instances.to_vec(), ..Listing::default() });
+            if kept.ignored.count > 0 {
+                list.instances = kept.instances.into();
+                self.ignored.merge(&kept.ignored);
+            }
+        }
+    }
+
     /// A list or a watch has completed, so the latest result is current.
     pub(super) fn confirm(&mut self, now: Instant) {
         self.failure = None;

@@ -72,6 +72,7 @@ impl Watches {
         self.table.lock().unused.retain(|_, (_, expiry)| *expiry > time::now());
         for feed in self.feeds() {
             feed.modify(|tracker, _| tracker.empty_grace = plan.empty_grace);
+            feed.filter_lists();
             // A watch whose provider was removed ends with its pools.
             let Some(api) = plan.api(&feed.service) else { continue };
             feed.api.send_if_modified(|current| current.replace(api.clone()).as_ref() != Some(api));
@@ -103,6 +104,7 @@ impl Watches {
             if let Some((list, _)) = table.unused.remove(&id_of(feed)) {
                 feed.hosts.inherit(list.hosts.clone());
                 feed.modify(|tracker, _| _ = tracker.list.get_or_insert(list));
+                feed.filter_lists();
             }
         }
         self.deps.awaits_handover.store(false, Relaxed);
@@ -143,6 +145,7 @@ impl Discovery for Watches {
         let saved = saved.filter(|(_, expiry)| *expiry > now).map(|(list, _)| list);
         let tracker = Tracker::new(saved, table.plan.empty_grace, now);
         let feed = Arc::new(Feed::new(service.clone(), api, tracker, Arc::clone(&self.deps)));
+        feed.filter_lists();
         let receiver = feed.state.subscribe();
         table.feeds.insert(service.clone(), Arc::clone(&feed));
         spawn_supervised("service watch", run_while_used(feed, Arc::downgrade(&self.table)));

@@ -104,6 +104,21 @@ async fn only_a_confirmed_empty_result_removes_the_backends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn listener_of_a_rule_that_uses_the_service_is_ignored() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address, (host, 8001).into(), (host, 8002).into()]);
+    let config = api.consul_config(host, "0s");
+    let node = TestNode::start(host, &config).await;
+    wait_for_traffic(&node).await;
+    assert_eq!(view(&node).await.services[0].instances, 2);
+    wait_for_text(&node, "would cause a loop").await;
+    // The API is down, so the reload itself must remove the new listener.
+    api.respond(HEALTH, 500, &json!([]));
+    node.reload(&format!("{config}  - {{ name: other, listen: '{host}:8002', {CONSUL} }}\n")).await;
+    assert_eq!(view(&node).await.services[0].instances, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reloads_start_share_move_and_stop_a_watch() {
     let (first, second, host) = (Api::start().await, Api::start().await, unique_host());
     let (old, new) = (Backend::echo().await, Backend::echo().await);
