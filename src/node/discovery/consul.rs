@@ -37,7 +37,7 @@ pub(super) async fn follow(
         let QueryResult { health, index, next_query, was_blocking } = latest;
         // A restarted Consul can be empty at first, which must not discard the known addresses.
         if !health.is_unregistered() {
-            feed.hosts.refresh(health.hostnames()).await;
+            feed.hosts.refresh(health.hostnames(&feed.hosts.addresses())).await;
         }
         publish(feed, &health);
         feed.confirm();

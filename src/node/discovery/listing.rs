@@ -1,6 +1,8 @@
 //! The provider-neutral result of a query.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -20,8 +22,8 @@ pub struct Listing {
     /// Sorted by address, without duplicates.
     pub instances: Vec<Instance>,
     pub(super) ignored: Ignored,
-    /// The API also lists instances that are critical or not ready.
-    pub(super) has_unhealthy: bool,
+    /// The addresses of the instances that are critical or not ready.
+    pub(super) unhealthy: BTreeSet<SocketAddr>,
 }
 
 /// The entries that cannot be backends.

@@ -1,5 +1,7 @@
 //! Decides which list of instances a service uses.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,6 +50,8 @@ pub(super) struct Tracker {
     pub(super) list: Option<KnownList>,
     pub(super) ignored: Ignored,
     pub(super) watch: WatchHealth,
+    /// See [`ServiceState::failed`].
+    failed: Arc<BTreeSet<SocketAddr>>,
     /// A saved list that is not in use yet.
     fallback: Option<KnownList>,
     started: Instant,
@@ -82,6 +86,7 @@ impl Tracker {
             list: None,
             ignored,
             watch: WatchHealth::Unverified,
+            failed: Arc::default(),
             fallback,
             started: now,
             latest,
@@ -113,9 +118,10 @@ impl Tracker {
         };
         // A restarted server reports instances as unhealthy until it has checked them, so only an
         // uninterrupted watch proves that they have failed.
-        let has_failed = listing.has_unhealthy
-            && self.error().is_none()
-            && matches!(self.latest, Latest::Accepted);
+        let is_uninterrupted = self.error().is_none() && matches!(self.latest, Latest::Accepted);
+        self.failed = if is_uninterrupted { listing.unhealthy.into() } else { Arc::default() };
+        let mut current = self.list.iter().flat_map(|list| list.instances.iter());
+        let has_failed = current.any(|instance| self.failed.contains(&instance.address));
         let is_held_back = listing.instances.is_empty() && !has_failed && !self.is_empty();
         match is_held_back && now - empty_since < self.empty_grace {
             true => self.latest = Latest::EmptySince(empty_since),
@@ -192,7 +198,8 @@ impl Tracker {
 
     pub(super) fn state(&self) -> ServiceState {
         let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
-        ServiceState { instances, error: self.problem().map(str::to_owned) }
+        let failed = Arc::clone(&self.failed);
+        ServiceState { instances, failed, error: self.problem().map(str::to_owned) }
     }
 
     pub(super) fn list_to_save(&self) -> Option<&KnownList> {
@@ -335,15 +342,18 @@ mod tests {
     }
 
     #[test]
-    fn unhealthy_instances_get_a_grace_period_only_after_a_failure() {
-        for (was_down, expected) in [(false, 0), (true, 1)] {
+    fn grace_period_is_skipped_only_if_a_watch_reports_that_a_backend_has_failed() {
+        for (was_down, unhealthy, expected) in
+            [(false, "192.0.2.1:80", 0), (true, "192.0.2.1:80", 1), (false, "192.0.2.9:80", 1)]
+        {
             let start = time::now();
             let mut tracker = Tracker::new(None, GRACE, start);
             tracker.update(Ok(one()), start);
             if was_down {
                 tracker.fail("down".to_owned());
             }
-            tracker.update(Ok(Listing { has_unhealthy: true, ..Listing::default() }), start);
+            let unhealthy = [unhealthy.parse().unwrap()].into();
+            tracker.update(Ok(Listing { unhealthy, ..Listing::default() }), start);
             assert_eq!(count_at(&mut tracker, start), Some(expected));
         }
     }

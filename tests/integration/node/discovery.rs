@@ -119,6 +119,28 @@ async fn listener_of_a_rule_that_uses_the_service_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn on_down_resets_the_connections_of_critical_but_not_of_deregistered_instances() {
+    let (api, host) = (Api::start().await, unique_host());
+    let (first, second) = (Backend::echo().await, Backend::echo().await);
+    let keys = format!("{CONSUL}, health_check: {{ on_down: reset }}");
+    api.register(&[first.address]);
+    let node = TestNode::start(host, &api.consul_config(host, "0s").replace(CONSUL, &keys)).await;
+    wait_for_traffic(&node).await;
+    let mut deregistered = EchoClient::connect(node.address(8001)).await.unwrap();
+    assert!(deregistered.echoes().await);
+    api.register(&[second.address]);
+    wait_for_text(&node, &second.address.to_string()).await;
+    wait_for_traffic(&node).await;
+    let mut critical = EchoClient::connect(node.address(8001)).await.unwrap();
+    assert!(critical.echoes().await);
+    let service = json!({ "Address": second.address.ip(), "Port": second.address.port() });
+    let entry = json!({ "Node": {}, "Service": service, "Checks": [{ "Status": "critical" }] });
+    api.respond(HEALTH, 200, &json!([entry]));
+    critical.wait_for_close().await;
+    assert!(deregistered.echoes().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reloads_start_share_move_and_stop_a_watch() {
     let (first, second, host) = (Api::start().await, Api::start().await, unique_host());
     let (old, new) = (Backend::echo().await, Backend::echo().await);

@@ -1,5 +1,6 @@
 //! The interface between pools and service discovery.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ pub trait Discovery: Send + Sync {
 pub struct ServiceState {
     /// The complete list, sorted by address. With `None`, a pool keeps the instances that it has.
     pub instances: Option<Arc<[Instance]>>,
+    /// The addresses that the provider's health checks exclude from the list.
+    pub failed: Arc<BTreeSet<SocketAddr>>,
     /// Why the list is missing or may be outdated.
     pub error: Option<String>,
 }

@@ -73,7 +73,7 @@ impl Lookups {
                 sources.set_srv(&name, lookup.srv_targets.iter().map(Into::into).collect());
             } else if name.service().is_some() {
                 let instances = Some(lookup.instances.as_slice().into());
-                sources.set_service(&name, ServiceState { instances, error: None });
+                sources.set_service(&name, ServiceState { instances, ..ServiceState::default() });
             } else {
                 let backends = lookup.addresses.iter().copied().map(BackendPlan::new);
                 sources.set(Source::Lookup(name), backends.collect());

@@ -10,11 +10,11 @@ use serde::Deserialize;
 use crate::internal::upstream::Instance;
 use crate::node::discovery::listing::{Listing, check_count, parse_json, zone_name};
 
-/// The instances of a service that have the tag and are not critical.
+/// The instances of a service that have the tag.
 pub struct Health {
     entries: Vec<Entry>,
+    critical: Vec<Entry>,
     is_unregistered: bool,
-    has_unhealthy: bool,
 }
 
 impl Health {
@@ -26,21 +26,25 @@ impl Health {
             let mut tags = entry.service.tags.iter().flatten();
             tag.is_none_or(|wanted| tags.any(|tag| tag.eq_ignore_ascii_case(wanted)))
         });
-        let tagged = entries.len();
-        entries.retain(|entry| {
-            !entry.has_check(|check| check.status == Status::Critical && !check.is_maintenance())
+        let (critical, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| {
+            entry.has_check(|check| check.status == Status::Critical && !check.is_maintenance())
         });
         check_count(entries.len())?;
-        Ok(Health { has_unhealthy: entries.len() < tagged, entries, is_unregistered })
+        Ok(Health { entries, critical, is_unregistered })
     }
 
     /// The instances, with the addresses of their hostnames from `hosts`. A DNS outage does not
     /// empty the list, because `hosts` contains the last known addresses.
     pub fn listing(&self, hosts: &HashMap<String, Vec<IpAddr>>) -> Result<Listing, String> {
-        let mut listing = Listing { has_unhealthy: self.has_unhealthy, ..Listing::default() };
+        let ips_of = |entry: &Entry| {
+            hosts.get(entry.host()).cloned().unwrap_or_else(|| Vec::from_iter(entry.ip()))
+        };
+        let mut listing = Listing::default();
+        for entry in &self.critical {
+            listing.unhealthy.extend(ips_of(entry).iter().map(|ip| entry.instance(*ip).address));
+        }
         for entry in &self.entries {
-            let literal = entry.ip();
-            let ips = hosts.get(entry.host()).map_or(literal.as_slice(), Vec::as_slice);
+            let ips = ips_of(entry);
             if ips.is_empty() {
                 listing.ignored.add(entry.host(), "cannot be resolved");
             }
@@ -57,8 +61,10 @@ impl Health {
         self.is_unregistered
     }
 
-    pub(super) fn hostnames(&self) -> HashSet<String> {
-        let named = self.entries.iter().filter(|entry| entry.ip().is_none());
+    /// The names to resolve. A critical instance needs its addresses only if they are `known`.
+    pub(super) fn hostnames(&self, known: &HashMap<String, Vec<IpAddr>>) -> HashSet<String> {
+        let critical = self.critical.iter().filter(|entry| known.contains_key(entry.host()));
+        let named = self.entries.iter().chain(critical).filter(|entry| entry.ip().is_none());
         named.map(|entry| entry.host().to_owned()).collect()
     }
 }
@@ -182,7 +188,7 @@ mod tests {
         let body = br#"[{"Node":{"Address":"gone.test"},"Service":{}},
             {"Node":{"Address":"192.0.2.1"},"Service":{},"Checks":[{"Status":"critical"}]}]"#;
         let listing = Health::parse(body, None).unwrap().listing(&HashMap::new()).unwrap();
-        assert!(listing.instances.is_empty() && listing.has_unhealthy);
+        assert!(listing.instances.is_empty() && listing.unhealthy.len() == 1);
     }
 
     #[test]
@@ -195,8 +201,8 @@ mod tests {
             (&[("_node_maintenance", "critical")], Some((9, true))),
             (&[("_node_maintenance", "critical"), ("a", "critical")], None),
         ] {
-            let Listing { instances, has_unhealthy, .. } = listing(&service, checks).unwrap();
-            assert_eq!(has_unhealthy, expected.is_none());
+            let Listing { instances, unhealthy, .. } = listing(&service, checks).unwrap();
+            assert_eq!(unhealthy.is_empty(), expected.is_some());
             let found: Vec<_> = instances.iter().map(|each| (each.weight, each.draining)).collect();
             assert_eq!(found, expected.as_slice(), "{checks:?}");
         }

@@ -32,7 +32,7 @@ struct SliceSummary {
     endpoints: Vec<(SocketAddr, Readiness)>,
     ignored: Ignored,
     lacks_port: bool,
-    has_unhealthy: bool,
+    unhealthy: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,9 +86,9 @@ impl Slices {
             zone: zone.clone(),
             draining: *readiness != active,
         });
-        let has_unhealthy = self.slices.values().any(|slice| slice.has_unhealthy);
+        let unhealthy = self.slices.values().flat_map(|slice| &slice.unhealthy).copied().collect();
         let mut listing =
-            Listing { instances: instances.collect(), has_unhealthy, ignored: Ignored::default() };
+            Listing { instances: instances.collect(), unhealthy, ignored: Ignored::default() };
         listing.instances.dedup_by_key(|instance| instance.address);
         self.slices.values().for_each(|slice| listing.ignored.merge(&slice.ignored));
         Ok(listing)
@@ -151,9 +151,11 @@ impl Slices {
         let mut zones = BTreeMap::new();
         for endpoint in slice.endpoints.iter().flatten() {
             let readiness = endpoint.conditions.unwrap_or_default().readiness();
-            summary.has_unhealthy |= readiness.is_none();
             // The API defines no meaning for further addresses.
-            let Some((host, readiness)) = endpoint.addresses.first().zip(readiness) else {
+            let Some(host) = endpoint.addresses.first() else { continue };
+            let Some(readiness) = readiness else {
+                let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+                summary.unhealthy.extend(ip.zip(port).map(SocketAddr::from));
                 continue;
             };
             match (host.parse::<IpAddr>(), port) {

@@ -1,6 +1,7 @@
 //! Applies the reports of backend sources: creates, keeps or removes one backend per address.
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ptr;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
 use crate::upstream::checker::{Demand, Subscriber};
 use crate::upstream::discovery::ServiceState;
-use crate::upstream::plan::{BackendPlan, BackendProtocol};
+use crate::upstream::plan::{BackendPlan, BackendProtocol, OnDown};
+use crate::upstream::session_health::CutReason;
 use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
@@ -59,12 +61,21 @@ impl PoolInner {
     /// Applies the `latest` state of the service `name`. The caller batches the changes.
     pub(super) fn update_service(self: &Arc<Self>, name: &Endpoint, latest: ServiceState) {
         let mut state = self.state.lock();
-        let is_repeat = !state.sources.is_pending(name);
+        let (is_repeat, failed) = (!state.sources.is_pending(name), Arc::clone(&latest.failed));
         if state.closed || !state.sources.set_service(name, latest) {
             return;
         }
         state.is_running |= is_repeat;
-        self.reconcile(&mut state, HashMap::new(), time::now());
+        // A failed instance leaves the pool, so this node's health checks cannot mark it down.
+        let failed = failed.iter().filter(|_| self.plan.on_down == OnDown::Reset);
+        let counters = |address: &SocketAddr| {
+            Some(Arc::clone(&state.find(&BackendSocket::Tcp(*address))?.backend.counters))
+        };
+        let (failed, now): (Vec<_>, _) = (failed.filter_map(counters).collect(), time::now());
+        self.reconcile(&mut state, HashMap::new(), now);
+        for counters in failed.iter().filter(|counters| state.owner(&counters.address).is_none()) {
+            self.cut_sessions(counters, CutReason::Down, now);
+        }
         // A round of maintenance visits every backend, so request it only if timers can have changed.
         if !self.plan.slow_start.is_zero() || self.plan.breaker.is_some() {
             self.maintenance.wake();

@@ -21,7 +21,7 @@ pub(super) fn start(
         Some(discovery) => discovery.subscribe(service),
         None => {
             let error = Some("service discovery is not configured".to_owned());
-            watch::channel(ServiceState { instances: None, error }).1
+            watch::channel(ServiceState { error, ..ServiceState::default() }).1
         }
     };
     let name = service.endpoint();

@@ -21,7 +21,7 @@ impl Registry {
 
     fn list(&self, instances: impl IntoIterator<Item = Instance>) {
         let instances = Some(instances.into_iter().collect());
-        self.0.send_replace(ServiceState { instances, error: None });
+        self.0.send_replace(ServiceState { instances, ..ServiceState::default() });
     }
 
     fn deps(self: &Arc<Self>) -> PoolDeps {
@@ -165,7 +165,8 @@ async fn new_instance_of_a_drained_service_does_not_serve_as_a_backup() {
     pool.drain([primary.clone()].into());
     // Both entries list the new instance before the next merge.
     for name in [service_plan().backends[0].address.clone(), primary] {
-        let state = ServiceState { instances: Some([instance(2)].into()), error: None };
+        let state =
+            ServiceState { instances: Some([instance(2)].into()), ..ServiceState::default() };
         let mut pool_state = pool.inner().state.lock();
         pool_state.sources.set_service(&name, state);
     }

@@ -88,6 +88,6 @@ fn reports_endpoints_that_are_not_ready_or_have_an_ambiguous_port() {
     let mut slices = Slices::from_list(list.to_string().as_bytes(), None).unwrap();
     send(&mut slices, "ADDED", "a", &[(1, &json!({})), (2, &json!({ "ready": false }))]);
     let listing = slices.listing().unwrap();
-    assert!(listing.has_unhealthy);
+    assert_eq!(listing.unhealthy.len(), 1);
     assert!(listing.ignored.example.unwrap().contains("set `port`"));
 }
