@@ -141,6 +141,17 @@ async fn on_down_resets_the_connections_of_critical_but_not_of_deregistered_inst
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_without_backends_is_not_ready_until_the_api_responds() {
+    let (api, host) = (Api::start().await, unique_host());
+    let node = TestNode::start(host, &api.consul_config(host, "0s")).await;
+    assert!(node.node.check_ready().unwrap_err()[0].contains("service discovery"));
+    // An empty service is the same on every node, so it must not take all of them out of service.
+    api.respond("/v1/catalog/services", 200, &json!({ "consul": [] }));
+    api.register(&[]);
+    wait_until("the node is ready", || node.node.check_ready().is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reloads_start_share_move_and_stop_a_watch() {
     let (first, second, host) = (Api::start().await, Api::start().await, unique_host());
     let (old, new) = (Backend::echo().await, Backend::echo().await);
