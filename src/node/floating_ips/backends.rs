@@ -40,7 +40,7 @@ pub(super) struct UnreachablePools {
 /// Why this node reaches no backend of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// A peer reaches a backend.
+    /// A peer reaches a backend, or may know backends that this node cannot discover.
     Local,
     /// The peers reach no backend either.
     Shared,
@@ -103,6 +103,18 @@ impl BackendMonitor {
     }
 }
 
+impl Outage {
+    /// `verdicts` are those of the peers. They do not cover the backends that an outdated list lacks.
+    fn classify(verdicts: impl Iterator<Item = Verdict>, is_outdated: bool) -> Outage {
+        let mut verdicts = verdicts.peekable();
+        match verdicts.peek().is_some() {
+            _ if is_outdated || verdicts.any(|verdict| verdict == Verdict::Up) => Outage::Local,
+            true => Outage::Shared,
+            false => Outage::Unknown,
+        }
+    }
+}
+
 impl History {
     fn update(&mut self, now: Instant, pool: &Pool, backends: &[BackendStatus]) {
         let check = &pool.plan().check;
@@ -111,12 +123,9 @@ impl History {
         };
         let is_unreachable = backends.iter().all(is_down)
             || (check.kind.is_none() && self.connects_fail(now, backends));
-        let votes = || backends.iter().flat_map(|backend| &backend.votes);
-        let outage = is_unreachable.then(|| match votes().next() {
-            None => Outage::Unknown,
-            _ if votes().any(|vote| vote.report.verdict == Verdict::Up) => Outage::Local,
-            _ => Outage::Shared,
-        });
+        let votes = backends.iter().flat_map(|backend| &backend.votes);
+        let verdicts = votes.map(|vote| vote.report.verdict);
+        let outage = is_unreachable.then(|| Outage::classify(verdicts, pool.has_failed_lookup()));
         // The checks of two nodes are out of phase by up to one interval.
         self.set_outage(outage, now + check.interval + check.timeout + VOTE_DELAY);
     }
@@ -207,5 +216,11 @@ mod tests {
                 UnreachablePools { suspected, confirmed, lacks_listener: false }
             );
         }
+    }
+
+    #[test]
+    fn outage_is_local_if_the_list_of_backends_is_outdated() {
+        let classify = |is_outdated| Outage::classify([Verdict::Down].into_iter(), is_outdated);
+        assert_eq!([classify(false), classify(true)], [Outage::Shared, Outage::Local]);
     }
 }

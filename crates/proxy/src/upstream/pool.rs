@@ -351,6 +351,12 @@ impl Pool {
         self.inner.state.lock().sources.dns_failures()
     }
 
+    /// Whether the backends may be outdated, because DNS or service discovery is failing.
+    #[doc(hidden)]
+    pub fn has_failed_lookup(&self) -> bool {
+        self.inner.state.lock().sources.has_failed_lookup()
+    }
+
     /// Adds the names that this pool has resolved to `lookups`.
     #[doc(hidden)]
     pub fn export_lookups(&self, lookups: &mut Lookups) {

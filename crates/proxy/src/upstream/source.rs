@@ -169,6 +169,12 @@ impl Sources {
         self.lookup(endpoint)?.error.as_deref()
     }
 
+    /// Whether the last lookup of any name or service failed.
+    pub(super) fn has_failed_lookup(&self) -> bool {
+        let mut lookups = self.0.iter().filter(|(source, _)| matches!(source, Source::Lookup(_)));
+        lookups.any(|(_, report)| report.error.is_some())
+    }
+
     /// Describes each host name and SRV name whose last lookup failed.
     pub(super) fn dns_failures(&self) -> Vec<String> {
         let failures = self.0.iter().filter_map(|(source, report)| {
