@@ -71,13 +71,18 @@ impl Node {
             return Err("has not applied the split yet".to_owned());
         }
         let plan = self.plan();
-        let applies =
-            |split| SplitRoute::all(&plan).any(|route| route.name == name && route.accepts(&split));
-        match current().is_none_or(applies) {
-            true => Ok(()),
-            false => {
-                Err("ignores the split, because it configures the route differently".to_owned())
-            }
+        let Some(split) = current() else { return Ok(()) };
+        let route =
+            SplitRoute::all(&plan).find(|route| route.name == name && route.accepts(&split));
+        let route =
+            route.ok_or("ignores the split, because it configures the route differently")?;
+        let (available, unavailable) = self.groups_by_availability(&route, &split);
+        match available.is_empty() {
+            true => Err(format!(
+                "rejects all clients of the route, because it has no available backend in group {}",
+                unavailable.join(", ")
+            )),
+            false => Ok(()),
         }
     }
 

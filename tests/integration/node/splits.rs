@@ -83,6 +83,20 @@ async fn split_reaches_late_joiners_and_yields_to_new_configured_weights() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn split_names_a_node_that_it_leaves_without_backends() {
+    let (backends, a, b) = (backends().await, unique_host(), unique_host());
+    let listed = format!("['{}']", backends[1].address);
+    let unlisted = canary(b, a, &backends, 1).replace(&listed, "[{ consul: new }]")
+        + &format!("discovery: {{ consul: {{ address: 'http://{b}:1' }} }}");
+    let nodes = [
+        TestNode::start(a, &canary(a, a, &backends, 1)).await,
+        TestNode::start(b, &unlisted).await,
+    ];
+    wait_for_convergence(&nodes).await;
+    expect_output(&nodes[0], "split site 0 1", "rejects all clients of the route").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sticky_client_leaves_its_group_only_at_weight_zero() {
     let (backends, host) = (backends().await, unique_host());
     let node = TestNode::start(host, &canary(host, host, &backends, 1)).await;
