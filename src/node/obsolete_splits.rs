@@ -14,7 +14,7 @@ use super::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use super::shared_config::has_final_rules;
 use super::split_overrides::SplitRoute;
 use crate::base::{RuleName, stable_hash, time};
-use crate::cluster::overrides::Split;
+use crate::cluster::overrides::{IssuedSplit, Split};
 use crate::config::Plan;
 use crate::internal::events::EventKind;
 
@@ -64,10 +64,11 @@ impl Node {
         SplitRoute::all(&plan).filter_map(warning).collect()
     }
 
-    /// Fails if `next` would end a split or swap its weights by moving its groups. Such a change is
-    /// not meant to shift traffic, but it would restart a stopped canary.
+    /// Fails if `next` would end a split or swap its weights by moving or renaming its groups. Such a
+    /// change is not meant to shift traffic, but it would restart a stopped canary.
     pub(super) fn check_moved_splits(&self, next: &Plan) -> Result<(), String> {
         let (plan, splits) = (self.plan(), self.splits());
+        let names: HashSet<_> = SplitRoute::all(&plan).map(|route| route.name).collect();
         for route in SplitRoute::all(&plan) {
             let Some(split) = splits.get(&route.name).map(|issued| &issued.split) else { continue };
             let swaps_weights = |moved: SplitRoute<'_>| {
@@ -76,13 +77,16 @@ impl Node {
             if route.accepts(split) && SplitRoute::all(next).any(swaps_weights) {
                 return Err(swap_error(&route.name));
             }
+            let is_removed = SplitRoute::all(next).all(|kept| kept.name != route.name);
             let ends_split = |moved: SplitRoute<'_>| {
-                moved.name == route.name && !moved.accepts(split) && moved.has_groups_of(&route)
+                let is_renamed = is_removed && !names.contains(&moved.name);
+                (is_renamed || moved.name == route.name && !moved.accepts(split))
+                    && moved.has_groups_of(&route)
             };
             if route.accepts(split) && SplitRoute::all(next).any(ends_split) {
                 let (name, weights) = (&route.name, route.describe(Some(split)));
                 return Err(format!(
-                    "moving the groups of {name} would end its split {weights}; write these \
+                    "renaming {name} or moving its groups would end its split {weights}; write these \
                      weights into the configuration, or first run `tidegate split {name} --reset`"
                 ));
             }
@@ -93,20 +97,20 @@ impl Node {
     /// Like [`Node::check_moved_splits`], for an upgrade from a process with the `previous` layout.
     pub(super) fn check_inherited_splits(&self, previous: &PoolLayout) -> Result<(), String> {
         let (plan, splits) = (self.plan(), self.splits());
-        for route in SplitRoute::all(&plan) {
-            let name = &route.name;
-            if let Some(issued) = splits.get(name)
-                && route.swaps_weights(&issued.split, &previous.groups(name))
-            {
-                return Err(swap_error(name));
-            }
-            if let Some(issued) = splits.get(name)
-                && route.fingerprint() != issued.split.fingerprint
-                && route.fingerprint_as(&previous.groups(name)) == Some(issued.split.fingerprint)
-            {
+        for (name, IssuedSplit { split, .. }) in &splits {
+            let groups = previous.groups(name);
+            let had_split =
+                |route: &SplitRoute<'_>| route.fingerprint_as(&groups) == Some(split.fingerprint);
+            let is_ended = match SplitRoute::all(&plan).find(|route| route.name == *name) {
+                Some(route) if route.swaps_weights(split, &groups) => return Err(swap_error(name)),
+                Some(route) => route.fingerprint() != split.fingerprint && had_split(&route),
+                None => SplitRoute::all(&plan)
+                    .any(|route| previous.groups(&route.name).is_empty() && had_split(&route)),
+            };
+            if is_ended {
                 return Err(format!(
-                    "moving the groups of {name} would end its split; write the weights that \
-                     `tidegate split {name}` shows into the configuration"
+                    "renaming {name} or moving its groups would end its split; write the weights \
+                     that `tidegate split {name}` shows into the configuration"
                 ));
             }
         }

@@ -149,9 +149,11 @@ fn upgrade_cannot_restart_a_stopped_canary() {
     let mut node = UpgradableNode::start("n", &config(&canary));
     node.command("split web/x 1=1 2=0").unwrap();
     node.upgrade();
-    node.rewrite_config(&config("upstream: next"));
-    let error = node.command("upgrade").unwrap_err();
-    assert!(error.contains("would end its split"), "{error}");
+    for edited in [config("upstream: next"), config(&canary).replace("name: x", "name: y")] {
+        node.rewrite_config(&edited);
+        let error = node.command("upgrade").unwrap_err();
+        assert!(error.contains("would end its split"), "{error}");
+    }
     node.rewrite_config(&config("upstream: next, weight: 0"));
     node.upgrade();
 }

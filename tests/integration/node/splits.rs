@@ -206,6 +206,18 @@ async fn split_follows_names_when_groups_are_reordered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn renaming_a_route_cannot_end_its_split() {
+    let (backends, host) = (backends().await, unique_host());
+    let config = |weights| named_groups(host, &backends, weights);
+    let node = TestNode::start(host, &config([("old", 1), ("new", 1)])).await;
+    expect_output(&node, "split site old=1 new=0", "is split").await;
+    for (weight, outcome) in [(1, ReloadOutcome::Rejected), (0, ReloadOutcome::Applied)] {
+        let renamed = config([("old", 1), ("new", weight)]).replace("name: shop", "name: store");
+        assert_eq!(node.reload(&renamed).await, outcome);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn split_ends_permanently_once_every_node_has_new_weights() {
     let (backends, a, b) = (backends().await, unique_host(), unique_host());
     let config = |host, weight| {
