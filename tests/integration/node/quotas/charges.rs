@@ -200,6 +200,24 @@ async fn cache_fills_are_charged_and_hits_and_revalidations_refunded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn range_request_does_not_fill_the_cache_for_free() {
+    let backend = http_backend(|head| {
+        let headers = "Cache-Control: max-age=600\r\nETag: \"v\"\r\n";
+        match header(head, "Range") {
+            Some(_) => {
+                response(&format!("{headers}Content-Range: bytes 0-0/2\r\nX-Cost: 1\r\n"), "a")
+                    .replace("200 OK", "206 Partial Content")
+            }
+            None => response(&format!("{headers}X-Cost: 100\r\n"), "ab"),
+        }
+    })
+    .await;
+    let node = start(&metered_rule(&backend, HEADER, ", cache: true")).await;
+    assert_eq!(status(&node, "/", &format!("{KEY}\r\nRange: bytes=0-0")).await, 206);
+    assert_eq!((status(&node, "/", KEY).await, used(&node).await), (200, 101));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_response_that_ends_the_retries_is_charged() {
     let has_failed = std::sync::Arc::new(std::sync::OnceLock::new());
     let backend = http_backend(move |_| match has_failed.set(()) {

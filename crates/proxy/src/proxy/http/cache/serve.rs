@@ -137,7 +137,8 @@ async fn await_own_fill(
             LeaderEvent::Done(result) => {
                 cx.record.timings = result.timings.clone();
                 cx.request.binding = result.binding;
-                if result.is_part_of_storable {
+                // Nobody would pay for a background fill, and the client could then read it for free.
+                if result.is_part_of_storable && cx.record.meter.is_none() {
                     fill::start_in_background(request, None);
                 }
                 return result.response;
