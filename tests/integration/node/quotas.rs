@@ -278,6 +278,22 @@ async fn full_table_still_limits_new_keys_and_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn override_that_is_lowered_and_then_raised_keeps_its_usage() {
+    for (base, first) in [(4, ", overrides: { k: 10 }"), (10, "")] {
+        let nodes = [start(&api_rule(&format!("limit: {base}{first}"))).await];
+        assert_eq!(admitted(&nodes, "/", "k", 8).await, 8);
+        for quota in [5, 12] {
+            let rule = api_rule(&format!("limit: {base}, overrides: {{ k: {quota} }}"));
+            assert_eq!(
+                nodes[0].reload(&web_rule(nodes[0].host, &rule)).await,
+                ReloadOutcome::Applied
+            );
+        }
+        assert_eq!(admitted(&nodes, "/", "k", 12).await, 4, "{base}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn change_that_is_undone_neither_returns_nor_takes_quota() {
     let nodes = [start(&api_rule("limit: 10")).await];
     for (key, change) in [

@@ -92,3 +92,15 @@ async fn reload_keeps_usage_above_the_base_quota() {
         assert_eq!(admitted_as(&node, "alice-internal").await, 3, "{changed}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_that_is_lowered_and_then_raised_keeps_its_usage() {
+    let auth = auth_service().await;
+    let rule = |pro: u32| rule(&auth, &format!("key: user, plans: {{ pro: {pro} }}"));
+    let node = start(&rule(10)).await;
+    assert_eq!(admitted_as(&node, "alice-pro").await, 8);
+    for pro in [3, 12] {
+        assert_eq!(node.reload(&web_rule(node.host, &rule(pro))).await, ReloadOutcome::Applied);
+    }
+    assert_eq!(admitted_as(&node, "alice-pro").await, 4);
+}

@@ -120,6 +120,6 @@ fn size(meter: &Meter) -> (f64, Ticks) {
 }
 
 /// Whether a conversion from `old` to `new` keeps all usage.
-fn covers(new: &Meter, old: &Meter) -> bool {
+pub(super) fn covers(new: &Meter, old: &Meter) -> bool {
     new.refills() == old.refills() && new.burst() >= old.burst() && new.lasts_as_long_as(old)
 }

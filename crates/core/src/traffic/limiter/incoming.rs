@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Limiter;
+use super::former_usage::covers;
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::{MovePath, MovedKey};
 use crate::traffic::plan::LimitScope;
@@ -22,8 +23,8 @@ pub(in crate::traffic) type KeyGroup = Arc<[KeyHash]>;
 #[derive(Default)]
 pub(super) struct IncomingKeys {
     keys: Vec<(KeyGroup, Vec<Arc<Limiter>>)>,
-    /// The same for a plan, whose owners copy the usage from the limit's other tiers.
-    plan_keys: Vec<(KeyGroup, Arc<Limiter>)>,
+    /// Keys that need only a local copy, because any owners merge the usage of all tiers.
+    local_keys: Vec<(KeyGroup, Arc<Limiter>)>,
     /// Set for the tier of a new or changed plan: the limiter whose keys all move.
     all_keys: Option<Arc<Limiter>>,
     /// Plans that may have counted more usage than this limiter's predecessor could hold.
@@ -45,15 +46,15 @@ impl Limiter {
         incoming.at = Some(now);
     }
 
-    /// Like [`Limiter::expect_keys`], for the tier of a plan and keys that have lost their override.
-    pub(in crate::traffic) fn expect_keys_in_plan(
+    /// Like [`Limiter::expect_keys`], but without a copy by the owners.
+    pub(in crate::traffic) fn expect_keys_locally(
         &self,
         keys: &KeyGroup,
         source: &Arc<Limiter>,
         now: Instant,
     ) {
         let mut incoming = self.incoming.lock();
-        incoming.plan_keys.push((Arc::clone(keys), Arc::clone(source)));
+        incoming.local_keys.push((Arc::clone(keys), Arc::clone(source)));
         incoming.at = Some(now);
     }
 
@@ -80,6 +81,16 @@ impl Limiter {
             incoming.larger_plans = plans.cloned().collect();
             incoming.at = Some(now);
         }
+    }
+
+    /// Whether other nodes or the gossip agent keep this limiter's usage in owner tables.
+    pub(in crate::traffic) fn has_owners(&self) -> bool {
+        self.owner_client.get().is_some()
+    }
+
+    /// Whether this limiter can represent all usage of `other`.
+    pub(in crate::traffic) fn covers(&self, other: &Limiter) -> bool {
+        covers(&self.spec.meter, &other.spec.meter)
     }
 
     /// Whether this limiter has yet to take over the table of another one.
@@ -112,7 +123,7 @@ impl Limiter {
     /// Copies the local usage of the keys passed to [`Limiter::expect_keys`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<((KeyHash, LimitId), MovedKey)>) {
-        let IncomingKeys { keys, plan_keys, all_keys, larger_plans, at } =
+        let IncomingKeys { keys, local_keys, all_keys, larger_plans, at } =
             std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
         if let Some(source) = all_keys {
@@ -124,7 +135,7 @@ impl Limiter {
             buckets.into_iter().map(carry_over).filter(|(_, used)| *used > 0.0)
         };
         let larger_plans = larger_plans.iter().map(|plan| (None, plan));
-        for (keys, source) in larger_plans.chain(plan_keys.iter().map(|(k, s)| (Some(k), s))) {
+        for (keys, source) in larger_plans.chain(local_keys.iter().map(|(k, s)| (Some(k), s))) {
             usage_in(source, keys).for_each(|(key, used)| self.raise_usage(now, key, used));
         }
         for (keys, sources) in &keys {
@@ -148,7 +159,11 @@ impl Limiter {
     }
 
     /// The used tokens of those `keys` that have any, or with `None`, of all such keys.
-    fn buckets_in_use(&self, keys: Option<&KeyGroup>, now: Instant) -> Vec<(KeyHash, f64)> {
+    pub(in crate::traffic) fn buckets_in_use(
+        &self,
+        keys: Option<&KeyGroup>,
+        now: Instant,
+    ) -> Vec<(KeyHash, f64)> {
         let scan_cost = self.state.table.key_count() + SCAN_OVERHEAD;
         if let Some(keys) = keys.filter(|keys| keys.len() as u64 <= scan_cost) {
             let buckets = keys.iter().map(|key| (*key, self.tokens_used(*key, now)));

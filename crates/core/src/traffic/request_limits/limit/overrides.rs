@@ -129,6 +129,7 @@ impl RequestLimit {
         let mut next = RequestLimit::clone(&self);
         next.overrides = is_needed.then(|| Arc::new(overrides));
         next.expect_moved_keys(&self, origin.at);
+        next.expect_former_usage(&self, origin.at);
         next.expect_plan_usage(&self, origin.at);
         let next = Arc::new(next);
         if let Some(accounts) = &next.accounts {

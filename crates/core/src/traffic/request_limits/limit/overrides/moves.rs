@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use super::RequestLimit;
 use crate::base::KeyHash;
+use crate::traffic::Limiter;
 use crate::traffic::limiter::incoming::KeyGroup;
 use crate::traffic::limiter::table::TableKey;
 
@@ -19,7 +20,16 @@ impl RequestLimit {
                 // The limit's own bucket may be too small to pass the usage on to the plans.
                 let plans = self.plan_limiters().skip(1);
                 for plan in plans.filter(|plan| plan.lasts_as_long_as(current)) {
-                    plan.expect_keys_in_plan(&keys, current, now);
+                    plan.expect_keys_locally(&keys, current, now);
+                }
+            }
+            if previous.tier_of(key).is_some() && !previous.limiter().has_owners() {
+                // The override may have been too small for the usage from before it was added.
+                let plans = previous.plan_limiters().filter(|plan| !current.covers(plan));
+                for plan in plans.filter(|plan| target.lasts_as_long_as(plan)) {
+                    if !target.shares_state_with(current) && !target.shares_state_with(plan) {
+                        target.expect_keys_locally(&keys, plan, now);
+                    }
                 }
             }
             let source = previous.usage_source(current, target);
@@ -38,6 +48,37 @@ impl RequestLimit {
         }
     }
 
+    /// Arranges for moved keys to regain the usage that an earlier edit has left behind in a larger
+    /// tier. In a cluster, the owners merge that usage instead.
+    pub(super) fn expect_former_usage(&self, previous: &RequestLimit, now: Instant) {
+        if previous.limiter().has_owners() {
+            return;
+        }
+        let is_new =
+            |plan: &&Arc<Limiter>| !previous.plan_limiters().any(|old| old.shares_state_with(plan));
+        let new_plans: Vec<_> = self.plan_limiters().filter(is_new).collect();
+        for former in previous.limiters().skip(previous.plan_limiters().count()) {
+            let is_covered = previous.plan_limiters().any(|plan| plan.covers(former));
+            let mut groups: BTreeMap<_, (&Arc<Limiter>, Vec<KeyHash>)> = BTreeMap::new();
+            for (hash, _) in former.buckets_in_use(None, now) {
+                let key = TableKey::new(hash.0);
+                if previous.tier_of(key).map_or(is_covered, |(tier, _)| tier.covers(former)) {
+                    continue;
+                }
+                let target = self.limiter_for(key);
+                let moved =
+                    (!target.shares_state_with(previous.limiter_for(key))).then_some(target);
+                let plans = new_plans.iter().copied().filter(|_| self.tier_of(key).is_none());
+                for target in plans.chain(moved).filter(|target| target.lasts_as_long_as(former)) {
+                    groups.entry(target.plan().id).or_insert((target, Vec::new())).1.push(hash);
+                }
+            }
+            for (target, keys) in groups.into_values() {
+                target.expect_keys_locally(&sorted(keys), former, now);
+            }
+        }
+    }
+
     /// Groups the keys that have an override here or in `previous` by their old and new tier.
     fn group_by_tiers(&self, previous: &RequestLimit) -> impl Iterator<Item = KeyGroup> {
         let [old, new] = [previous, self].map(|limit| Some(&*limit.overrides.as_ref()?.keys));
@@ -51,9 +92,11 @@ impl RequestLimit {
                 groups.entry((*tier, None)).or_default().push(KeyHash(*key));
             }
         }
-        groups.into_values().map(|mut keys| {
-            keys.sort_unstable();
-            keys.into()
-        })
+        groups.into_values().map(sorted)
     }
+}
+
+fn sorted(mut keys: Vec<KeyHash>) -> KeyGroup {
+    keys.sort_unstable();
+    keys.into()
 }
