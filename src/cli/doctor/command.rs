@@ -53,13 +53,11 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
         }
         node = fallback.or(node);
     }
-    // A user without a token can still check the host.
-    let is_token_rejected = matches!(node, Err(ClientError::Unauthorized(..)))
-        && configured.as_ref().unwrap_or(&client).has_token();
+    let has_token = configured.as_ref().unwrap_or(&client).has_token();
+    let finding = node.as_ref().err().and_then(|error| access_finding(error, has_token));
     let node = node.map_err(|error| error.to_string());
     let mut report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
-    if is_token_rejected {
-        let finding = rejected_token_finding();
+    if let Some(finding) = finding {
         report.skipped.retain(|skipped| skipped.check != finding.check);
         report.findings.push(finding);
         report.ok = false;
@@ -93,14 +91,26 @@ fn fallback_warning(file: &Path, error: &ClientError) -> Option<String> {
     })
 }
 
-fn rejected_token_finding() -> Finding {
-    Finding {
-        check: "ready",
-        measured: "the node rejected the admin token".to_owned(),
-        needed: "the token that the node uses".to_owned(),
-        why: "the node is running, but its state cannot be checked".to_owned(),
-        command: "tidegate doctor --token-file FILE".to_owned(),
+/// The finding for a node that is running, but cannot be checked because of `error`.
+fn access_finding(error: &ClientError, has_token: bool) -> Option<Finding> {
+    let [measured, needed, why, command] = match error {
+        // A user without a token can still check the host.
+        ClientError::Unauthorized(..) if has_token => [
+            "the node rejected the admin token",
+            "the token that the node uses",
+            "the node is running, but its state cannot be checked",
+            "tidegate doctor --token-file FILE",
+        ],
+        ClientError::TimedOut(..) => [
+            "the node did not respond",
+            "a response from the admin listener",
+            "the node may be hung or overloaded, or a firewall may drop its traffic",
+            "systemctl status tidegate",
+        ],
+        _ => return None,
     }
+    .map(str::to_owned);
+    Some(Finding { check: "ready", measured, needed, why, command })
 }
 
 /// Fetches the admin API views that the checks need.

@@ -49,3 +49,11 @@ async fn doctor_reports_a_rejected_token() {
     let output = output_of(&args, token.path()).await;
     assert!(output.contains("ready: the node rejected the admin token"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_a_node_that_does_not_respond() {
+    let admin = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = admin.local_addr().unwrap().to_string();
+    let output = output_of(&["doctor", "--admin", &address], Path::new("/dev/null")).await;
+    assert!(output.contains("ready: the node did not respond"), "{output}");
+}
