@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::acme::record::TxtValue;
 use crate::net::capabilities::drop_thread_capabilities;
+use crate::net::crash_guard::CrashGuard;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -55,8 +56,8 @@ pub(super) async fn run(program: &Path, action: &str, txt: &TxtValue) -> Result<
 fn supervise(mut command: Command, is_cancelled: impl Fn() -> bool) -> io::Result<ExitStatus> {
     drop_thread_capabilities()?;
     let mut child = command.spawn()?;
-    // A host without a shell runs the hook unguarded.
-    let _guard = CrashGuard::spawn(&child).ok();
+    // After a crash, the hook must not publish a value that the restarted node has cleaned up.
+    let _guard = CrashGuard::spawn(&child, Duration::ZERO);
     while child.try_wait()?.is_none() {
         if is_cancelled() {
             let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
@@ -65,28 +66,6 @@ fn supervise(mut command: Command, is_cancelled: impl Fn() -> bool) -> io::Resul
         thread::sleep(POLL_INTERVAL);
     }
     child.wait()
-}
-
-/// A process that kills a hook's process group if the node dies. Otherwise, the hook could publish
-/// its value after the restarted node has cleaned it up. `PR_SET_PDEATHSIG` would require a `fork`
-/// of the node, and would miss the hook's children.
-struct CrashGuard(Child);
-
-impl CrashGuard {
-    fn spawn(hook: &Child) -> io::Result<Self> {
-        let mut command = Command::new("/bin/sh");
-        // `read` returns when the node's end of the pipe closes.
-        command.args(["-c", "read line; kill -KILL 0"]).env_clear();
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        command.process_group(hook.id().cast_signed()).spawn().map(CrashGuard)
-    }
-}
-
-impl Drop for CrashGuard {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[cfg(test)]
@@ -107,14 +86,6 @@ mod tests {
             let error = run(Path::new(program), "present", &txt).await.unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn hook_is_killed_when_the_pipe_from_the_node_closes() {
-        let mut hook = Command::new("sleep").arg("100").process_group(0).spawn().unwrap();
-        let mut guard = CrashGuard::spawn(&hook).unwrap();
-        drop(guard.0.stdin.take());
-        assert_eq!(hook.wait().unwrap().signal(), Some(libc::SIGKILL));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::base::{NodeName, time};
 use crate::cluster::floating_ips::{FloatingIpPlan, FloatingIps};
 use crate::internal::events::{EventKind, EventSink};
 use crate::net::capabilities::drop_thread_capabilities;
+use crate::net::crash_guard::CrashGuard;
 
 /// A hook that runs longer is killed, together with its child processes.
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -242,6 +243,8 @@ impl Hooks {
     fn wait_for(&self, mut command: Command) -> Result<(), String> {
         let child = drop_thread_capabilities().and_then(|()| command.spawn());
         let mut child = child.map_err(|error| format!("cannot be started: {error}"))?;
+        // Peers assume that the timeout also holds after an upgrade or a crash.
+        let _guard = CrashGuard::spawn(&child, self.timeout);
         let deadline = time::now() + self.timeout;
         while time::now() < deadline {
             match child.try_wait().map_err(|error| format!("cannot be awaited: {error}"))? {

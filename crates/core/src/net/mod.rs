@@ -9,6 +9,9 @@ pub mod capabilities;
 pub mod client_hello;
 pub(crate) mod client_watch;
 pub mod connect;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod crash_guard;
 #[doc(hidden)]
 pub mod datagram;
 pub mod descriptors;
