@@ -77,6 +77,11 @@ impl HookResults {
         self.demoted_until > Some(now)
     }
 
+    /// The time for which this node remains demoted.
+    pub(super) fn demotion_left(&self, now: Instant) -> Duration {
+        self.demoted_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+    }
+
     fn start_tenure(&mut self) {
         (self.unrouted_attempts, self.counted_at) = (Some(0), None);
     }
@@ -161,6 +166,11 @@ impl Hooks {
     pub(super) fn start_tenure(&self, plan: &FloatingIpPlan, interface: &str) {
         self.queue.lock().results.entry(plan.address).or_default().start_tenure();
         self.run(plan, Action::Acquire, interface);
+    }
+
+    /// Continues a demotion from the previous process.
+    pub(super) fn demote(&self, address: IpAddr, until: Instant) {
+        self.queue.lock().results.entry(address).or_default().demoted_until = Some(until);
     }
 
     pub(super) fn set_paused(&self, is_paused: bool) {

@@ -47,6 +47,9 @@ pub(in crate::node) struct InheritedAddress {
     /// Sessions of an ended lease have not been reset yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stranded: bool,
+    /// For how many milliseconds other nodes remain preferred, because the hook has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    demotion_ms: Option<u32>,
 }
 
 impl FloatingIpService {
@@ -130,25 +133,39 @@ impl FloatingIpService {
     }
 
     pub(super) fn save(&self) -> Vec<InheritedAddress> {
-        let expects_reroute = |address| {
-            let view = self.context.elections.view(time::now(), address);
-            view.is_some_and(|view| view.expects_reroute)
-        };
-        let statuses = self.context.statuses.lock().clone();
-        let with_hook = |election: SavedElection| InheritedAddress {
-            hook_pending: self.context.hooks.is_pending(election.address),
-            expects_reroute: expects_reroute(election.address),
-            stranded: statuses
-                .get(&election.address)
-                .is_some_and(|status| status.has_stranded_sessions),
+        let elections = self.context.elections.save(time::now());
+        elections.into_iter().map(|election| self.save_address(election)).collect()
+    }
+
+    fn save_address(&self, election: SavedElection) -> InheritedAddress {
+        let (context, address, now) = (&self.context, election.address, time::now());
+        let demotion = context.hooks.results(address).demotion_left(now);
+        let stranded = context
+            .statuses
+            .lock()
+            .get(&address)
+            .is_some_and(|status| status.has_stranded_sessions);
+        InheritedAddress {
             election,
-        };
-        self.context.elections.save(time::now()).into_iter().map(with_hook).collect()
+            hook_pending: context.hooks.is_pending(address),
+            expects_reroute: context
+                .elections
+                .view(now, address)
+                .is_some_and(|view| view.expects_reroute),
+            stranded,
+            demotion_ms: (!demotion.is_zero()).then_some(demotion.as_millis() as u32),
+        }
     }
 
     /// Continues the tenures of the previous process.
     pub(super) fn restore(&self, addresses: &[InheritedAddress]) {
-        for InheritedAddress { election, hook_pending, expects_reroute, stranded } in addresses {
+        for address in addresses {
+            let InheritedAddress { election, hook_pending, expects_reroute, stranded, .. } =
+                address;
+            if let Some(left) = address.demotion_ms {
+                let until = time::now() + Duration::from_millis(left.into());
+                self.context.hooks.demote(election.address, until);
+            }
             self.context.elections.restore(time::now(), election, *expects_reroute);
             self.update_inputs(|inputs| {
                 inputs.health = Fitness::Ready;
@@ -241,4 +258,23 @@ pub(super) async fn wait_until(limit: Duration, condition: impl Fn() -> bool) ->
         }
     };
     timeout(limit, polling).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn demotion_persists_across_an_upgrade() {
+        let text = "rules: [{ listen: '0.0.0.0:80', backends: ['192.0.2.2:80'] }]";
+        let plan = crate::config::parse(text, "lb.yaml", std::path::Path::new("")).unwrap().plan;
+        let (address, now) = (std::net::IpAddr::from([192, 0, 2, 1]), time::now());
+        let [old, new] =
+            [(); 2].map(|()| FloatingIpService::new(&plan, "n".into(), EventSink::default()));
+        old.context.hooks.demote(address, now + Duration::from_secs(300));
+        let saved = [old.save_address(SavedElection { address, term: 1, held: None })];
+        let saved = serde_json::to_string(&saved).unwrap();
+        new.restore(&serde_json::from_str::<Vec<_>>(&saved).unwrap());
+        assert!(new.context.hooks.results(address).is_demoted(now + Duration::from_secs(200)));
+    }
 }
