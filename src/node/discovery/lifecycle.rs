@@ -28,9 +28,6 @@ const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service for Arc<Watches> {
     fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        if step == Startup::Created {
-            self.deps.filter.set_rules(&node.plan());
-        }
         match (step, &node.boot_plan.acme.state_dir) {
             // The previous process has newer lists than the file.
             (Startup::Created, _) if node.is_successor => {
