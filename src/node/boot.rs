@@ -38,6 +38,8 @@ pub(super) struct RunLoop {
     /// Set if this process is the successor of a running one.
     pub(super) takeover: Option<Arc<Takeover>>,
     pub(super) config_from_pipe: bool,
+    /// Fail instead of starting without rules if the stored revision does not fit the configuration.
+    pub(super) requires_revision: bool,
 }
 
 impl Node {
@@ -101,7 +103,9 @@ impl Node {
 
         // Enforce persisted bans before the first connection is served.
         node.publish_bans();
-        if let Err(error) = node.serve_first_plan().await {
+        let requires_revision =
+            run_loop.as_ref().is_some_and(|run_loop| run_loop.requires_revision);
+        if let Err(error) = node.serve_first_plan(requires_revision).await {
             node.abort_startup().await;
             return Err(error);
         }
@@ -151,8 +155,8 @@ impl Node {
     }
 
     /// Starts serving the node's own rules, or the shared configuration that replaces them.
-    async fn serve_first_plan(self: &Arc<Self>) -> Result<(), BootError> {
-        let plan = Box::pin(select_first_plan(self)).await?;
+    async fn serve_first_plan(self: &Arc<Self>, requires_revision: bool) -> Result<(), BootError> {
+        let plan = Box::pin(select_first_plan(self, requires_revision)).await?;
         let Err(error) = self.start_serving(plan).await else { return Ok(()) };
         let Some(plan) = plan_without_revision(self, &error.to_string()) else { return Err(error) };
         self.start_serving(plan).await

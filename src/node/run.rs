@@ -9,11 +9,13 @@ use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::boot::RunLoop;
+use super::boot_error::BootError;
 use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
 use super::service_manager;
 use super::services::Upgrade;
+use super::shared_config::SharedConfigError;
 use super::upgrade::{Role, Takeover, UpgradeRequest, run_launcher};
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
@@ -115,27 +117,33 @@ async fn start_with_fallback(
     files: &ConfigFiles<'_>,
     run_loop: RunLoop,
 ) -> Result<Arc<Node>, String> {
-    let start = |plan| Node::start_as(plan, Some(run_loop.clone()));
-    let start_error = match start(plan.clone()).await {
+    let start = async |plan, requires_revision| {
+        let run_loop = RunLoop { requires_revision, ..run_loop.clone() };
+        Node::start_as(plan, Some(run_loop)).await
+    };
+    let saved = files.last_good.as_ref().filter(|_| fallback.is_none());
+    let saved = saved.and_then(|saved| saved.load(files.path).ok());
+    let saved = saved.filter(|(saved, _)| saved.plan != plan);
+    let error = match start(plan.clone(), saved.is_some()).await {
         Ok(node) => {
             if let Some(Fallback { reason, files, saved_at }) = fallback {
                 node.report_fallback(&saved_at, &reason, files);
             }
             return Ok(node);
         }
-        Err(error) => error.to_string(),
+        Err(error) => error,
     };
-    let saved = files.last_good.as_ref().filter(|_| fallback.is_none());
-    let Some((saved, saved_at)) = saved.and_then(|saved| saved.load(files.path).ok()) else {
-        return Err(start_error);
-    };
-    if saved.plan == plan {
-        return Err(start_error);
+    let Some((saved, saved_at)) = saved else { return Err(error.to_string()) };
+    let lacks_revision = matches!(error, BootError::SharedConfig(SharedConfigError::Stored(_)));
+    match start(saved.plan, lacks_revision).await {
+        Ok(node) => {
+            node.report_fallback(&saved_at, &error.to_string(), FileFingerprints::default());
+            Ok(node)
+        }
+        // The file is not the cause, so start without rules and wait for another revision.
+        Err(_) if lacks_revision => start(plan, false).await.map_err(|error| error.to_string()),
+        Err(_) => Err(error.to_string()),
     }
-    // If both fail, report the original error.
-    let node = start(saved.plan).await.map_err(|_| start_error.clone())?;
-    node.report_fallback(&saved_at, &start_error, FileFingerprints::default());
-    Ok(node)
 }
 
 /// Logs the warnings about a configuration that was accepted: at start and at every reload.
@@ -334,11 +342,14 @@ async fn serve(
         }
     };
     let binary = Takeover::binary(takeover.as_deref());
-    let run_loop =
-        RunLoop { takeover: takeover.clone(), config_from_pipe: config.watcher.is_none() };
+    let run_loop = RunLoop {
+        takeover: takeover.clone(),
+        config_from_pipe: config.watcher.is_none(),
+        requires_revision: false,
+    };
     let starting = async {
         match run_loop.takeover {
-            None => start_with_fallback(plan, fallback, &config, run_loop).await,
+            None => Box::pin(start_with_fallback(plan, fallback, &config, run_loop)).await,
             Some(_) => {
                 Node::start_as(plan, Some(run_loop)).await.map_err(|error| error.to_string())
             }

@@ -20,9 +20,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 /// is one. Also starts responding to peers.
 ///
 /// # Errors
-/// This process is taking over from another one, and cannot use the stored revision.
+/// The stored revision is unusable, and this process `requires_revision` or is taking over from
+/// another one.
 pub(in crate::node) async fn select_first_plan(
     node: &Arc<Node>,
+    requires_revision: bool,
 ) -> Result<Plan, SharedConfigError> {
     let Some(context) = Context::of(node) else { return Ok(Plan::clone(&node.plan())) };
     serve_replication(node, context);
@@ -46,7 +48,9 @@ pub(in crate::node) async fn select_first_plan(
             *context.shared.active.lock() = active;
             Ok(plan)
         }
-        Err(error) if mode == Extraction::ReadOnly => Err(SharedConfigError::Stored(error)),
+        Err(error) if requires_revision || mode == Extraction::ReadOnly => {
+            Err(SharedConfigError::Stored(error))
+        }
         Err(error) => Ok(context.suspend_rules(error)),
     }
 }

@@ -137,10 +137,15 @@ fn joining_node_serves_the_current_revision_as_soon_as_it_is_ready() {
 
     // The last good configuration restores the node's own file, and the revision adds the rules.
     lb2.wait_for(|_| lb2.dir.path().join("last-good/last-good.json").exists());
-    lb2.kill();
-    fs::write(&file, "nonsense").unwrap();
-    lb2.start();
-    lb2.wait_for(|status| runs(status, 2) && status["config"]["last_good"].is_string());
+    // The second file is valid alone, but takes the port of the revision's rule.
+    let conflicting =
+        fs::read_to_string(&file).unwrap() + "admin: { health_endpoint: 0.0.0.0:8080 }\n";
+    for text in ["nonsense", &conflicting] {
+        lb2.kill();
+        fs::write(&file, text).unwrap();
+        lb2.start();
+        lb2.wait_for(|status| runs(status, 2) && status["config"]["last_good"].is_string());
+    }
 }
 
 #[test]
