@@ -1,12 +1,15 @@
 //! `tidegate top` in a real terminal.
 
+use std::cell::RefCell;
 use std::process::Command;
 
 use crate::dashboard::upstreams::start_node_with_upstream;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{acquire_permit, binary, signal, try_run, wait_until};
+use crate::harness::{
+    acquire_permit, binary, signal, try_run, wait_until, wait_until_with_message,
+};
 
 /// The escape sequences that enter and leave the alternate screen.
 const ALT_SCREEN: [&str; 2] = ["\x1b[?1049h", "\x1b[?1049l"];
@@ -23,14 +26,19 @@ fn top_command(node: &Node) -> Command {
 /// Waits until all `words` have been written. Ctrl-L forces a full redraw.
 #[track_caller]
 fn wait_for_text(terminal: &mut Terminal, words: &[&str]) -> String {
-    let mut output = String::new();
-    let description = format!("the screen shows {words:?}");
-    wait_until(&description, DEFAULT_TIMEOUT, || {
+    let output = RefCell::new(String::new());
+    let poll = || {
         terminal.press("\x0c");
-        output += &terminal.take_output();
-        words.iter().all(|word| output.contains(word)).then_some(())
-    });
-    output
+        *output.borrow_mut() += &terminal.take_output();
+        words.iter().all(|word| output.borrow().contains(word)).then_some(())
+    };
+    let message = || {
+        let output = output.borrow();
+        let end = &output[output.floor_char_boundary(output.len().saturating_sub(4000))..];
+        format!("the screen shows {words:?}; the output ends with {end:?}")
+    };
+    wait_until_with_message(DEFAULT_TIMEOUT, poll, message);
+    output.into_inner()
 }
 
 #[test]
@@ -44,14 +52,16 @@ fn top_shows_cluster_and_restores_terminal() {
     terminal.press("5");
     wait_for_text(&mut terminal, &["n1", "n2", "n3"]);
 
-    // A failed node appears automatically and in color. Then the queried node restarts.
-    cluster.nodes[2].kill();
-    wait_for_text(&mut terminal, &["failed", COLOR_PREFIX]);
+    // The queried node restarts. Each node's rule listens on a different port, which the verdict
+    // reports after reconnecting. The verdict shows only the worst problem, so no node has failed yet.
     cluster.nodes[0].kill();
     wait_for_text(&mut terminal, &["stale"]);
     cluster.nodes[0].relaunch();
-    // Each node's rule listens on a different port. The verdict reports this after reconnecting.
     wait_for_text(&mut terminal, &["different", "configuration"]);
+    // A failed node appears automatically and in color.
+    cluster.wait_converged(DEFAULT_TIMEOUT);
+    cluster.nodes[2].kill();
+    wait_for_text(&mut terminal, &["n3", "failed", COLOR_PREFIX]);
 
     // Ctrl-Z must not suspend the process, because there is no shell to resume it.
     terminal.press("\x1a");
