@@ -3,11 +3,14 @@
 use tidegate::node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use super::client::{Client, RawHttp2Client, SOURCE, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};
+use crate::node::raw_http::http_backend;
 use crate::node::splits::expect_output;
-use crate::node::world::{TestNode, unique_host};
+use crate::node::world::{TestNode, backends_yaml, unique_host};
+use crate::support::TEST_TIMEOUT;
 
 const FORWARDED: [(&str, &str); 1] = [("x-forwarded-for", "192.0.2.7")];
 
@@ -129,7 +132,7 @@ async fn ban_with_cut_ends_only_the_requests_of_the_client_behind_a_proxy() {
         let (banned, _unanswered) = start(first, "192.0.2.7").await;
         let (other, mut upstream) = start(second, "192.0.2.8").await;
         expect_output(&node, "ban 192.0.2.7 --cut", "is banned").await;
-        assert_eq!(banned.await.unwrap(), None, "{version:?}");
+        assert_eq!(banned.await.unwrap(), Some(403), "{version:?}");
         upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
         assert_eq!(other.await.unwrap(), Some(204), "{version:?}");
     }
@@ -174,4 +177,21 @@ async fn removed_rule_serves_no_further_requests() {
         assert_eq!(http2.is_served().await, status == 200, "{after}");
         assert_eq!(http1.get("/", &[]).await, None, "the connection stays open: {after}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ban_with_cut_interrupts_a_download_behind_a_proxy() {
+    let head = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n";
+    let (host, backend) = (unique_host(), http_backend(move |_| format!("{head}a")).await);
+    let rule = http_rule(host, &backends_yaml(&[&backend]));
+    let node = TestNode::start(host, &format!("trusted_proxies: [{SOURCE}]\n{rule}")).await;
+    let mut client = connect(node.address(8001)).await;
+    client
+        .write_all(b"GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.7\r\n\r\n")
+        .await
+        .unwrap();
+    client.read_u8().await.unwrap();
+    expect_output(&node, "ban 192.0.2.7 --cut", "is banned").await;
+    let end = timeout(TEST_TIMEOUT, client.read_to_end(&mut Vec::new())).await.unwrap();
+    assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }

@@ -53,6 +53,12 @@ pub(super) fn run(cx: RequestContext<'_>) -> impl Future<Output = Disposition> {
         let disposition = match result {
             Some(Ok(disposition)) => disposition,
             Some(Err(reply)) => out_of_line(|| send_reply(&mut guard.cx, reply)).await,
+            // A proxy in front would take a reset without a response for a failure of this node.
+            None if guard.cx.record.response_start().is_none() => {
+                guard.cx.request.is_last = true;
+                let reply = ProxyError::client(403, Reason::Banned).into();
+                out_of_line(|| send_reply(&mut guard.cx, reply)).await
+            }
             None => {
                 guard.cx.record.finish_aborted(Reason::BanCut);
                 Disposition::Reset(CloseReason::Ban.into())
