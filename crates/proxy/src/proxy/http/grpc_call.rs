@@ -28,7 +28,7 @@ struct Statuses {
     call: StatusCell,
     /// Set if the backend reset the latest attempt. A retry may still succeed.
     reset: StatusCell,
-    /// The time from the start of the call until the latest attempt had sent the complete request.
+    /// The time from the start of the call until the latest attempt began to wait for its backend.
     send_delay: Mutex<Option<Duration>>,
 }
 
@@ -82,13 +82,13 @@ impl GrpcCall {
         }
     }
 
-    /// Records whether the current attempt of the call that started at `started_at` has sent the
-    /// complete request.
+    /// Records whether the current attempt of the call that started at `started_at` is waiting for
+    /// its backend, which has the complete request or does not read it.
     #[inline(never)]
-    pub(super) fn record_upload(&self, is_complete: bool, started_at: Instant) {
+    pub(super) fn record_upload(&self, awaits_backend: bool, started_at: Instant) {
         let mut delay = self.statuses.send_delay.lock();
         let elapsed = || time::now().saturating_duration_since(started_at);
-        *delay = is_complete.then(|| delay.unwrap_or_else(elapsed));
+        *delay = awaits_backend.then(|| delay.unwrap_or_else(elapsed));
     }
 
     /// The call as its backend experiences it. A backend is not at fault for the time that the call

@@ -1,6 +1,9 @@
 //! Streams that a gRPC backend resets.
 
-use tidegate::health::{CheckKind, OutlierPlan};
+use std::time::Duration;
+
+use tidegate::base::Ratio;
+use tidegate::health::{BreakerPlan, CheckKind, OutlierPlan};
 use tidegate::upstream::BackendState;
 
 use super::super::http2::H2Client;
@@ -135,4 +138,46 @@ async fn grpc_health_check_prevents_ejection_before_the_first_call() {
         client.request(Request::get("http://a/").body(()).unwrap()).await.unwrap();
     }
     assert!(are_up());
+}
+
+/// Sends a call with `grpc_timeout` and `message` to a backend whose circuit opens after one failure.
+/// Returns whether the next call finds the circuit open.
+async fn opens_circuit(backend: &H2Backend, grpc_timeout: &str, message: Bytes) -> bool {
+    let mut plan = h2_plan(&[backend.address]);
+    plan.pool.outlier.max_ejected = Ratio::percent(100.0);
+    let open_for = Duration::from_secs(3600);
+    plan.pool.breaker = Some(BreakerPlan { failures: 1, open_for, ..BreakerPlan::default() });
+    let proxy = Proxy::start(plan).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let mut cause = None;
+    for (grpc_timeout, message) in [(grpc_timeout, message), ("100m", Bytes::new())] {
+        let request = Request::post("http://a/a.B/C").header("content-type", "application/grpc");
+        let request = request.header("grpc-timeout", grpc_timeout).body(()).unwrap();
+        let (response, mut upload) = client.start_request(request).await;
+        let _ = upload.send_data(message, true);
+        let response = timeout(TEST_TIMEOUT, response).await.unwrap().unwrap();
+        cause = response.headers().get("grpc-message").cloned();
+    }
+    cause.is_some_and(|cause| cause == "circuit_open")
+}
+
+#[tokio::test]
+async fn cancellation_at_a_short_deadline_is_not_a_backend_failure() {
+    let backend = H2Backend::start(Builder::new(), |_request, mut respond| async move {
+        // This is within the margin of the deadline. If it is late, the proxy's timer ends the call.
+        tokio::time::sleep(Duration::from_millis(820)).await;
+        respond.send_reset(Reason::CANCEL);
+    })
+    .await;
+    assert!(!opens_circuit(&backend, "900m", Bytes::new()).await);
+}
+
+#[tokio::test]
+async fn backend_that_does_not_read_a_large_message_fails_at_the_deadline() {
+    let backend = H2Backend::start(Builder::new(), |request, respond| async move {
+        let _open = (request, respond);
+        std::future::pending().await
+    })
+    .await;
+    assert!(opens_circuit(&backend, "4S", vec![0; 1 << 20].into()).await);
 }

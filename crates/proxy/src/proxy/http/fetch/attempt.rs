@@ -213,7 +213,7 @@ impl<C: Caller> Fetch<'_, C> {
         let upload = self.poll_upload(cx, attempt);
         let request = self.caller.request();
         if let Some(call) = request.grpc {
-            call.record_upload(attempt.upload.is_complete(), request.timeouts.started_at);
+            call.record_upload(!attempt.upload.awaits_client(), request.timeouts.started_at);
         }
         match upload {
             Err(UploadError::ClientGone) => return Poll::Ready(Err(AttemptError::ClientGone)),

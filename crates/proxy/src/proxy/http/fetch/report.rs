@@ -149,7 +149,8 @@ impl<C: Caller> Fetch<'_, C> {
         let request = self.caller.request();
         let elapsed = time::now().saturating_duration_since(request.timeouts.started_at);
         if let Some(grpc) = request.grpc.filter(|grpc| grpc.call.is_expired(elapsed))
-            && was_abandoned
+            // Servers cancel a call at its deadline too.
+            && (was_abandoned || matches!(error, AttemptError::Closed))
         {
             if grpc.at_backend().has_reasonable_timeout() {
                 lease.report_request(stamp, Err(&Reason::GrpcTimeout.label()));
