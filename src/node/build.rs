@@ -1,7 +1,7 @@
 //! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
 //! their state.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -13,9 +13,10 @@ use crate::base::{RuleName, time};
 use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
-use crate::http::log_options::LogOptions;
+use crate::http::log_options::{LogOptions, SecretNames};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
+use crate::internal::proxy::http_plan::HttpPlan;
 use crate::internal::proxy::jwt_keys::KeyRegistry;
 use crate::internal::proxy::{
     AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
@@ -330,13 +331,8 @@ fn build_client_pacers(
 /// require it, and a client sends its key to a rule that only redirects to HTTPS.
 fn log_options(plan: &Plan) -> LogOptions {
     let mut options = plan.access_log_options.clone();
-    let (mut headers, mut parameters) = (BTreeSet::new(), BTreeSet::new());
-    for http in plan.rules.iter().filter_map(|rule| rule.http.as_ref()) {
-        let (names, required) = (http.secret_names(), http.options.required_headers.iter());
-        headers
-            .extend(names.headers.into_iter().chain(required.map(|header| header.name().into())));
-        parameters.extend(names.parameters);
-    }
+    let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+    let SecretNames { mut headers, parameters } = HttpPlan::all_secret_names(rules);
     headers.retain(|name| options.uses_header(name));
     options.secrets.headers.extend(headers);
     options.secrets.parameters.extend(parameters);

@@ -1,6 +1,6 @@
 //! Validates `mirror:`, and adds the mirrors to the plans of HTTP rules.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use super::backends::{self, DefaultTls};
@@ -231,13 +231,11 @@ fn uses_tls(pool: &PoolPlan) -> bool {
     pool.backends.iter().any(|backend| backend.tls.is_some())
 }
 
-/// The headers that all mirrors withhold. A CDN also sends its secret to the rules that do not
-/// require it.
+/// The headers that all mirrors withhold. CDNs and clients also send their secrets to the rules that
+/// do not use them.
 fn withheld_names(rules: &[(usize, RuleSpec)]) -> SecretNames {
     let plans = rules.iter().filter_map(|(_, rule)| rule.http.as_ref());
-    let required = plans.flat_map(|http| http.options.required_headers.iter());
-    let headers = BTreeSet::from_iter(required.map(|header| header.name()));
-    SecretNames { parameters: Vec::new(), headers: headers.into_iter().map(Box::from).collect() }
+    SecretNames { parameters: Vec::new(), ..HttpPlan::all_secret_names(plans) }
 }
 
 #[cfg(test)]
@@ -282,5 +280,16 @@ mod tests {
             let errors = format!("{:?}", config::parse(&text, "lb.yaml", Path::new("")).err());
             assert!(errors.contains(expected), "{section}: {errors}");
         }
+    }
+
+    #[test]
+    fn limit_keys_of_other_rules_are_withheld() {
+        let other = "{ listen: '127.0.0.1:2', protocol: http, upstream: app, \
+                     rate_limit: { key: 'header:x-license', limit: 9, window: 1h } }";
+        let text = file_with("mirror: { backends: ['m:1'] }")
+            .replace("rules: [", &format!("rules: [{other}, "));
+        let plan = config::parse(&text, "lb.yaml", Path::new("")).unwrap().plan;
+        let mirror = &plan.rules[1].http.as_ref().unwrap().mirrors[""];
+        assert_eq!(mirror.withheld.as_ref().unwrap().headers, ["x-license".into()]);
     }
 }

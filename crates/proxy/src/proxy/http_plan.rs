@@ -105,6 +105,19 @@ impl HttpPlan {
         SecretNames::from_limit_keys(names)
     }
 
+    /// The [`HttpPlan::secret_names`] and the `require` headers of all `plans`, without duplicates.
+    pub fn all_secret_names<'a>(plans: impl Iterator<Item = &'a HttpPlan>) -> SecretNames {
+        let (mut headers, mut parameters) = (BTreeSet::new(), BTreeSet::new());
+        for plan in plans {
+            let (names, required) = (plan.secret_names(), plan.options.required_headers.iter());
+            headers.extend(
+                names.headers.into_iter().chain(required.map(|header| header.name().into())),
+            );
+            parameters.extend(names.parameters);
+        }
+        SecretNames { parameters: Vec::from_iter(parameters), headers: Vec::from_iter(headers) }
+    }
+
     /// Applies `update` to all options. Routes that share the rule's options continue to do so.
     pub fn update_options(&mut self, mut update: impl FnMut(&mut HttpOptions)) {
         let previous = Arc::clone(&self.options);
