@@ -3,7 +3,7 @@
 //! A split ends only when no node can apply it. Ending it at the first reload would return the other
 //! nodes to their old configured weights, and a failed `apply` could not restore it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::instance::Node;
 use super::moved_pools::PoolLayout;
 use super::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use super::shared_config::has_final_rules;
-use super::split_overrides::SplitRoute;
+use super::split_overrides::{SplitRoute, is_renamed};
 use crate::base::{RuleName, stable_hash, time};
 use crate::cluster::overrides::{IssuedSplit, Split};
 use crate::config::Plan;
@@ -68,7 +68,8 @@ impl Node {
     /// change is not meant to shift traffic, but it would restart a stopped canary.
     pub(super) fn check_moved_splits(&self, next: &Plan) -> Result<(), String> {
         let (plan, splits) = (self.plan(), self.splits());
-        let names: HashSet<_> = SplitRoute::all(&plan).map(|route| route.name).collect();
+        let routes: HashMap<_, _> =
+            SplitRoute::all(&plan).map(|route| (route.name.clone(), route)).collect();
         for route in SplitRoute::all(&plan) {
             let Some(split) = splits.get(&route.name).map(|issued| &issued.split) else { continue };
             let swaps_weights = |moved: SplitRoute<'_>| {
@@ -77,13 +78,14 @@ impl Node {
             if route.accepts(split) && SplitRoute::all(next).any(swaps_weights) {
                 return Err(swap_error(&route.name));
             }
-            let is_removed = SplitRoute::all(next).all(|kept| kept.name != route.name);
             let ends_split = |moved: SplitRoute<'_>| {
-                let is_renamed = is_removed && !names.contains(&moved.name);
-                (is_renamed || moved.name == route.name && !moved.accepts(split))
-                    && moved.has_groups_of(&route)
+                moved.name == route.name && !moved.accepts(split) && moved.has_groups_of(&route)
             };
-            if route.accepts(split) && SplitRoute::all(next).any(ends_split) {
+            let layout_of =
+                |name: &RuleName| routes.get(name).map(SplitRoute::layout).unwrap_or_default();
+            if route.accepts(split)
+                && (SplitRoute::all(next).any(ends_split) || is_renamed(next, split, layout_of))
+            {
                 let (name, weights) = (&route.name, route.describe(Some(split)));
                 return Err(format!(
                     "renaming {name} or moving its groups would end its split {weights}; write these \
@@ -99,15 +101,15 @@ impl Node {
         let (plan, splits) = (self.plan(), self.splits());
         for (name, IssuedSplit { split, .. }) in &splits {
             let groups = previous.groups(name);
-            let had_split =
-                |route: &SplitRoute<'_>| route.fingerprint_as(&groups) == Some(split.fingerprint);
-            let is_ended = match SplitRoute::all(&plan).find(|route| route.name == *name) {
+            let is_moved = match SplitRoute::all(&plan).find(|route| route.name == *name) {
                 Some(route) if route.swaps_weights(split, &groups) => return Err(swap_error(name)),
-                Some(route) => route.fingerprint() != split.fingerprint && had_split(&route),
-                None => SplitRoute::all(&plan)
-                    .any(|route| previous.groups(&route.name).is_empty() && had_split(&route)),
+                Some(route) => {
+                    route.fingerprint() != split.fingerprint
+                        && route.fingerprint_as(&groups) == Some(split.fingerprint)
+                }
+                None => false,
             };
-            if is_ended {
+            if is_moved || is_renamed(&plan, split, |name| previous.groups(name)) {
                 return Err(format!(
                     "renaming {name} or moving its groups would end its split; write the weights \
                      that `tidegate split {name}` shows into the configuration"

@@ -223,6 +223,30 @@ pub(super) fn apply<'a>(
     plan
 }
 
+/// Whether the groups of `split` have left their route for another route of `plan`, where they have
+/// their old configured weights. `previous` returns the earlier layout of a route.
+pub(super) fn is_renamed<'a>(
+    plan: &Plan,
+    split: &Split,
+    previous: impl Fn(&RuleName) -> Vec<(Option<&'a str>, BTreeSet<String>)>,
+) -> bool {
+    let groups = previous(&split.route);
+    // A group can gain or lose backends in the same edit.
+    let has_groups = |layout: Vec<(Option<&str>, BTreeSet<String>)>| {
+        groups.iter().all(|(upstream, backends)| {
+            layout.iter().any(|(name, listed)| {
+                upstream.is_some() && name == upstream || !listed.is_disjoint(backends)
+            })
+        })
+    };
+    let holders = Vec::from_iter(SplitRoute::all(plan).filter(|route| has_groups(route.layout())));
+    let is_new_holder = |route: &SplitRoute<'_>| {
+        let fingerprints = [Some(route.fingerprint()), route.fingerprint_as(&groups)];
+        fingerprints.contains(&Some(split.fingerprint)) && !has_groups(previous(&route.name))
+    };
+    holders.iter().all(|route| route.name != split.route) && holders.iter().any(is_new_holder)
+}
+
 /// The weights of all groups of `rule`.
 pub(super) fn group_weights(rule: &RuleSpec) -> impl Iterator<Item = u32> {
     routes(rule).flat_map(|route| route.action.groups()).map(|group| group.weight)

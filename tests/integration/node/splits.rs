@@ -211,10 +211,15 @@ async fn renaming_a_route_cannot_end_its_split() {
     let config = |weights| named_groups(host, &backends, weights);
     let node = TestNode::start(host, &config([("old", 1), ("new", 1)])).await;
     expect_output(&node, "split site old=1 new=0", "is split").await;
-    for (weight, outcome) in [(1, ReloadOutcome::Rejected), (0, ReloadOutcome::Applied)] {
-        let renamed = config([("old", 1), ("new", weight)]).replace("name: shop", "name: store");
-        assert_eq!(node.reload(&renamed).await, outcome);
+    let renamed =
+        |weight| config([("old", 1), ("new", weight)]).replace("name: shop", "name: store");
+    let address = backends[0].address.to_string();
+    let scaled = renamed(1).replace(&address, &format!("{address}', '127.0.0.1:1"));
+    for edited in [renamed(1), scaled] {
+        assert_eq!(node.reload(&edited).await, ReloadOutcome::Rejected);
+        expect_output(&node, "status", "would end its split").await;
     }
+    assert_eq!(node.reload(&renamed(0)).await, ReloadOutcome::Applied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
