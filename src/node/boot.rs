@@ -223,8 +223,7 @@ impl Node {
         let running_plan = self.plan_for_build(&plan);
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps);
         // Later watches must not start with the settings of a rejected plan.
-        let next =
-            next.inspect_err(|_| self.services.discovery.configure(&self.plan().discovery))?;
+        let next = next.inspect_err(|_| self.services.discovery.configure(&self.plan()))?;
         drop(running_plan);
         self.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;

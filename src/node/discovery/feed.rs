@@ -1,5 +1,7 @@
 //! Publishes the state of one service to its pools, and logs its problems.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -34,6 +36,8 @@ pub(super) struct Feed {
     pub(super) api: watch::Sender<Option<DiscoveryApi>>,
     pub(super) state: watch::Sender<ServiceState>,
     pub(super) hosts: Hosts,
+    /// The listeners of the rules that use the service.
+    rule_listeners: Mutex<BTreeSet<SocketAddr>>,
     tracker: Mutex<Tracker>,
     deadline_changed: Notify,
 }
@@ -51,19 +55,32 @@ impl Feed {
             hosts.inherit(saved.hosts.clone());
         }
         let (tracker, deadline_changed) = (Mutex::new(tracker), Notify::new());
-        Feed { service, deps, api, state, hosts, tracker, deadline_changed }
+        let rule_listeners = Mutex::default();
+        Feed { service, deps, api, state, hosts, rule_listeners, tracker, deadline_changed }
     }
 
     pub(super) fn update(&self, result: Result<Listing, String>) {
-        let result = result.map(|listing| self.deps.filter.apply(Some(&self.service), listing));
+        let result = result.map(|listing| self.filter(listing));
         self.modify(|tracker, now| tracker.update(result, now));
     }
 
-    /// Filters the current and the saved list again, because the rules or the lists have changed.
+    /// Excludes `listeners` from the lists, in place of the previous ones.
+    pub(super) fn set_rule_listeners(&self, listeners: BTreeSet<SocketAddr>) {
+        let previous = std::mem::replace(&mut *self.rule_listeners.lock(), listeners.clone());
+        if !previous.is_subset(&listeners) && self.read(|tracker| tracker.ignored.count > 0) {
+            // Only a new list can return the instances that were ignored.
+            self.api.send_modify(|_| {});
+        }
+        self.filter_lists();
+    }
+
+    /// Filters the current and the saved list again.
     pub(super) fn filter_lists(&self) {
-        self.modify(|tracker, _| {
-            tracker.filter_lists(|listing| self.deps.filter.apply(Some(&self.service), listing));
-        });
+        self.modify(|tracker, _| tracker.filter_lists(|listing| self.filter(listing)));
+    }
+
+    fn filter(&self, listing: Listing) -> Listing {
+        self.deps.filter.apply(&self.rule_listeners.lock(), listing)
     }
 
     pub(super) fn confirm(&self) {

@@ -4,8 +4,6 @@ use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use parking_lot::Mutex;
-
 use super::listing::Listing;
 use crate::base::Service;
 use crate::config::{NodeSettings, Plan};
@@ -20,8 +18,6 @@ pub(super) struct AddressFilter {
     listeners: Vec<SocketAddr>,
     /// Addresses that can lead to this host without being on an interface now.
     aliases: Vec<IpAddr>,
-    /// The listeners of the rules that use each service.
-    rule_listeners: Mutex<HashMap<Service, BTreeSet<SocketAddr>>>,
 }
 
 impl AddressFilter {
@@ -34,30 +30,16 @@ impl AddressFilter {
             listeners.extend(cluster.cache_bind.into_iter().chain(cluster.advertise));
             aliases.extend(cluster.advertise.map(|address| address.ip()));
         }
-        AddressFilter { listeners, aliases, ..AddressFilter::default() }
+        AddressFilter { listeners, aliases }
     }
 
-    /// Excludes the listeners of the rules of `plan` from the services that those rules use.
-    pub(super) fn set_rules(&self, plan: &Plan) {
-        let mut listeners = HashMap::<_, BTreeSet<_>>::new();
-        for rule in plan.rules.iter() {
-            let backends = rule.pools().flat_map(|pool| &pool.backends);
-            for service in backends.filter_map(|backend| backend.address.service()) {
-                listeners.entry(service.clone()).or_default().extend(rule.listen.iter().copied());
-            }
-        }
-        *self.rule_listeners.lock() = listeners;
-    }
-
-    /// Filters a `listing`. Without its `service`, loops are not detected.
-    pub(super) fn apply(&self, service: Option<&Service>, mut listing: Listing) -> Listing {
-        let rules = service.and_then(|service| self.rule_listeners.lock().get(service).cloned());
-        let rules = rules.unwrap_or_default();
+    /// Filters the `listing` of a service that the rules with the listeners `rules` use.
+    pub(super) fn apply(&self, rules: &BTreeSet<SocketAddr>, mut listing: Listing) -> Listing {
         let interfaces = LazyCell::new(|| interface_addresses().ok());
         // If the interfaces cannot be listed, any address may be local.
         let is_local = |ip: IpAddr| (*interfaces).as_ref().is_none_or(|ips| ips.contains(&ip));
         listing.instances.retain(|instance| {
-            let reason = self.rejection(instance.address, &rules, is_local);
+            let reason = self.rejection(instance.address, rules, is_local);
             reason.inspect(|reason| listing.ignored.add(instance.address, reason)).is_none()
         });
         listing
@@ -94,6 +76,18 @@ impl AddressFilter {
     }
 }
 
+/// The listeners of the rules that use each service.
+pub(super) fn rule_listeners(plan: &Plan) -> HashMap<Service, BTreeSet<SocketAddr>> {
+    let mut listeners = HashMap::<_, BTreeSet<_>>::new();
+    for rule in plan.rules.iter() {
+        let backends = rule.pools().flat_map(|pool| &pool.backends);
+        for service in backends.filter_map(|backend| backend.address.service()) {
+            listeners.entry(service.clone()).or_default().extend(rule.listen.iter().copied());
+        }
+    }
+    listeners
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,8 +95,7 @@ mod tests {
     #[test]
     fn rejects_special_addresses_and_internal_listeners() {
         let listeners = ["127.0.0.1:9900", "[::]:9090"].map(|text| text.parse().unwrap()).to_vec();
-        let filter =
-            AddressFilter { listeners, aliases: vec![[192, 0, 2, 2].into()], ..Default::default() };
+        let filter = AddressFilter { listeners, aliases: vec![[192, 0, 2, 2].into()] };
         let is_local = |ip: IpAddr| ip == IpAddr::from([192, 0, 2, 1]);
         let rejected = "169.254.0.1:80 [::ffff:169.254.0.1]:80 [fe80::1]:80 0.0.0.0:9900 [::]:80 \
                         224.0.0.1:80 192.0.2.3:0 127.0.0.1:9900 [::ffff:127.0.0.1]:9900 \

@@ -46,15 +46,14 @@ impl Service for Arc<Watches> {
 
     fn prepare(&self, _node: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         if step == Prepare::Reserve {
-            self.stage(&plan.discovery);
+            self.stage(plan);
         }
         Ok(())
     }
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Switch {
-            self.deps.filter.set_rules(plan);
-            self.configure(&plan.discovery);
+            self.configure(plan);
         }
         done()
     }

@@ -9,6 +9,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use super::feed::Feed;
+use super::filter::rule_listeners;
 use super::replacements::{BackendScopes, EmptyServices};
 use super::store::list_id;
 use super::tracker::Tracker;
@@ -16,7 +17,6 @@ use super::watcher;
 use super::watches::Watches;
 use crate::base::{Service, time};
 use crate::config::Plan;
-use crate::config::plan::DiscoveryPlan;
 use crate::node::instance::Node;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,12 +30,7 @@ impl Node {
     pub(in crate::node) async fn check_new_services(&self, next: &Plan) -> Result<(), String> {
         let mut queries = Vec::new();
         for service in self.replacement_services(next) {
-            queries.push(Box::pin(prefetch(
-                &self.services.discovery,
-                service,
-                &next.discovery,
-                TIMEOUT,
-            )));
+            queries.push(Box::pin(prefetch(&self.services.discovery, service, next, TIMEOUT)));
         }
         try_join_all(queries).await.map_err(|(service, cause)| rejection(&service, &cause))?;
         Ok(())
@@ -53,7 +48,7 @@ impl Node {
         }
         let mut queries = Vec::new();
         for service in services {
-            queries.push(Box::pin(prefetch(watches, service, &next.discovery, WARNING_TIMEOUT)));
+            queries.push(Box::pin(prefetch(watches, service, next, WARNING_TIMEOUT)));
         }
         let results = join_all(queries).await;
         empty.extend(results.into_iter().filter_map(Result::err));
@@ -74,7 +69,7 @@ impl Node {
             let is_moved = list_id(&service, plan.discovery.api(&service))
                 != list_id(&service, next.discovery.api(&service));
             if is_moved && watches.has_fallback(&service, &next.discovery) {
-                queries.push(Box::pin(prefetch(watches, service, &next.discovery, TIMEOUT)));
+                queries.push(Box::pin(prefetch(watches, service, next, TIMEOUT)));
             }
         }
         let (service, cause) = timeout(WARNING_TIMEOUT, try_join_all(queries)).await.ok()?.err()?;
@@ -155,9 +150,10 @@ fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
 async fn prefetch(
     watches: &Watches,
     service: Service,
-    plan: &DiscoveryPlan,
+    next: &Plan,
     max_wait: Duration,
 ) -> Result<(), (String, String)> {
+    let plan = &next.discovery;
     // A known list may be outdated, so it counts only if the query fails.
     let has_fallback = watches.has_fallback(&service, plan);
     let uses_fallback = |tracker: &Tracker| has_fallback && !tracker.has_result();
@@ -165,6 +161,7 @@ async fn prefetch(
     let (api, tracker) =
         (plan.api(&service).cloned(), Tracker::new(None, plan.empty_grace, time::now()));
     let feed = Feed::new(service, api, tracker, Arc::clone(&watches.deps));
+    feed.set_rule_listeners(rule_listeners(next).remove(&feed.service).unwrap_or_default());
     let mut updates = feed.state.subscribe();
     let response = async { while updates.changed().await.is_ok() && !feed.read(is_done) {} };
     tokio::select! {

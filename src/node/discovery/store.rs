@@ -48,7 +48,7 @@ impl SavedList {
         instances.dedup_by_key(|instance| instance.address);
         KnownList {
             instances: filter
-                .apply(None, Listing { instances, ..Listing::default() })
+                .apply(&[].into(), Listing { instances, ..Listing::default() })
                 .instances
                 .into(),
             hosts: self.hosts.clone(),

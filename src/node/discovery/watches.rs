@@ -1,6 +1,7 @@
 //! The watches of a node. A watch runs for as long as a pool subscribes to it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -10,14 +11,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::feed::{Feed, FeedDeps};
-use super::filter::AddressFilter;
+use super::filter::{AddressFilter, rule_listeners};
 use super::store::{SavedList, list_id};
 use super::tracker::{KnownList, Tracker};
 use super::watcher;
 use crate::base::tasks::spawn_supervised;
 use crate::base::{Service, time};
-use crate::config::NodeSettings;
 use crate::config::plan::DiscoveryPlan;
+use crate::config::{NodeSettings, Plan};
 use crate::internal::upstream::{Discovery, ServiceState};
 use crate::net::Resolver;
 use crate::node::disk_writes::DiskWriteStats;
@@ -39,6 +40,7 @@ pub(in crate::node) struct Watches {
 struct Table {
     /// The settings for new watches.
     plan: DiscoveryPlan,
+    rule_listeners: HashMap<Service, BTreeSet<SocketAddr>>,
     feeds: BTreeMap<Service, Arc<Feed>>,
     /// The lists without a watch by [`list_id`], with the time at which they expire.
     unused: HashMap<String, (KnownList, Instant)>,
@@ -62,17 +64,20 @@ impl Watches {
     }
 
     /// Applies `plan` only to the watches that start from now on.
-    pub(super) fn stage(&self, plan: &DiscoveryPlan) {
-        self.table.lock().plan = plan.clone();
+    pub(super) fn stage(&self, plan: &Plan) {
+        let mut table = self.table.lock();
+        (table.plan, table.rule_listeners) = (plan.discovery.clone(), rule_listeners(plan));
     }
 
     /// Applies `plan` to all watches. They keep their lists until the new server responds.
-    pub(in crate::node) fn configure(&self, plan: &DiscoveryPlan) {
+    pub(in crate::node) fn configure(&self, plan: &Plan) {
         self.stage(plan);
+        let plan = &plan.discovery;
         self.table.lock().unused.retain(|_, (_, expiry)| *expiry > time::now());
         for feed in self.feeds() {
             feed.modify(|tracker, _| tracker.empty_grace = plan.empty_grace);
-            feed.filter_lists();
+            let listeners = self.table.lock().rule_listeners.get(&feed.service).cloned();
+            feed.set_rule_listeners(listeners.unwrap_or_default());
             // A watch whose provider was removed ends with its pools.
             let Some(api) = plan.api(&feed.service) else { continue };
             feed.api.send_if_modified(|current| current.replace(api.clone()).as_ref() != Some(api));
@@ -145,7 +150,7 @@ impl Discovery for Watches {
         let saved = saved.filter(|(_, expiry)| *expiry > now).map(|(list, _)| list);
         let tracker = Tracker::new(saved, table.plan.empty_grace, now);
         let feed = Arc::new(Feed::new(service.clone(), api, tracker, Arc::clone(&self.deps)));
-        feed.filter_lists();
+        feed.set_rule_listeners(table.rule_listeners.get(service).cloned().unwrap_or_default());
         let receiver = feed.state.subscribe();
         table.feeds.insert(service.clone(), Arc::clone(&feed));
         spawn_supervised("service watch", run_while_used(feed, Arc::downgrade(&self.table)));

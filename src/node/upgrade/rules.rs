@@ -89,7 +89,7 @@ impl Node {
     async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
         let load = move || source.load().map_err(|errors| errors.to_string());
         let plan = spawn_blocking(load).await.map_err(|error| error.to_string())??;
-        self.services.discovery.configure(&plan.discovery);
+        self.services.discovery.configure(&plan);
         let _carryover = self.carry_over(Carryover::default());
         let previous = self.snapshot.current();
         let with_overrides = self.plan_for_build(&plan);

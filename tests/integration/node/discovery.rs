@@ -16,7 +16,7 @@ use tidegate_test_support::wait::{wait_until, wait_until_async};
 
 use crate::node::raw_http::http_backend;
 use crate::node::splits::expect_output;
-use crate::node::world::{EchoClient, TestNode, is_served, unique_host, web_rule};
+use crate::node::world::{EchoClient, TestNode, backends_yaml, is_served, unique_host, web_rule};
 use crate::support::backend::Backend;
 
 const CONSUL: &str = "backends: [{ consul: web }]";
@@ -149,6 +149,15 @@ async fn node_without_backends_is_not_ready_until_the_api_responds() {
     api.respond("/v1/catalog/services", 200, &json!({ "consul": [] }));
     api.register(&[]);
     wait_until("the node is ready", || node.node.check_ready().is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_cannot_replace_backends_with_the_rules_own_listener() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[(host, 8001).into()]);
+    let node = TestNode::start(host, &web_rule(host, &backends_yaml(&[&backend]))).await;
+    assert_eq!(node.reload(&api.consul_config(host, "0s")).await, ReloadOutcome::Rejected);
+    expect_output(&node, "status", "would cause a loop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
