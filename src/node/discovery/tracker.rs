@@ -119,9 +119,10 @@ impl Tracker {
         // A restarted server reports instances as unhealthy until it has checked them, so only an
         // uninterrupted watch proves that they have failed.
         let is_uninterrupted = self.error().is_none() && matches!(self.latest, Latest::Accepted);
-        self.failed = if is_uninterrupted { listing.unhealthy.into() } else { Arc::default() };
+        self.failed = listing.unhealthy.into();
         let mut current = self.list.iter().flat_map(|list| list.instances.iter());
-        let has_failed = current.any(|instance| self.failed.contains(&instance.address));
+        let has_failed =
+            is_uninterrupted && current.any(|instance| self.failed.contains(&instance.address));
         let is_held_back = listing.instances.is_empty() && !has_failed && !self.is_empty();
         match is_held_back && now - empty_since < self.empty_grace {
             true => self.latest = Latest::EmptySince(empty_since),
@@ -355,6 +356,7 @@ mod tests {
             let unhealthy = [unhealthy.parse().unwrap()].into();
             tracker.update(Ok(Listing { unhealthy, ..Listing::default() }), start);
             assert_eq!(count_at(&mut tracker, start), Some(expected));
+            assert_eq!(tracker.state().failed.len(), 1, "`on_down` applies after any removal");
         }
     }
 }
