@@ -4,6 +4,7 @@
 //! ```text
 //! accepted          ── last-good.json (mode 0600): text, variables, contents of referenced files
 //! invalid at startup ── the saved text with the current files, or else with the saved copies
+//! restart pending    ── before-restart/last-good.json: the last copy whose settings have started
 //! ```
 
 mod retry;
@@ -25,6 +26,8 @@ const FILE_NAME: &str = "last-good.json";
 const TEMP_FILE_NAME: &str = "last-good.json.new";
 /// Subdirectory for the extracted copies of referenced files.
 const COPIES_DIR: &str = "files";
+/// Subdirectory for the last copy without settings that wait for a restart.
+const BEFORE_RESTART_DIR: &str = "before-restart";
 /// The format version. Files with a higher version are rejected.
 const FORMAT_VERSION: u32 = 1;
 
@@ -54,6 +57,30 @@ impl LastGoodStore {
 
     pub(super) fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The store that [`LastGoodStore::track_restart`] maintains.
+    pub(super) fn before_restart(&self) -> LastGoodStore {
+        LastGoodStore::new(&self.dir.join(BEFORE_RESTART_DIR))
+    }
+
+    /// Keeps the present copy for as long as a restart `is_pending`. A reload cannot prove that the
+    /// settings that need a restart will work. Call it before [`LastGoodStore::save`].
+    ///
+    /// # Errors
+    /// Writing or removing that copy fails.
+    pub(super) fn track_restart(&self, is_pending: bool) -> io::Result<()> {
+        let dir = self.before_restart().dir;
+        let (source, copy) = (self.dir.join(FILE_NAME), dir.join(FILE_NAME));
+        match is_pending {
+            true if source.exists() && !copy.exists() => {
+                DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+                let temp_file = dir.join(TEMP_FILE_NAME);
+                whole_file::replace_by(&temp_file, &copy, &fs::read(source)?, Access::PRIVATE)
+            }
+            false if dir.exists() => fs::remove_dir_all(dir),
+            _ => Ok(()),
+        }
     }
 
     /// Saves the running configuration and its referenced files as they were loaded.

@@ -10,6 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::boot::RunLoop;
 use super::boot_error::BootError;
+use super::changes::keys_requiring_restart;
 use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
@@ -109,8 +110,7 @@ struct Fallback {
     saved_at: String,
 }
 
-/// Starts a node with `plan`. If that fails, tries the last good configuration, provided that it
-/// differs.
+/// Starts a node with `plan`. If that fails, tries the saved configurations that differ from it.
 async fn start_with_fallback(
     plan: Plan,
     fallback: Option<Fallback>,
@@ -121,28 +121,34 @@ async fn start_with_fallback(
         let run_loop = RunLoop { requires_revision, ..run_loop.clone() };
         Node::start_as(plan, Some(run_loop)).await
     };
-    let saved = files.last_good.as_ref().filter(|_| fallback.is_none());
-    let saved = saved.and_then(|saved| saved.load(files.path).ok());
-    let saved = saved.filter(|(saved, _)| saved.plan != plan);
-    let error = match start(plan.clone(), saved.is_some()).await {
-        Ok(node) => {
-            if let Some(Fallback { reason, files, saved_at }) = fallback {
-                node.report_fallback(&saved_at, &reason, files);
-            }
-            return Ok(node);
+    let stores = files.last_good.iter().flat_map(|store| {
+        let latest = fallback.is_none().then(|| store.load(files.path));
+        latest.into_iter().chain([store.before_restart().load(files.path)])
+    });
+    let copies: Vec<_> = stores.flatten().filter(|(saved, _)| saved.plan != plan).collect();
+    let report_own_fallback = |node: Arc<Node>| {
+        if let Some(Fallback { reason, files, saved_at }) = &fallback {
+            node.report_fallback(saved_at, reason, files.clone());
         }
+        node
+    };
+    let error = match start(plan.clone(), !copies.is_empty()).await {
+        Ok(node) => return Ok(report_own_fallback(node)),
         Err(error) => error,
     };
-    let Some((saved, saved_at)) = saved else { return Err(error.to_string()) };
     let lacks_revision = matches!(error, BootError::SharedConfig(SharedConfigError::Stored(_)));
-    match start(saved.plan, lacks_revision).await {
-        Ok(node) => {
+    for (saved, saved_at) in copies {
+        if let Ok(node) = start(saved.plan, lacks_revision).await {
             node.report_fallback(&saved_at, &error.to_string(), FileFingerprints::default());
-            Ok(node)
+            return Ok(node);
         }
+    }
+    match lacks_revision {
         // The file is not the cause, so start without rules and wait for another revision.
-        Err(_) if lacks_revision => start(plan, false).await.map_err(|error| error.to_string()),
-        Err(_) => Err(error.to_string()),
+        true => {
+            start(plan, false).await.map(report_own_fallback).map_err(|error| error.to_string())
+        }
+        false => Err(error.to_string()),
     }
 }
 
@@ -298,11 +304,13 @@ fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut Re
     if !node.config_is_valid() && retry.next_attempt().is_none() {
         return;
     }
-    let result = match &node.services.shared_config {
-        // The revision is stored separately.
-        Some(shared) => last_good.save(&shared.file_plan()),
-        None => last_good.save(&node.plan()),
-    };
+    let needs_restart = !keys_requiring_restart(&node.boot_plan, &node.plan()).is_empty();
+    let result =
+        last_good.track_restart(needs_restart).and_then(|()| match &node.services.shared_config {
+            // The revision is stored separately.
+            Some(shared) => last_good.save(&shared.file_plan()),
+            None => last_good.save(&node.plan()),
+        });
     retry.record_result(time::now(), result.is_ok());
     if !node.last_good_writes.record(&result) {
         return;

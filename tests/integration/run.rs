@@ -468,6 +468,33 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
 }
 
 #[test]
+fn reloaded_setting_that_cannot_start_does_not_replace_the_last_good_config() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, saved) = (dir.path().join("lb.yaml"), dir.path().join("last-good/last-good.json"));
+    let (listen, admin, busy) =
+        (free_port(), free_port(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let write = |keys: &str| {
+        let text = format!(
+            "shutdown_timeout: 100ms
+admin: {{ listen: '127.0.0.1:{admin}', {keys} }}
+rules: [{{ listen: '127.0.0.1:{listen}', backends: ['127.0.0.1:1'], health_check: {{ type: none }} }}]"
+        );
+        fs::write(&file, text).unwrap();
+    };
+    write("");
+    let mut node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || saved.exists()), "the node did not start");
+    write(&format!("health_endpoint: '{}'", busy.local_addr().unwrap()));
+    assert!(becomes_true(TIMEOUT, || fs::read_to_string(&saved)
+        .unwrap()
+        .contains("health_endpoint")));
+    node.send_signal("-TERM");
+    node.wait_for_exit(TIMEOUT).expect("the node did not exit");
+    let _node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || status(admin).contains("LAST GOOD CONFIGURATION")));
+}
+
+#[test]
 fn last_good_config_is_saved_once_its_directory_is_writable() {
     let dir = tempfile::tempdir().unwrap();
     let [file, last_good_dir] = ["lb.yaml", "last-good"].map(|name| dir.path().join(name));
