@@ -279,17 +279,20 @@ async fn full_table_still_limits_new_keys_and_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn override_that_is_lowered_and_then_raised_keeps_its_usage() {
-    for (base, first) in [(4, ", overrides: { k: 10 }"), (10, "")] {
-        let nodes = [start(&api_rule(&format!("limit: {base}{first}"))).await];
+    let with_override = |base, quota| format!("limit: {base}, overrides: {{ k: {quota} }}");
+    for [first, second, third] in [
+        [with_override(4, 10), with_override(4, 5), with_override(4, 12)],
+        ["limit: 10".into(), with_override(10, 5), with_override(10, 12)],
+        ["limit: 10".into(), with_override(10, 5), with_override(5, 12)],
+        [with_override(4, 10), "limit: 4".into(), "limit: 12".into()],
+    ] {
+        let nodes = [start(&api_rule(&first)).await];
         assert_eq!(admitted(&nodes, "/", "k", 8).await, 8);
-        for quota in [5, 12] {
-            let rule = api_rule(&format!("limit: {base}, overrides: {{ k: {quota} }}"));
-            assert_eq!(
-                nodes[0].reload(&web_rule(nodes[0].host, &rule)).await,
-                ReloadOutcome::Applied
-            );
+        for settings in [&second, &third] {
+            let config = web_rule(nodes[0].host, &api_rule(settings));
+            assert_eq!(nodes[0].reload(&config).await, ReloadOutcome::Applied);
         }
-        assert_eq!(admitted(&nodes, "/", "k", 12).await, 4, "{base}");
+        assert_eq!(admitted(&nodes, "/", "k", 12).await, 4, "{first}; {second}; {third}");
     }
 }
 

@@ -106,6 +106,7 @@ impl Limiter {
         let groups = incoming.keys.iter();
         let groups =
             groups.flat_map(|(keys, sources)| sources.iter().map(move |s| (Some(keys), s)));
+        let groups = groups.chain(incoming.local_keys.iter().map(|(keys, s)| (Some(keys), s)));
         for (keys, source) in groups.chain(incoming.all_keys.iter().map(|all| (None, all))) {
             let (old, new) = (source.state.spec.lock().meter, source.spec.meter);
             let shrinks = new.refills() && new.burst() < old.burst();

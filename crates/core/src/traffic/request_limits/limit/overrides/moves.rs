@@ -25,7 +25,8 @@ impl RequestLimit {
             }
             if previous.tier_of(key).is_some() && !previous.limiter().has_owners() {
                 // The override may have been too small for the usage from before it was added.
-                let plans = previous.plan_limiters().filter(|plan| !current.covers(plan));
+                let plans = previous.plan_limiters().zip(previous.plans_before_reload());
+                let plans = plans.filter(|(_, old)| !current.covers(old)).map(|(plan, _)| plan);
                 for plan in plans.filter(|plan| target.lasts_as_long_as(plan)) {
                     if !target.shares_state_with(current) && !target.shares_state_with(plan) {
                         target.expect_keys_locally(&keys, plan, now);
@@ -54,11 +55,14 @@ impl RequestLimit {
         if previous.limiter().has_owners() {
             return;
         }
-        let is_new =
-            |plan: &&Arc<Limiter>| !previous.plan_limiters().any(|old| old.shares_state_with(plan));
+        let is_new = |plan: &&Arc<Limiter>| {
+            !previous
+                .plans_before_reload()
+                .any(|old| old.shares_state_with(plan) && old.covers(plan))
+        };
         let new_plans: Vec<_> = self.plan_limiters().filter(is_new).collect();
         for former in previous.limiters().skip(previous.plan_limiters().count()) {
-            let is_covered = previous.plan_limiters().any(|plan| plan.covers(former));
+            let is_covered = previous.plans_before_reload().any(|plan| plan.covers(former));
             let mut groups: BTreeMap<_, (&Arc<Limiter>, Vec<KeyHash>)> = BTreeMap::new();
             for (hash, _) in former.buckets_in_use(None, now) {
                 let key = TableKey::new(hash.0);
@@ -77,6 +81,12 @@ impl RequestLimit {
                 target.expect_keys_locally(&sorted(keys), former, now);
             }
         }
+    }
+
+    /// Like `plan_limiters`, but without a change that this reload makes to the limit's own quota.
+    fn plans_before_reload(&self) -> impl Iterator<Item = &Arc<Limiter>> {
+        let base = self.overrides.as_ref().map_or(self.limiter(), |overrides| &overrides.base);
+        [base].into_iter().chain(self.plan_limiters().skip(1))
     }
 
     /// Groups the keys that have an override here or in `previous` by their old and new tier.
