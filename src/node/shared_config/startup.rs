@@ -39,6 +39,8 @@ pub(in crate::node) async fn select_first_plan(
         Some(error) => Err(error),
         None => Box::pin(context.load_desired(mode)).await,
     };
+    // A missing revision is no fault of the file. It can follow a deliberate move to another cluster.
+    let requires_revision = requires_revision && has_revision;
     match loaded {
         Ok((plan, active)) => {
             if plan.rules.is_empty() {
