@@ -77,8 +77,10 @@ impl AddressFilter {
 }
 
 /// The listeners of the rules that use each service.
-pub(super) fn rule_listeners(plan: &Plan) -> HashMap<Service, BTreeSet<SocketAddr>> {
-    let mut listeners = HashMap::<_, BTreeSet<_>>::new();
+pub(super) type RuleListeners = HashMap<Service, BTreeSet<SocketAddr>>;
+
+pub(super) fn rule_listeners(plan: &Plan) -> RuleListeners {
+    let mut listeners = RuleListeners::new();
     for rule in plan.rules.iter() {
         let backends = rule.pools().flat_map(|pool| &pool.backends);
         for service in backends.filter_map(|backend| backend.address.service()) {

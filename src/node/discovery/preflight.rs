@@ -9,7 +9,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use super::feed::Feed;
-use super::filter::rule_listeners;
+use super::filter::{RuleListeners, rule_listeners};
 use super::replacements::{BackendScopes, EmptyServices};
 use super::store::list_id;
 use super::tracker::Tracker;
@@ -17,6 +17,7 @@ use super::watcher;
 use super::watches::Watches;
 use crate::base::{Service, time};
 use crate::config::Plan;
+use crate::config::plan::DiscoveryPlan;
 use crate::node::instance::Node;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,9 +29,15 @@ const MAX_WARNINGS: usize = 10;
 impl Node {
     /// Fetches the first list of each service that replaces running backends in `next`.
     pub(in crate::node) async fn check_new_services(&self, next: &Plan) -> Result<(), String> {
+        let listeners = rule_listeners(next);
         let mut queries = Vec::new();
         for service in self.replacement_services(next) {
-            queries.push(Box::pin(prefetch(&self.services.discovery, service, next, TIMEOUT)));
+            queries.push(Box::pin(prefetch(
+                &self.services.discovery,
+                service,
+                (&next.discovery, &listeners),
+                TIMEOUT,
+            )));
         }
         try_join_all(queries).await.map_err(|(service, cause)| rejection(&service, &cause))?;
         Ok(())
@@ -46,9 +53,15 @@ impl Node {
                 empty.insert(feed.service.to_string(), feed.read(cause));
             }
         }
+        let listeners = rule_listeners(next);
         let mut queries = Vec::new();
         for service in services {
-            queries.push(Box::pin(prefetch(watches, service, next, WARNING_TIMEOUT)));
+            queries.push(Box::pin(prefetch(
+                watches,
+                service,
+                (&next.discovery, &listeners),
+                WARNING_TIMEOUT,
+            )));
         }
         let results = join_all(queries).await;
         empty.extend(results.into_iter().filter_map(Result::err));
@@ -64,12 +77,18 @@ impl Node {
 
     /// Returns a warning if `next` moves a running service to a server that has no instance of it.
     pub(in crate::node) async fn new_server_warning(&self, next: &Plan) -> Option<String> {
+        let listeners = rule_listeners(next);
         let (plan, watches, mut queries) = (self.plan(), &self.services.discovery, Vec::new());
         for service in BTreeSet::from_iter(services_by_name(next).into_values()) {
             let is_moved = list_id(&service, plan.discovery.api(&service))
                 != list_id(&service, next.discovery.api(&service));
             if is_moved && watches.has_fallback(&service, &next.discovery) {
-                queries.push(Box::pin(prefetch(watches, service, next, TIMEOUT)));
+                queries.push(Box::pin(prefetch(
+                    watches,
+                    service,
+                    (&next.discovery, &listeners),
+                    TIMEOUT,
+                )));
             }
         }
         let (service, cause) = timeout(WARNING_TIMEOUT, try_join_all(queries)).await.ok()?.err()?;
@@ -150,10 +169,9 @@ fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
 async fn prefetch(
     watches: &Watches,
     service: Service,
-    next: &Plan,
+    (plan, listeners): (&DiscoveryPlan, &RuleListeners),
     max_wait: Duration,
 ) -> Result<(), (String, String)> {
-    let plan = &next.discovery;
     // A known list may be outdated, so it counts only if the query fails.
     let has_fallback = watches.has_fallback(&service, plan);
     let uses_fallback = |tracker: &Tracker| has_fallback && !tracker.has_result();
@@ -161,7 +179,7 @@ async fn prefetch(
     let (api, tracker) =
         (plan.api(&service).cloned(), Tracker::new(None, plan.empty_grace, time::now()));
     let feed = Feed::new(service, api, tracker, Arc::clone(&watches.deps));
-    feed.set_rule_listeners(rule_listeners(next).remove(&feed.service).unwrap_or_default());
+    feed.set_rule_listeners(listeners.get(&feed.service).cloned().unwrap_or_default());
     let mut updates = feed.state.subscribe();
     let response = async { while updates.changed().await.is_ok() && !feed.read(is_done) {} };
     tokio::select! {

@@ -1,7 +1,6 @@
 //! The watches of a node. A watch runs for as long as a pool subscribes to it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::feed::{Feed, FeedDeps};
-use super::filter::{AddressFilter, rule_listeners};
+use super::filter::{AddressFilter, RuleListeners, rule_listeners};
 use super::store::{SavedList, list_id};
 use super::tracker::{KnownList, Tracker};
 use super::watcher;
@@ -40,7 +39,7 @@ pub(in crate::node) struct Watches {
 struct Table {
     /// The settings for new watches.
     plan: DiscoveryPlan,
-    rule_listeners: HashMap<Service, BTreeSet<SocketAddr>>,
+    rule_listeners: RuleListeners,
     feeds: BTreeMap<Service, Arc<Feed>>,
     /// The lists without a watch by [`list_id`], with the time at which they expire.
     unused: HashMap<String, (KnownList, Instant)>,
