@@ -310,7 +310,7 @@ impl RequestLimits {
                 Some(grant) => key.take_granted(grant),
                 None => key.take(),
             };
-            if account.is_some() {
+            if account.is_some() || limit.is_outdated() {
                 limit.mirror(limiter, hash, self.cost, now);
             }
         }

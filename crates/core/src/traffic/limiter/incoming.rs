@@ -4,11 +4,12 @@
 //! every plan. Keys therefore move in groups, and only the buckets that are in use are copied.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::Limiter;
 use super::former_usage::covers;
+use super::table::TableKey;
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::{MovePath, MovedKey};
 use crate::traffic::plan::LimitScope;
@@ -18,6 +19,12 @@ const SCAN_OVERHEAD: u64 = 256;
 
 /// Keys that make the same move, in ascending order.
 pub(in crate::traffic) type KeyGroup = Arc<[KeyHash]>;
+
+/// Is notified before and after a reload copies usage to the limiters of one limit.
+pub(in crate::traffic) trait CopyObserver: Send + Sync {
+    fn copy_started(self: Arc<Self>);
+    fn copy_finished(self: Arc<Self>);
+}
 
 /// Keys that move to a limiter, with the limiters that have counted them so far.
 #[derive(Default)]
@@ -31,6 +38,7 @@ pub(super) struct IncomingKeys {
     larger_plans: Vec<Arc<Limiter>>,
     /// The time of the reload.
     at: Option<Instant>,
+    observer: Option<Weak<dyn CopyObserver>>,
 }
 
 impl Limiter {
@@ -93,9 +101,20 @@ impl Limiter {
         covers(&self.spec.meter, &other.spec.meter)
     }
 
-    /// Whether this limiter has yet to take over the table of another one.
-    pub(in crate::traffic) fn expects_usage(&self) -> bool {
-        self.incoming.lock().all_keys.is_some()
+    /// Makes the registration of this limiter notify `observer`, unless its reload is rejected.
+    pub(in crate::traffic) fn set_copy_observer(&self, observer: Weak<dyn CopyObserver>) {
+        self.incoming.lock().observer = Some(observer);
+    }
+
+    pub(in crate::traffic) fn take_copy_observer(&self) -> Option<Arc<dyn CopyObserver>> {
+        self.incoming.lock().observer.take()?.upgrade()
+    }
+
+    /// Raises the usage of `key` to its usage in `source`.
+    pub(in crate::traffic) fn copy_key(&self, source: &Limiter, key: TableKey, now: Instant) {
+        let key = KeyHash(key.hash());
+        let used = self.spec.meter.carry_over(&source.spec.meter, source.tokens_used(key, now));
+        self.raise_usage(now, key, used);
     }
 
     /// The incoming usage that activation will cut off, because the reload reduces the token bucket
@@ -124,7 +143,7 @@ impl Limiter {
     /// Copies the local usage of the keys passed to [`Limiter::expect_keys`], and lists in `moved`
     /// the keys that their owners must copy too.
     pub(super) fn take_over_keys(&self, moved: &mut Vec<((KeyHash, LimitId), MovedKey)>) {
-        let IncomingKeys { keys, local_keys, all_keys, larger_plans, at } =
+        let IncomingKeys { keys, local_keys, all_keys, larger_plans, at, .. } =
             std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
         if let Some(source) = all_keys {

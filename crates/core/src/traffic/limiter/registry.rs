@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::exact::ExactChannel;
 use super::former_totals::FormerTotals;
 use super::former_usage::FormerUsage;
+use super::incoming::CopyObserver;
 use super::limiter_set::LimiterSet;
 use super::owner_client::OwnerClient;
 use super::persistence::{MIN_REFILL_TIME, restore};
@@ -157,11 +158,15 @@ impl LimiterRegistry {
             let ids: HashSet<_> = limiters.iter().map(|limiter| limiter.plan().id).collect();
             initial.renames.retain(|old, new| !ids.contains(old) && ids.contains(new));
         }
+        let observers: Vec<_> =
+            limiters.limits().filter_map(|limit| limit.take_copy_observer()).collect();
+        observers.iter().cloned().for_each(CopyObserver::copy_started);
         let mut moved_keys = Vec::new();
         for (limiter, usage) in limiters.iter().zip(uncapped) {
             limiter.take_over_keys(&mut moved_keys);
             usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
         }
+        observers.into_iter().for_each(CopyObserver::copy_finished);
         let moved_keys = MovedKeys::from_iter(moved_keys);
         let node_usage = scope_change::take_after_reload(&replaced, &limiters);
         let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));

@@ -1,11 +1,13 @@
 //! One request limit: a named limiter, optionally keyed by values from the request.
 
 pub(super) mod overrides;
+mod versions;
 
 use std::fmt;
 use std::sync::Arc;
 
 use self::overrides::Overrides;
+use self::versions::Versions;
 use super::accounts::Accounts;
 use super::charge::{ChargeCounters, ChargePlan};
 use super::key_parts::KeyParts;
@@ -81,7 +83,10 @@ pub struct RequestLimit {
     overrides: Option<Arc<Overrides>>,
     limiter: Arc<Limiter>,
     /// Set if the limit has plans or is metered.
-    accounts: Option<Arc<Accounts<RequestLimit>>>,
+    accounts: Option<Arc<Accounts>>,
+    versions: Arc<Versions>,
+    /// This limit's number among the `versions`.
+    version: u64,
     charge_counters: Arc<ChargeCounters>,
 }
 
@@ -114,14 +119,16 @@ impl RequestLimit {
         } else {
             self.limiter.successor_without_usage(plan.limiter_plan(), origin)
         };
-        let overrides = self.overrides.clone().filter(|_| limiter.shares_state_with(&self.limiter));
-        let accounts = self.accounts.clone().filter(|_| limiter.shares_state_with(&self.limiter));
-        let next = RequestLimit::with_limiter(plan, limiter);
-        let accounts = next.accounts.map(|new| accounts.unwrap_or(new));
+        let charge_counters = Arc::clone(&self.charge_counters);
+        let next = RequestLimit { charge_counters, ..RequestLimit::with_limiter(plan, limiter) };
+        if !next.limiter.shares_state_with(&self.limiter) {
+            return next;
+        }
         RequestLimit {
-            overrides,
-            accounts,
-            charge_counters: Arc::clone(&self.charge_counters),
+            overrides: self.overrides.clone(),
+            accounts: next.accounts.map(|new| self.accounts.clone().unwrap_or(new)),
+            versions: Arc::clone(&self.versions),
+            version: self.version,
             ..next
         }
     }
@@ -139,6 +146,8 @@ impl RequestLimit {
             overrides: None,
             limiter: Arc::new(limiter.with_accounting(accounting)),
             accounts: (accounting != Accounting::default()).then(Arc::default),
+            versions: Arc::default(),
+            version: 0,
             charge_counters: Arc::default(),
         }
     }
@@ -153,7 +162,7 @@ impl RequestLimit {
         self.plan.charge.as_ref().map(|charge| charge.reserve)
     }
 
-    pub(super) fn accounts(&self) -> Option<&Accounts<RequestLimit>> {
+    pub(super) fn accounts(&self) -> Option<&Accounts> {
         self.accounts.as_deref()
     }
 

@@ -60,8 +60,7 @@ impl Reservation {
         let Reservation { limit, key, plan, tokens, .. } = &*self;
         let Some(accounts) = limit.accounts() else { return };
         // A reload may have given the key another quota since its admission.
-        let current = accounts
-            .current_version(|limit| limit.plan_limiters().all(|limiter| !limiter.expects_usage()));
+        let current = limit.active_successor();
         let name = limit.plan().plans.as_ref().and_then(|plans| plans.name(*plan));
         let mut account = accounts.lock(*key);
         if cost > 0 {

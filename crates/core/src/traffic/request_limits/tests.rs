@@ -357,3 +357,4 @@ fn request_is_admitted_after_waiting_retry_after() {
 }
 
 mod owners;
+mod reloads;

@@ -131,11 +131,7 @@ impl RequestLimit {
         next.expect_moved_keys(&self, origin.at);
         next.expect_former_usage(&self, origin.at);
         next.expect_plan_usage(&self, origin.at);
-        let next = Arc::new(next);
-        if let Some(accounts) = &next.accounts {
-            accounts.add_version(&next);
-        }
-        next
+        next.into_next_version()
     }
 
     /// Sets the most tokens that one request takes, which affects `consistency: auto`.

@@ -21,13 +21,17 @@ impl RequestLimit {
         })
     }
 
-    /// Counts the `tokens` that `key` has used in `source` under all other plans too.
+    /// Counts the `tokens` that `key` has used in `source` under all other plans too, and in the
+    /// tiers that a reload has given the key since.
     #[inline(never)]
     pub fn mirror(&self, source: &Limiter, key: KeyHash, tokens: u32, now: Instant) {
         if self.plan.plans.is_some() {
             for other in self.plan_limiters().filter(|other| !other.shares_state_with(source)) {
                 other.lock(TableKey::new(key.0), now).with_cost(tokens).mirror();
             }
+        }
+        if self.is_outdated() {
+            self.count_in_successors(TableKey::new(key.0), tokens, now);
         }
     }
 
@@ -52,7 +56,7 @@ impl RequestLimit {
 
     /// The limiter whose usage `target` starts with when it replaces `current`. A longer period
     /// includes usage that has expired for `target`, so a plan with the same period is preferred.
-    pub(super) fn usage_source<'a>(
+    pub(in crate::traffic::request_limits::limit) fn usage_source<'a>(
         &'a self,
         current: &'a Arc<Limiter>,
         target: &Limiter,
