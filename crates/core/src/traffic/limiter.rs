@@ -510,6 +510,11 @@ impl Limiter {
         self.alternate_ids.get().copied()
     }
 
+    /// This limit's ID, and the ID that it had before a reload changed it.
+    fn ids(&self) -> [LimitId; 2] {
+        [self.plan.id, self.alternate_ids().and_then(|ids| ids.previous).unwrap_or(self.plan.id)]
+    }
+
     pub(super) fn set_alternate_ids(&self, ids: AlternateIds) {
         let _ = self.alternate_ids.set(ids);
     }

@@ -1,4 +1,4 @@
-//! The usage of limits that a reload has reduced or removed, in case the change is undone.
+//! The usage of limits that a reload has reduced or removed, in case a later edit raises a quota.
 //!
 //! A smaller bucket or a shorter window cannot represent the earlier usage. That usage is therefore
 //! set aside, and keeps refilling at its own rate.
@@ -94,6 +94,32 @@ impl FormerUsage {
         // Seeded simulations must not depend on the order of a hash map.
         restored.sort_by_key(|(limit, key, _)| (*limit, *key));
         restored
+    }
+
+    /// The used tokens that were set aside under any of `limits`, each with its meter. `keys` selects
+    /// the keys, and `None` selects all.
+    pub(super) fn buckets_in_use(
+        &self,
+        limits: &[LimitId],
+        keys: Option<&[KeyHash]>,
+        now: Instant,
+    ) -> Vec<(Meter, KeyHash, f64)> {
+        let mut buckets = Vec::new();
+        for table in self.tables.iter().filter(|table| limits.contains(&table.limit)) {
+            let (meter, now) = (table.meter, ticks(table.origin, now));
+            let in_use = |(key, used): (&KeyHash, &BucketState)| {
+                (*used > meter.full(now)).then(|| (meter, *key, meter.tokens_used(*used, now)))
+            };
+            match keys {
+                Some(keys) => buckets.extend(
+                    keys.iter().filter_map(|key| table.used.get_key_value(key)).filter_map(in_use),
+                ),
+                None => buckets.extend(table.used.iter().filter_map(in_use)),
+            }
+        }
+        // Seeded simulations must not depend on the order of a hash map.
+        buckets.sort_by_key(|(_, key, _)| *key);
+        buckets
     }
 
     /// The limits that have usage set aside.

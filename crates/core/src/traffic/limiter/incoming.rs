@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::Limiter;
-use super::former_usage::covers;
+use super::former_usage::{FormerUsage, covers};
 use super::table::TableKey;
 use crate::base::{KeyHash, LimitId};
 use crate::traffic::cluster_api::{MovePath, MovedKey};
@@ -117,36 +117,18 @@ impl Limiter {
         self.raise_usage(now, key, used);
     }
 
-    /// The incoming usage that activation will cut off, because the reload reduces the token bucket
-    /// of its source. Call it before the sources are activated.
-    pub(super) fn uncapped_usage(&self) -> Vec<(Instant, KeyHash, f64)> {
-        let (incoming, mut usage) = (self.incoming.lock(), Vec::new());
-        let Some(now) = incoming.at else { return usage };
-        let groups = incoming.keys.iter();
-        let groups =
-            groups.flat_map(|(keys, sources)| sources.iter().map(move |s| (Some(keys), s)));
-        let groups = groups.chain(incoming.local_keys.iter().map(|(keys, s)| (Some(keys), s)));
-        for (keys, source) in groups.chain(incoming.all_keys.iter().map(|all| (None, all))) {
-            let (old, new) = (source.state.spec.lock().meter, source.spec.meter);
-            let shrinks = new.refills() && new.burst() < old.burst();
-            if !shrinks || !self.spec.meter.lasts_as_long_as(&old) {
-                continue;
-            }
-            let buckets = source.buckets_in_use(keys, now).into_iter();
-            for (key, used) in buckets.filter(|(_, used)| *used > new.burst()) {
-                usage.push((now, key, self.spec.meter.carry_over(&old, used)));
-            }
-        }
-        usage
-    }
-
     /// Copies the local usage of the keys passed to [`Limiter::expect_keys`], and lists in `moved`
-    /// the keys that their owners must copy too.
-    pub(super) fn take_over_keys(&self, moved: &mut Vec<((KeyHash, LimitId), MovedKey)>) {
+    /// the keys that their owners must copy too. `former` has the usage that no longer fits in the
+    /// table of `limit`, to which this limiter belongs.
+    pub(super) fn take_over_keys(
+        &self,
+        (limit, former): (&Limiter, &FormerUsage),
+        moved: &mut Vec<((KeyHash, LimitId), MovedKey)>,
+    ) {
         let IncomingKeys { keys, local_keys, all_keys, larger_plans, at, .. } =
             std::mem::take(&mut *self.incoming.lock());
         let Some(now) = at else { return };
-        if let Some(source) = all_keys {
+        if let Some(source) = &all_keys {
             source.save(now, Duration::ZERO, &mut |saved| self.restore(&saved, &saved.used));
         }
         let usage_in = |source: &Limiter, keys| {
@@ -174,6 +156,14 @@ impl Limiter {
                     let used = cached.get(key).copied().unwrap_or(0.0);
                     ((*key, path.to), MovedKey { path: Arc::clone(&path), used })
                 }));
+            }
+        }
+        let groups = keys.iter().map(|(keys, _)| Some(&**keys));
+        for keys in groups.chain(all_keys.map(|_| None)) {
+            let (meter, buckets) =
+                (self.spec.meter, former.buckets_in_use(&limit.ids(), keys, now));
+            for (old, key, used) in buckets.iter().filter(|(old, ..)| meter.lasts_as_long_as(old)) {
+                self.raise_usage(now, *key, meter.carry_over(old, *used));
             }
         }
     }

@@ -148,6 +148,11 @@ impl Meter {
         }
     }
 
+    /// The rate and burst of a token bucket, or `None` for a fixed window.
+    pub fn quota(&self) -> Option<Quota> {
+        self.refills().then(|| Quota { rate: self.rate(), burst: self.burst() })
+    }
+
     /// Whether tokens refill continuously, as in a token bucket.
     pub fn refills(&self) -> bool {
         matches!(self.0, Kind::Bucket(_))

@@ -142,7 +142,6 @@ impl LimiterRegistry {
             }
         }
         let replaced = self.all_limiters.lock().clone();
-        let uncapped: Vec<_> = limiters.iter().map(|limiter| limiter.uncapped_usage()).collect();
         activate(&limiters, &replaced, &mut initial.former);
         let InitialState { former, former_totals, .. } = &mut *initial;
         former_totals.update(&previous, &shared, former);
@@ -162,9 +161,9 @@ impl LimiterRegistry {
             limiters.limits().filter_map(|limit| limit.take_copy_observer()).collect();
         observers.iter().cloned().for_each(CopyObserver::copy_started);
         let mut moved_keys = Vec::new();
-        for (limiter, usage) in limiters.iter().zip(uncapped) {
-            limiter.take_over_keys(&mut moved_keys);
-            usage.into_iter().for_each(|(now, key, used)| limiter.raise_usage(now, key, used));
+        for limiter in limiters.iter() {
+            let limit = limiters.find(limiter.family()).unwrap_or(limiter);
+            limiter.take_over_keys((limit, &initial.former), &mut moved_keys);
         }
         observers.into_iter().for_each(CopyObserver::copy_finished);
         let moved_keys = MovedKeys::from_iter(moved_keys);

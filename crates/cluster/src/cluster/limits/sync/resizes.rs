@@ -10,8 +10,8 @@ use super::LimitSync;
 use super::limit_tables::Resize;
 use crate::base::LimitId;
 use crate::cluster::limits::owner_table::KeyCopy;
-use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
+use crate::traffic::{Algorithm, LevelSink};
 
 impl LimitSync {
     /// Copies the usage above the cap of each resized limit, after a load or reload.
@@ -24,8 +24,24 @@ impl LimitSync {
                 Resize::Grown(old) => self.copy_from_tiers(now, (limit, &old), levels),
                 Resize::Shrunk(old, capped) => {
                     self.copy_to_new_tiers(now, (limit, &old), &capped, levels);
+                    self.keep_capped_usage(now, (limit, &old), &capped, levels);
                 }
             }
+        }
+    }
+
+    /// Keeps the `capped` keys of `limit` in a tier with its `old` size. A larger quota that a later
+    /// edit gives to a key finds the usage in that sibling.
+    pub(super) fn keep_capped_usage(
+        &mut self,
+        now: Instant,
+        (limit, old): (LimitId, &Meter),
+        capped: &[KeyCopy],
+        levels: &dyn LevelSink,
+    ) {
+        let Some(quota) = old.quota().map(Algorithm::TokenBucket) else { return };
+        for copy in capped {
+            self.merge_into_tier(now, (limit, copy), (limit, quota.into()), levels);
         }
     }
 
