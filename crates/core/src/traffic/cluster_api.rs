@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::limiter::meter::Meter;
-use super::plan::Algorithm;
+use super::plan::{Algorithm, Quota};
 use crate::base::{KeyHash, LimitId};
 
 /// This node's admissions for a key. The largest `total` wins when reports are merged, so loss,
@@ -209,6 +209,8 @@ pub struct NodeUsage {
     pub period: u64,
     /// A limit or tier that counts the key now.
     pub limit: LimitId,
+    /// If set, the usage belongs to the tier of `limit` with this quota, which the key had earlier.
+    pub former_quota: Option<Quota>,
     /// The admitted tokens.
     pub total: u32,
     /// The part of `total` that still counts in `limit`.

@@ -240,3 +240,47 @@ fn owner_that_adopts_a_smaller_size_from_its_peers_keeps_the_usage() {
         before + roll_out(harness, (tier, quota, Cluster), rollout, 0)
     });
 }
+
+/// A bucket of 5 cannot hold the 18 admissions, so the last quota must find them elsewhere.
+#[test]
+fn usage_above_a_lowered_quota_reaches_any_later_quota() {
+    use LimitScope::*;
+    use Setting::*;
+    let (quota, mut failures) = (QUOTAS[1].1, Vec::new());
+    let kinds: [fn(u32) -> Setting; 3] = [Limit, Plan, Override];
+    let scopes = [[Cluster; 3], [Node; 3], [Node, Node, Cluster], [Node, Cluster, Cluster]];
+    for [first, second, third] in scopes {
+        for index in 0..27 {
+            let [old, lowered, new] = [1, 3, 9].map(|step| kinds[index / step % 3]);
+            let mut edits = vec![(old(30), first), (lowered(5), second)];
+            edits.extend((second != third).then_some((lowered(5), third)));
+            edits.push((new(40), third));
+            let nodes = if third == Node { &NODES[..1] } else { &NODES };
+            let (mut harness, mut total) = (new_harness(quota), 0);
+            for (step, (setting, scope)) in edits.iter().enumerate() {
+                setting.configure(&mut harness, quota, *scope);
+                reload_in_turn(&mut harness);
+                total += admitted(&mut harness, nodes, if step == 0 { 18 } else { 0 });
+            }
+            total += admitted(&mut harness, nodes, 45);
+            if total != 6 * 40 {
+                failures.push(format!("{edits:?}: {} admitted", total as f64 / 6.0));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn reset_clears_the_usage_above_a_lowered_quota() {
+    for scope in [LimitScope::Cluster, LimitScope::Node] {
+        let quota = QUOTAS[1].1;
+        let mut harness = new_harness(quota);
+        roll_out(&mut harness, (Setting::Limit(30), quota, scope), Rollout::Reload, 18);
+        roll_out(&mut harness, (Setting::Limit(5), quota, scope), Rollout::Reload, 0);
+        roll_out(&mut harness, (Setting::Limit(5), quota, LimitScope::Cluster), Rollout::Reload, 0);
+        harness.reset(6);
+        let last = (Setting::Override(40), quota, LimitScope::Cluster);
+        assert_eq!(roll_out(&mut harness, last, Rollout::Reload, 45), 6 * 40, "{scope:?}");
+    }
+}

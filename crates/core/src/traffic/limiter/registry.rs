@@ -167,7 +167,7 @@ impl LimiterRegistry {
         }
         observers.into_iter().for_each(CopyObserver::copy_finished);
         let moved_keys = MovedKeys::from_iter(moved_keys);
-        let node_usage = scope_change::take_after_reload(&replaced, &limiters);
+        let node_usage = scope_change::take_after_reload(&replaced, &limiters, &initial.former);
         let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));
         // A standalone node never drains, so only this removes the IDs of former limits.
         self.urgent.ids.lock().retain(|id| shared.contains_key(id));

@@ -2,7 +2,8 @@
 //!
 //! Usage reports cannot carry them, because an edit can remove or shrink the tier that has admitted
 //! them. The local tables follow such an edit, so a key's admissions are summed over all tiers and
-//! handed over for every tier that counts the key afterward.
+//! handed over for every tier that counts the key afterward. They are also handed over for each larger
+//! bucket that has counted them, because a later edit can raise the quota again.
 //!
 //! Each period of node scope has an ID, which is saved with the admissions. Owners therefore
 //! recognize admissions that a node restores from an old file and hands over again.
@@ -13,7 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::Limiter;
-use super::meter::BucketState;
+use super::former_usage::{FormerUsage, covers};
+use super::meter::{BucketState, Meter};
 use super::persistence::MIN_REFILL_TIME;
 use super::table::{Entry, TableKey};
 use super::ticks::ticks_of;
@@ -27,6 +29,7 @@ use crate::traffic::plan::LimitScope;
 pub(super) fn take_after_reload(
     replaced: &[Arc<Limiter>],
     limiters: &[Arc<Limiter>],
+    former: &FormerUsage,
 ) -> Vec<NodeUsage> {
     let state_of = |limit: &Limiter| Arc::as_ptr(&limit.state);
     let node_limits = Family::find(replaced, |limit| limit.plan.scope == LimitScope::Node);
@@ -38,9 +41,18 @@ pub(super) fn take_after_reload(
     let mut usage = Vec::new();
     for family in Family::find(limiters, has_changed) {
         let period = family.limit.state.node_period.fetch_add(1, Relaxed);
-        let admissions = predecessors[&state_of(family.limit)].unreported(mark_handed_over);
-        for admitted in admissions {
-            usage.extend(family.usage(family.limit.created_at(), period, admitted));
+        let (old, now) = (&predecessors[&state_of(family.limit)], family.limit.created_at());
+        let admissions = old.unreported(mark_handed_over);
+        for (key, total) in &admissions {
+            usage.extend(family.usage(now, period, (*key, *total)));
+        }
+        for (meter, key, used) in old.buckets_in_use(former, now) {
+            if let (Some(&total), former_quota @ Some(_)) = (admissions.get(&key), meter.quota())
+                && !family.tiers(key).any(|tier| covers(&tier.spec.meter, &meter))
+            {
+                let (limit, used) = (family.limit.plan.id, used.min(total.into()));
+                usage.push(NodeUsage { key, period, limit, former_quota, total, used });
+            }
         }
     }
     usage
@@ -98,7 +110,7 @@ struct Family<'a> {
     limit: &'a Limiter,
     index: Option<TierIndex>,
     /// The limit and its tiers, including retired ones.
-    members: HashMap<LimitId, &'a Limiter>,
+    members: BTreeMap<LimitId, &'a Limiter>,
 }
 
 impl<'a> Family<'a> {
@@ -110,7 +122,7 @@ impl<'a> Family<'a> {
         let mut families = BTreeMap::new();
         for limit in limiters.iter().filter(|limit| limit.parent.is_none() && matches(limit)) {
             let index = limit.tier_index.lock().clone();
-            families.insert(limit.plan.id, Family { limit, index, members: HashMap::new() });
+            families.insert(limit.plan.id, Family { limit, index, members: BTreeMap::new() });
         }
         for member in limiters {
             if let Some(family) = families.get_mut(&member.family()) {
@@ -128,6 +140,16 @@ impl<'a> Family<'a> {
         };
         let ids = single.into_iter().chain(plans.iter().copied());
         ids.filter_map(|id| self.members.get(&id).copied())
+    }
+
+    /// The used tokens in all members and in the limit's `former` tables, each with its meter.
+    fn buckets_in_use(&self, former: &FormerUsage, now: Instant) -> Vec<(Meter, KeyHash, f64)> {
+        let mut buckets = former.buckets_in_use(&self.limit.ids(), None, now);
+        for member in self.members.values() {
+            let in_use = member.buckets_in_use(None, now).into_iter();
+            buckets.extend(in_use.map(|(key, used)| (member.spec.meter, key, used)));
+        }
+        buckets
     }
 
     /// Sums the unreported tokens of each key over all members, and calls `visit` for each entry.
@@ -152,7 +174,15 @@ impl<'a> Family<'a> {
     ) -> impl Iterator<Item = NodeUsage> {
         self.tiers(key).filter_map(move |tier| {
             let used = tier.tokens_used(key, now).min(total.into());
-            (used > 0.0).then_some(NodeUsage { key, period, limit: tier.plan.id, total, used })
+            let limit = tier.plan.id;
+            (used > 0.0).then_some(NodeUsage {
+                key,
+                period,
+                limit,
+                former_quota: None,
+                total,
+                used,
+            })
         })
     }
 }

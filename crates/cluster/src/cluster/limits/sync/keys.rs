@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::LimitSync;
 use crate::base::{Actor, BootId, KeyHash, LimitId};
 use crate::cluster::limits::owner_table::KeyCopy;
-use crate::traffic::LevelSink;
 use crate::traffic::cluster_api::NodeUsage;
+use crate::traffic::{Algorithm, LevelSink};
 
 impl LimitSync {
     /// The tokens that `key` has used according to this node's owner table.
@@ -40,12 +40,19 @@ impl LimitSync {
     /// Hands the usage of limits that have just got cluster scope to its owners. Each period of node
     /// scope is a reporter of its own, so that owners add its usage once, even across restarts.
     pub(super) fn adopt_node_usage(&mut self, now: Instant, levels: &dyn LevelSink) {
-        for NodeUsage { key, period, limit, total, used } in levels.take_node_usage() {
+        for usage in levels.take_node_usage() {
+            let NodeUsage { key, period, limit, former_quota, total, used } = usage;
             let actor = Actor { boot: BootId::new(period), ..self.local };
             let actor = self.rename_for_tier(actor, self.owners.family(limit), limit);
             let reporter = self.reporters.get_or_assign(now, actor);
             let totals = Vec::from_iter(reporter.map(|reporter| (reporter, total, used)));
-            self.merge_moved(now, limit, &KeyCopy { key, used, totals }, levels);
+            let copy = KeyCopy { key, used, totals };
+            match former_quota.map(Algorithm::TokenBucket) {
+                Some(quota) => {
+                    self.merge_into_tier(now, (limit, &copy), (limit, quota.into()), levels)
+                }
+                None => self.merge_moved(now, limit, &copy, levels),
+            }
         }
     }
 
