@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::base::time;
 
 /// `read` returns when the node's end of the pipe closes. `$0` is the deadline in Unix seconds, and
-/// `sleep` fails immediately if it has passed.
-const SCRIPT: &str = "read line; sleep $(($0 - $(date +%s))); kill -KILL 0";
+/// `sleep` fails immediately if it has passed. Without `date`, an error ends only the subshell.
+const SCRIPT: &str = "read line; (sleep $(($0 - $(date +%s)))); kill -KILL 0";
 
 /// A process that kills a hook's process group if the node exits before it has dropped the guard.
 /// `PR_SET_PDEATHSIG` would require a `fork` of the node, and would miss the hook's children.
@@ -53,5 +53,13 @@ mod tests {
             // SAFETY: the call has no memory effects, and the unreaped guard keeps the group's ID in use.
             unsafe { libc::killpg(hook.id().cast_signed(), libc::SIGKILL) };
         }
+    }
+
+    #[test]
+    fn script_kills_its_group_on_a_host_that_has_only_a_shell() {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "0"]).env("PATH", "/nonexistent").process_group(0);
+        let status = shell.stdin(Stdio::null()).stderr(Stdio::null()).status().unwrap();
+        assert_eq!(status.signal(), Some(libc::SIGKILL));
     }
 }
