@@ -2455,6 +2455,7 @@ components:
         connections: {type: integer, description: Open client connections.}
         replaced_at: {type: string, format: date-time}
         deadline: {type: string, format: date-time, description: When the process closes its remaining connections.}
+        outdated: {type: boolean, description: The process has yet to apply the current rules.}
 
     Leaving:
       type: object

@@ -31,6 +31,7 @@ mod ips;
 pub mod keys;
 mod limits;
 mod names;
+mod old_processes;
 mod overrides;
 mod packaging;
 mod purge;

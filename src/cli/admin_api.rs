@@ -4,8 +4,8 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::old_processes::{outdated_rule_warnings, wait_for_current_rules};
 use crate::admin::client::DEFAULT_URL;
-use crate::admin::operations::GetStatus;
 use crate::admin::tables::Width;
 use crate::admin::{Client, Target, TargetError, access_file, tables};
 use crate::base::file::{open_typed, read_text};
@@ -121,15 +121,16 @@ pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     let client = admin_client(args)?;
     let config = block_on(client.reload())?.map_err(failed)?;
     if config.ok {
-        // The reload has succeeded, so a failed query only omits the note.
-        let status = block_on(client.call::<GetStatus>())?.ok();
+        // The reload has succeeded, so a failed query only omits the notes.
+        let status = block_on(wait_for_current_rules(&client))?;
+        let warnings = status.as_ref().map(outdated_rule_warnings).unwrap_or_default();
         if let Some(revision) = status.and_then(|status| status.shared_config?.revision) {
             print_note(format_args!(
                 "note: this node runs shared revision {revision} and ignores any rules in its \
                  file; change the rules with `tidegate apply`"
             ));
         }
-        return print(&tables::render_reload_result(&config));
+        return print(&(tables::render_reload_result(&config) + &warnings));
     }
     let errors = config.error.unwrap_or_default();
     Err(CliError::Failed(format!(

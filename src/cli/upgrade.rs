@@ -6,8 +6,8 @@ use clap::Args;
 
 use super::admin_api::{NodeArgs, admin_client};
 use super::console::{CliError, block_on, failed, print};
+use super::old_processes::{outdated_rule_warnings, wait_for_current_rules};
 use crate::admin::api_types::{ProblemKind, Upgraded};
-use crate::admin::operations::GetStatus;
 use crate::admin::{Client, ClientError, upgrade};
 use crate::base::text::masked_lines;
 
@@ -34,14 +34,13 @@ pub(super) fn run(args: &UpgradeArgs) -> Result<(), CliError> {
     }
 }
 
-/// Lists the new process's problems that do not prevent an upgrade, such as unresolvable names. The
-/// query can fail because the upgrade changed the admin address or token.
+/// Lists the new process's problems that do not prevent an upgrade, such as unresolvable names.
 async fn warnings(client: &Client) -> String {
-    let Ok(status) = client.call::<GetStatus>().await else { return String::new() };
+    let Some(status) = wait_for_current_rules(client).await else { return String::new() };
     let problems =
         status.problems.iter().filter(|problem| matches!(problem.kind, ProblemKind::Other));
     let lines = Vec::from_iter(problems.map(|problem| format!("warning: {}\n", problem.text)));
-    masked_lines(&lines.concat())
+    masked_lines(&lines.concat()) + &outdated_rule_warnings(&status)
 }
 
 fn describe(Upgraded { previous, current, connections }: &Upgraded) -> String {

@@ -35,4 +35,7 @@ pub struct DrainingProcess {
     pub replaced_at: String,
     /// When it closes its remaining connections, RFC 3339 UTC.
     pub deadline: String,
+    /// Whether it has yet to apply the node's current rules.
+    #[serde(default)]
+    pub outdated: bool,
 }

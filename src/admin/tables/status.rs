@@ -21,10 +21,12 @@ pub fn render_status(view: &Status) -> String {
     lines.add("workers", &view.workers.to_string());
     lines.add("pid", &view.pid.to_string());
     for (index, process) in view.old_processes.iter().enumerate() {
-        let DrainingProcess { pid, version, connections, deadline, .. } = process;
+        let DrainingProcess { pid, version, connections, deadline, outdated, .. } = process;
+        let rules = if *outdated { ", with OUTDATED RULES" } else { "" };
         let noun = if *connections == 1 { "connection" } else { "connections" };
-        let text =
-            format!("pid {pid}, version {version}: draining {connections} {noun} until {deadline}");
+        let text = format!(
+            "pid {pid}, version {version}: draining {connections} {noun} until {deadline}{rules}"
+        );
         lines.add(if index == 0 { "old processes" } else { "" }, &text);
     }
     let mut config =

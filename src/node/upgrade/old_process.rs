@@ -29,8 +29,8 @@ pub(super) struct OldProcess {
     /// The number of recounts that have been requested, and that reports have satisfied.
     pub(super) recounts_requested: AtomicU64,
     pub(super) recounts_done: watch::Sender<u64>,
-    /// The version of the node's rules that the process has received.
-    pub(super) rules_version: watch::Sender<u64>,
+    /// The version of the node's rules that the process has received, if any.
+    pub(super) rules_version: watch::Sender<Option<u64>>,
 }
 
 impl OldProcess {
@@ -45,7 +45,7 @@ impl OldProcess {
             report_requested_at: Mutex::default(),
             recounts_requested: AtomicU64::new(0),
             recounts_done: watch::Sender::new(0),
-            rules_version: watch::Sender::new(0),
+            rules_version: watch::Sender::new(None),
         }
     }
 
@@ -72,10 +72,15 @@ impl OldProcess {
         number
     }
 
+    /// Whether the process has left a request for a report without a reply for `limit`.
+    pub(super) fn is_silent_for(&self, limit: Duration) -> bool {
+        self.report_requested_at.lock().is_some_and(|since| time::now() - since >= limit)
+    }
+
     /// Waits until a report that was requested after this call has been applied. Returns immediately
     /// if the process has already left a request without a reply for `limit`.
     pub(super) async fn recount(&self, limit: Duration) {
-        if self.report_requested_at.lock().is_some_and(|since| time::now() - since >= limit) {
+        if self.is_silent_for(limit) {
             return;
         }
         let number = self.request_recount();

@@ -65,6 +65,7 @@ impl OldProcesses {
                 connections: state.counts.total,
                 replaced_at: time::rfc3339(state.replaced_at_ms),
                 deadline: time::rfc3339(time::unix_ms() + process.remaining_ms()),
+                outdated: *process.rules_version.borrow() < Some(*self.rules_version.borrow()),
             }
         };
         self.list().iter().map(describe).collect()

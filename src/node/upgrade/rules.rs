@@ -17,8 +17,10 @@ use crate::internal::upstream::Carryover;
 use crate::node::instance::Node;
 use crate::node::{build, cache};
 
-/// Maximum time by which an old process can delay a reload or a command.
+/// Maximum time by which an old process can delay a command.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time by which an old process can delay a reload, unless it had already stopped replying.
+const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for which an old process waits for the first health checks of new backends.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an old process with outdated rules still serves the requests that are in transit.
@@ -39,10 +41,15 @@ impl OldProcesses {
         self.rules_version.send_modify(|version| *version += 1);
         let (version, processes) = (*self.rules_version.borrow(), self.list());
         let confirmations = processes.into_iter().map(|process| async move {
-            // `process` owns the sender, so this cannot fail.
-            let _ = process.rules_version.subscribe().wait_for(|sent| *sent >= version).await;
+            let is_frozen = process.is_silent_for(CONFIRM_TIMEOUT);
+            let limit = if is_frozen { Duration::ZERO } else { RULES_TIMEOUT };
+            let mut confirmed = process.rules_version.subscribe();
+            if timeout(limit, confirmed.wait_for(|sent| *sent >= Some(version))).await.is_err() {
+                let pid = process.state.lock().pid;
+                tracing::warn!(pid, "an old process has not applied the new rules yet");
+            }
         });
-        let _ = timeout(CONFIRM_TIMEOUT, join_all(confirmations)).await;
+        join_all(confirmations).await;
     }
 }
 
@@ -61,7 +68,7 @@ impl OldProcess {
                 self.stop(Duration::from_millis(self.remaining_ms()));
             }
             is_first = false;
-            self.rules_version.send_replace(version);
+            self.rules_version.send_replace(Some(version));
             // This fails only if the node is gone, which also ends the loop.
             let _ = versions.changed().await;
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{HttpConnection, TIMEOUT, UpgradableNode};
 use crate::harness::server::{free_loopback_addr, temp_dir};
-use crate::harness::{acquire_permit, wait_until};
+use crate::harness::{acquire_permit, signal, wait_until};
 
 /// Both users have the password `secret`.
 const ALICE_LINE: &str = "alice:$apr1$7d6wiI0P$bWu92.GOX16JvGhGSnVZi/\n";
@@ -27,20 +27,9 @@ fn open_connection(web: SocketAddr) -> HttpConnection {
     connection
 }
 
-/// Repeats the request on one connection after another until it gets `status`, because a busy old
-/// process can finish a reload after the command has returned.
-#[track_caller]
-fn wait_for_status(connections: &mut Vec<HttpConnection>, headers: &str, status: u16) {
-    while connections
-        .pop()
-        .expect("no old connection is left")
-        .get_with("/", headers)
-        .unwrap()
-        .status
-        != status
-    {
-        std::thread::sleep(TIMEOUT / 60);
-    }
+/// Sends a request on the next of the `connections`, and returns its status.
+fn next_status(connections: &mut Vec<HttpConnection>, headers: &str) -> u16 {
+    connections.pop().unwrap().get_with("/", headers).unwrap().status
 }
 
 #[test]
@@ -53,7 +42,7 @@ fn users_and_access_lists_apply_to_all_old_processes() {
     let auth = format!("auth: {{ basic: {users:?} }}");
     let mut node = UpgradableNode::start("n", &config(web, &auth));
     let mut held = [(); 2].map(|()| {
-        let connections: Vec<_> = (0..12).map(|_| open_connection(web)).collect();
+        let connections: Vec<_> = (0..3).map(|_| open_connection(web)).collect();
         node.upgrade();
         connections
     });
@@ -61,14 +50,34 @@ fn users_and_access_lists_apply_to_all_old_processes() {
     fs::write(&users, ALICE_LINE).unwrap();
     node.command("reload").unwrap();
     for connections in &mut held {
-        wait_for_status(connections, BOB, 401);
-        assert_eq!(connections.pop().unwrap().get_with("/", ALICE).unwrap().status, 200);
+        assert_eq!(next_status(connections, BOB), 401);
+        assert_eq!(next_status(connections, ALICE), 200);
     }
 
     // This change takes effect through the upgrade itself.
     node.replace_config(&config(web, &format!("{auth}, access: {{ deny: [127.0.0.0/8] }}")));
     node.upgrade();
-    held.iter_mut().for_each(|connections| wait_for_status(connections, ALICE, 403));
+    held.iter_mut().for_each(|connections| assert_eq!(next_status(connections, ALICE), 403));
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn reload_warns_about_an_old_process_that_has_not_applied_the_rules() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let web = free_loopback_addr();
+    let mut node = UpgradableNode::start("n", &config(web, ""));
+    let mut connections = vec![open_connection(web)];
+    let old = node.upgrade();
+    signal(old, libc::SIGSTOP);
+    node.replace_config(&config(web, "access: { deny: [127.0.0.0/8] }"));
+    let output = node.command("reload").unwrap();
+    assert!(output.contains(&format!("warning: old process {old} has not applied")), "{output}");
+    assert_eq!(node.status()["old_processes"][0]["outdated"], true);
+
+    signal(old, libc::SIGCONT);
+    let output = node.command("reload").unwrap();
+    assert!(!output.contains("warning"), "{output}");
+    assert_eq!(next_status(&mut connections, ""), 403);
 }
 
 #[test]
@@ -120,12 +129,12 @@ fn new_redaction_applies_in_old_processes() {
         format!("access_log: {{ output: stderr, redact_query: [{name}] }}\n{}", config(web, ""))
     };
     let mut node = UpgradableNode::start("n", &redacting("other"));
-    let mut connections: Vec<_> = (0..12).map(|_| open_connection(web)).collect();
+    let mut connections: Vec<_> = (0..3).map(|_| open_connection(web)).collect();
     node.upgrade();
     // The status shows that the old process has reloaded.
     node.replace_config(&redacting("dob").replace("respond: 200", "respond: 202"));
     node.command("reload").unwrap();
-    wait_for_status(&mut connections, "", 202);
+    assert_eq!(next_status(&mut connections, ""), 202);
     connections.pop().unwrap().get("/?dob=private&page=last").unwrap();
     node.wait_for_log("page=last");
     assert!(!node.log().contains("dob=private"));
