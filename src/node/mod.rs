@@ -33,6 +33,7 @@ mod drain;
 mod events;
 mod expiry;
 mod explain;
+mod fallback;
 pub(crate) mod floating_ips;
 mod instance;
 mod jwt_keys;

@@ -9,19 +9,18 @@ use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::boot::RunLoop;
-use super::boot_error::BootError;
 use super::changes::keys_requiring_restart;
+use super::fallback::{Fallback, start_with_fallback};
 use super::instance::Node;
 use super::last_good::{LastGoodStore, RetrySchedule};
 use super::logging::{self, LogHandle};
 use super::service_manager;
 use super::services::Upgrade;
-use super::shared_config::SharedConfigError;
 use super::upgrade::{Role, Takeover, UpgradeRequest, run_launcher};
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
 use crate::cluster::transport::keyring;
-use crate::config::{self, FileFingerprints, FileSetWatcher, FileWatcher, Plan, SourcePath};
+use crate::config::{self, FileSetWatcher, FileWatcher, Plan, SourcePath};
 use crate::net::line_writer::LineWriter;
 use crate::net::{connections_for, raise_descriptor_limit, release_free_memory};
 
@@ -99,57 +98,6 @@ struct ConfigFiles<'a> {
     /// `None` if the configuration came from a pipe.
     watcher: Option<FileWatcher>,
     last_good: Option<LastGoodStore>,
-}
-
-/// Why the last good configuration runs instead of the file.
-struct Fallback {
-    reason: String,
-    /// The files that the rejected configuration references.
-    files: FileFingerprints,
-    /// When the last good configuration was saved.
-    saved_at: String,
-}
-
-/// Starts a node with `plan`. If that fails, tries the saved configurations that differ from it.
-async fn start_with_fallback(
-    plan: Plan,
-    fallback: Option<Fallback>,
-    files: &ConfigFiles<'_>,
-    run_loop: RunLoop,
-) -> Result<Arc<Node>, String> {
-    let start = async |plan, requires_revision| {
-        let run_loop = RunLoop { requires_revision, ..run_loop.clone() };
-        Node::start_as(plan, Some(run_loop)).await
-    };
-    let stores = files.last_good.iter().flat_map(|store| {
-        let latest = fallback.is_none().then(|| store.load(files.path));
-        latest.into_iter().chain([store.before_restart().load(files.path)])
-    });
-    let copies: Vec<_> = stores.flatten().filter(|(saved, _)| saved.plan != plan).collect();
-    let report_own_fallback = |node: Arc<Node>| {
-        if let Some(Fallback { reason, files, saved_at }) = &fallback {
-            node.report_fallback(saved_at, reason, files.clone());
-        }
-        node
-    };
-    let error = match start(plan.clone(), !copies.is_empty()).await {
-        Ok(node) => return Ok(report_own_fallback(node)),
-        Err(error) => error,
-    };
-    let lacks_revision = matches!(error, BootError::SharedConfig(SharedConfigError::Stored(_)));
-    for (saved, saved_at) in copies {
-        if let Ok(node) = start(saved.plan, lacks_revision).await {
-            node.report_fallback(&saved_at, &error.to_string(), FileFingerprints::default());
-            return Ok(node);
-        }
-    }
-    match lacks_revision {
-        // The file is not the cause, so start without rules and wait for another revision.
-        true => {
-            start(plan, false).await.map(report_own_fallback).map_err(|error| error.to_string())
-        }
-        false => Err(error.to_string()),
-    }
 }
 
 /// Logs the warnings about a configuration that was accepted: at start and at every reload.
@@ -357,7 +305,10 @@ async fn serve(
     };
     let starting = async {
         match run_loop.takeover {
-            None => Box::pin(start_with_fallback(plan, fallback, &config, run_loop)).await,
+            None => {
+                let files = (config.path, config.last_good.as_ref());
+                Box::pin(start_with_fallback(plan, fallback, files, run_loop)).await
+            }
             Some(_) => {
                 Node::start_as(plan, Some(run_loop)).await.map_err(|error| error.to_string())
             }

@@ -1,0 +1,62 @@
+//! Starts a node with a saved configuration if the configuration file does not work.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::boot::RunLoop;
+use super::boot_error::BootError;
+use super::instance::Node;
+use super::last_good::LastGoodStore;
+use super::shared_config::SharedConfigError;
+use crate::config::{FileFingerprints, Plan};
+
+/// Why the last good configuration runs instead of the file.
+pub(super) struct Fallback {
+    pub(super) reason: String,
+    /// The files that the rejected configuration references.
+    pub(super) files: FileFingerprints,
+    /// When the last good configuration was saved.
+    pub(super) saved_at: String,
+}
+
+/// Starts a node with `plan`. If that fails, tries the saved configurations that differ from it.
+pub(super) async fn start_with_fallback(
+    plan: Plan,
+    fallback: Option<Fallback>,
+    (path, store): (&Path, Option<&LastGoodStore>),
+    run_loop: RunLoop,
+) -> Result<Arc<Node>, String> {
+    let start = async |plan, requires_revision| {
+        let run_loop = RunLoop { requires_revision, ..run_loop.clone() };
+        Node::start_as(plan, Some(run_loop)).await
+    };
+    let stores = store.into_iter().flat_map(|store| {
+        let latest = fallback.is_none().then(|| store.load(path));
+        latest.into_iter().chain([store.before_restart().load(path)])
+    });
+    let copies: Vec<_> = stores.flatten().filter(|(saved, _)| saved.plan != plan).collect();
+    let report_own_fallback = |node: Arc<Node>| {
+        if let Some(Fallback { reason, files, saved_at }) = &fallback {
+            node.report_fallback(saved_at, reason, files.clone());
+        }
+        node
+    };
+    let error = match start(plan.clone(), !copies.is_empty()).await {
+        Ok(node) => return Ok(report_own_fallback(node)),
+        Err(error) => error,
+    };
+    let lacks_revision = matches!(error, BootError::SharedConfig(SharedConfigError::Stored(_)));
+    for (saved, saved_at) in copies {
+        if let Ok(node) = start(saved.plan, lacks_revision).await {
+            node.report_fallback(&saved_at, &error.to_string(), FileFingerprints::default());
+            return Ok(node);
+        }
+    }
+    match lacks_revision {
+        // The file is not the cause, so start without rules and wait for another revision.
+        true => {
+            start(plan, false).await.map(report_own_fallback).map_err(|error| error.to_string())
+        }
+        false => Err(error.to_string()),
+    }
+}
