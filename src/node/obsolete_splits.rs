@@ -83,8 +83,20 @@ impl Node {
             };
             let layout_of =
                 |name: &RuleName| routes.get(name).map(SplitRoute::layout).unwrap_or_default();
+            // Another route may take over the old name, or all backends may change.
+            let has_other_name = || {
+                let heirs =
+                    Vec::from_iter(SplitRoute::all(next).filter(|r| r.has_match_of(&route)));
+                let is_new = |heir: &SplitRoute<'_>| {
+                    heir.fingerprint() == split.fingerprint
+                        && !routes.get(&heir.name).is_some_and(|old| old.has_match_of(&route))
+                };
+                heirs.iter().all(|heir| heir.name != route.name) && heirs.iter().any(is_new)
+            };
             if route.accepts(split)
-                && (SplitRoute::all(next).any(ends_split) || is_renamed(next, split, layout_of))
+                && (SplitRoute::all(next).any(ends_split)
+                    || is_renamed(next, split, layout_of)
+                    || has_other_name())
             {
                 let (name, weights) = (&route.name, route.describe(Some(split)));
                 return Err(format!(

@@ -107,6 +107,11 @@ impl<'a> SplitRoute<'a> {
         left == right
     }
 
+    /// Whether both routes select the same requests within their rules.
+    pub(super) fn has_match_of(&self, other: &SplitRoute<'_>) -> bool {
+        self.plan.matches == other.plan.matches && self.plan.conditions == other.plan.conditions
+    }
+
     /// The upstream name and the backends of each group.
     pub(super) fn layout(&self) -> Vec<(Option<&str>, BTreeSet<String>)> {
         Vec::from_iter(self.plan.action.groups().iter().map(|group| {
@@ -232,19 +237,21 @@ pub(super) fn is_renamed<'a>(
 ) -> bool {
     let groups = previous(&split.route);
     // A group can gain or lose backends in the same edit.
-    let has_groups = |layout: Vec<(Option<&str>, BTreeSet<String>)>| {
-        groups.iter().all(|(upstream, backends)| {
+    let kept_groups = |layout: Vec<(Option<&str>, BTreeSet<String>)>| {
+        let kept = groups.iter().filter(|(upstream, backends)| {
             layout.iter().any(|(name, listed)| {
                 upstream.is_some() && name == upstream || !listed.is_disjoint(backends)
             })
-        })
+        });
+        kept.count()
     };
-    let holders = Vec::from_iter(SplitRoute::all(plan).filter(|route| has_groups(route.layout())));
-    let is_new_holder = |route: &SplitRoute<'_>| {
+    let namesake = SplitRoute::all(plan).find(|route| route.name == split.route);
+    let in_namesake = namesake.map_or(0, |route| kept_groups(route.layout()));
+    SplitRoute::all(plan).any(|route| {
         let fingerprints = [Some(route.fingerprint()), route.fingerprint_as(&groups)];
-        fingerprints.contains(&Some(split.fingerprint)) && !has_groups(previous(&route.name))
-    };
-    holders.iter().all(|route| route.name != split.route) && holders.iter().any(is_new_holder)
+        fingerprints.contains(&Some(split.fingerprint))
+            && kept_groups(route.layout()) > in_namesake.max(kept_groups(previous(&route.name)))
+    })
 }
 
 /// The weights of all groups of `rule`.

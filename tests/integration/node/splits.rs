@@ -223,6 +223,27 @@ async fn renaming_a_route_cannot_end_its_split() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rename_is_rejected_if_names_are_swapped_or_a_group_is_replaced() {
+    let ([old, new], host) = (backends().await, unique_host());
+    let (stable, canary) = (old.address.to_string(), new.address);
+    let config = |[first, second]: [&str; 2], stable: &str, path: &str| {
+        let groups = format!("[{{ backends: ['{stable}'] }}, {{ backends: ['{canary}'] }}]");
+        format!(
+            "rules: [{{ name: site, listen: '{host}:8001', protocol: http, routes: [\
+             {{ name: {first}, match: {{ path_prefix: {path} }}, groups: {groups} }}, \
+             {{ name: {second}, match: {{ path_prefix: /b }}, groups: {groups} }}] }}]"
+        )
+    };
+    let node = TestNode::start(host, &config(["a", "b"], &stable, "/a")).await;
+    expect_output(&node, "split site/a 1=1 2=0", "is split").await;
+    for edited in [config(["b", "a"], &stable, "/a"), config(["c", "b"], "127.0.0.1:1", "/c")] {
+        assert_eq!(node.reload(&edited).await, ReloadOutcome::Rejected);
+        expect_output(&node, "status", "would end its split").await;
+    }
+    assert_eq!(node.reload(&config(["a", "b"], &stable, "/c")).await, ReloadOutcome::Applied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn split_ends_permanently_once_every_node_has_new_weights() {
     let (backends, a, b) = (backends().await, unique_host(), unique_host());
     let config = |host, weight| {
