@@ -121,10 +121,9 @@ pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     let client = admin_client(args)?;
     let config = block_on(client.reload())?.map_err(failed)?;
     if config.ok {
-        // The reload has succeeded, so a failed query only omits the notes.
         let status = block_on(wait_for_current_rules(&client))?;
-        let warnings = status.as_ref().map(outdated_rule_warnings).unwrap_or_default();
-        if let Some(revision) = status.and_then(|status| status.shared_config?.revision) {
+        let warnings = outdated_rule_warnings(&status);
+        if let Some(revision) = status.ok().and_then(|status| status.shared_config?.revision) {
             print_note(format_args!(
                 "note: this node runs shared revision {revision} and ignores any rules in its \
                  file; change the rules with `tidegate apply`"

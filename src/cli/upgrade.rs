@@ -36,9 +36,9 @@ pub(super) fn run(args: &UpgradeArgs) -> Result<(), CliError> {
 
 /// Lists the new process's problems that do not prevent an upgrade, such as unresolvable names.
 async fn warnings(client: &Client) -> String {
-    let Some(status) = wait_for_current_rules(client).await else { return String::new() };
-    let problems =
-        status.problems.iter().filter(|problem| matches!(problem.kind, ProblemKind::Other));
+    let status = wait_for_current_rules(client).await;
+    let problems = status.iter().flat_map(|status| &status.problems);
+    let problems = problems.filter(|problem| matches!(problem.kind, ProblemKind::Other));
     let lines = Vec::from_iter(problems.map(|problem| format!("warning: {}\n", problem.text)));
     masked_lines(&lines.concat()) + &outdated_rule_warnings(&status)
 }

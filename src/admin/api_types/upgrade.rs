@@ -39,3 +39,16 @@ pub struct DrainingProcess {
     #[serde(default)]
     pub outdated: bool,
 }
+
+impl DrainingProcess {
+    /// The warning for a change that this process has not applied yet.
+    pub fn outdated_warning(&self) -> Option<String> {
+        let pid = self.pid;
+        self.outdated.then(|| {
+            format!(
+                "old process {pid} has not applied the current rules, so revocations do not reach \
+                 its connections yet; to close them, run `kill -KILL {pid}` on the node"
+            )
+        })
+    }
+}

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::activation::{Context, run_blocking};
 use super::services::{Service, fail_pending_checks, find_lost, has_pending_checks, services};
 use super::state::Probation;
+use crate::admin::api_types::DrainingProcess;
 use crate::base::{NodeId, time};
 use crate::cluster::replication::{History, Objection, PeerStatus, Request, Response, RevisionId};
 use crate::config::Plan;
@@ -90,7 +91,12 @@ impl Context<'_> {
             }
             Request::Activate(id) => self.activate(id).await?,
             Request::Verify { id, force } => self.verify(id, force).await?,
-            Request::Commit(id) => self.commit_pending(id).await?,
+            Request::Commit(id) => {
+                self.commit_pending(id).await?;
+                let processes = self.node.upgrade.old_processes.status();
+                let warnings = processes.iter().filter_map(DrainingProcess::outdated_warning);
+                return Ok(done(warnings.collect()));
+            }
             Request::Abort(id) => self.roll_back(id).await?,
         }
         Ok(done(Vec::new()))

@@ -82,6 +82,32 @@ fn reload_warns_about_an_old_process_that_has_not_applied_the_rules() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn apply_warns_about_an_old_process_that_has_not_applied_the_rules() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (directory, web, gossip) = (temp_dir(), free_loopback_addr(), free_loopback_addr());
+    let [keys, state, rules, token] =
+        ["keys", "state", "rules", "token"].map(|name| directory.path().join(name));
+    tidegate::cli::keys::generate(&keys).unwrap();
+    let cluster = format!(
+        "cluster: {{ bind_addr: '{gossip}', keys_file: {keys:?}, state_dir: {state:?}, \
+         shared_config: true }}"
+    );
+    let node = UpgradableNode::start("n", &format!("{cluster}\n{}", config(web, "")));
+    let (_held, old) = (open_connection(web), node.pid());
+    // Only the new process gets the token that `apply` requires.
+    fs::write(&token, "t".repeat(32)).unwrap();
+    let admin = format!("admin: {{ listen: '{}', token_file: {token:?} }}", node.admin);
+    fs::write(node.config_path(), format!("{admin}\n{}", node.config_text())).unwrap();
+    node.command("upgrade").unwrap();
+    signal(old, libc::SIGSTOP);
+    fs::write(&rules, config(web, "").replace("workers: 1\n", "")).unwrap();
+    let apply = format!("apply {} --token-file {}", rules.display(), token.display());
+    let output = node.command(&apply).unwrap();
+    assert!(output.contains(&format!("old process {old} has not applied")), "{output}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn old_process_that_cannot_load_the_rules_serves_no_more_requests() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (directory, web) = (temp_dir(), free_loopback_addr());
