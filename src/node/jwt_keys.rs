@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -96,22 +97,33 @@ impl JwtKeys {
         *self.active.lock() = active;
     }
 
-    fn import(&self, sets: &[SavedKeySet]) {
+    /// Returns a receiver that is notified after each fetch.
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+        self.fetcher.history_changed.subscribe()
+    }
+
+    /// Adopts those of `sets` that are newer than this process's keys.
+    pub(super) fn import(&self, sets: &[SavedKeySet]) {
         self.fetcher.history.lock().import(sets, time::now(), time::unix_ms());
         self.active.lock().iter().for_each(|source| self.fetcher.restore(source));
     }
 
-    fn saved_sets(&self) -> Vec<SavedKeySet> {
+    pub(super) fn saved_sets(&self) -> Vec<SavedKeySet> {
         self.fetcher.history.lock().export(time::now(), time::unix_ms())
     }
 
     /// Saves the keys after each fetch. It is a separate task, so that a slow disk delays no fetch.
     async fn save_changes(self: Arc<Self>, dir: PathBuf) {
+        let mut changes = self.subscribe();
+        // Keys can arrive before this task starts.
+        if !self.saved_sets().is_empty() {
+            changes.mark_changed();
+        }
         loop {
-            let changed = self.fetcher.history_changed.notified();
+            let changed = changes.changed();
             match self.writes.last_error() {
                 Some(_) => _ = timeout(SAVE_RETRY_DELAY, changed).await,
-                None => changed.await,
+                None => _ = changed.await,
             }
             if self.is_replaced.load(Relaxed) {
                 return;

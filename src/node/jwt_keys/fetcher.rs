@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::discovery::{Discovery, look_up};
@@ -23,7 +23,7 @@ pub(super) struct Fetcher {
     sources: Mutex<HashMap<String, Vec<Weak<RemoteKeys>>>>,
     pub(super) history: Mutex<History>,
     /// Notified when the history should be saved.
-    pub(super) history_changed: Notify,
+    pub(super) history_changed: watch::Sender<()>,
     /// By the label of the source.
     pub(super) counts: Mutex<HashMap<String, FetchCounts>>,
 }
@@ -123,7 +123,7 @@ impl Fetcher {
                 tracing::info!(source, count, "JWT keys loaded");
             }
         }
-        self.history_changed.notify_one();
+        self.history_changed.send_replace(());
     }
 
     /// Counts a fetch, and logs its result if that differs from the previous result.

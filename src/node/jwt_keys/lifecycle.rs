@@ -37,7 +37,7 @@ impl Service for Arc<JwtKeys> {
         match step {
             Upgrade::Import(state) if !state.jwt_keys.is_empty() => {
                 self.import(&state.jwt_keys);
-                self.fetcher.history_changed.notify_one();
+                self.fetcher.history_changed.send_replace(());
             }
             Upgrade::Stop => self.is_replaced.store(true, Relaxed),
             _ => {}

@@ -188,6 +188,7 @@ impl Node {
                 () = process.serve(&node, requests, &committed) => {}
                 () = process.poll_reports(&node) => {}
                 () = process.send_rules(&node) => {}
+                () = process.send_jwt_keys(&node) => {}
                 () = process.enforce_deadline(&node) => {}
             }
             committed.notify_one();

@@ -18,6 +18,7 @@ use crate::config::ExportedSource;
 use crate::internal::proxy::{FlowState, QuicRoute};
 use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
+use crate::node::jwt_keys::SavedKeySet;
 use crate::node::moved_pools::PoolLayout;
 use crate::node::services::{InheritedState, LoadedState};
 use crate::node::state_owner::OwnerRecord;
@@ -64,6 +65,8 @@ pub(super) enum Request {
     Switch,
     /// To an old process: apply the rules of this configuration. The reply is empty.
     Configure(Box<ExportedSource>),
+    /// To an old process: use these fetched keys, unless it has newer ones. The reply is empty.
+    JwtKeys(Vec<SavedKeySet>),
 
     /// From an old process: take `cost` tokens of a rate limit, by default one. Returns a
     /// [`TokenReply`].

@@ -159,6 +159,10 @@ impl Retired {
                     responder.reply(()).await;
                 });
             }
+            Request::JwtKeys(sets) => {
+                node.services.jwt_keys.import(&sets);
+                tokio::spawn(responder.reply(()));
+            }
             Request::AddressReleased(address) => {
                 let close_sessions = node.workers.datagram_session_closer();
                 close_sessions(address);

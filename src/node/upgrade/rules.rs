@@ -74,6 +74,21 @@ impl OldProcess {
         }
         std::future::pending().await
     }
+
+    /// Sends the node's JWT keys to the process, now and after every fetch. Never returns.
+    pub(super) async fn send_jwt_keys(&self, node: &Weak<Node>) {
+        while let Some(node) = node.upgrade() {
+            let keys = &node.services.jwt_keys;
+            let (mut fetches, sets) = (keys.subscribe(), keys.saved_sets());
+            drop(node);
+            if !sets.is_empty() {
+                // An earlier version rejects the request, and has no JWT keys.
+                let _ = self.link.call::<()>(&Request::JwtKeys(sets)).await;
+            }
+            let _ = fetches.changed().await;
+        }
+        std::future::pending().await
+    }
 }
 
 impl Node {

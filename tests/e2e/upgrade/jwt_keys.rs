@@ -45,3 +45,23 @@ fn old_process_follows_a_rotation_and_keys_outlast_the_issuer() {
     let _node = UpgradableNode::start("n", &with_state);
     assert_eq!((status(web, &new.token), status(web, &old.token)), (200, 401));
 }
+
+#[test]
+#[ignore = "needs PyJWT and nginx"]
+fn old_process_drops_a_key_that_the_current_process_has_dropped() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let (issuer, web) = (Issuer::start(), free_loopback_addr());
+    let [old, new] = sign(&issuer.url, ["ES256", "EdDSA"]);
+    issuer.publish(&key_set([&old]));
+    let node = UpgradableNode::start("n", &config(web, &format!("issuer: '{}'", issuer.url)));
+    wait_for_status(web, &old.token, 200);
+    let header = format!("Authorization: Bearer {}\r\n", old.token);
+    let mut held = HttpConnection::open(web).unwrap();
+    assert_eq!(held.get_with("/", &header).unwrap().status, 200);
+    node.upgrade();
+    issuer.publish(&key_set([&new]));
+    wait_for_status(web, &new.token, 200);
+    // The old process handles requests in order, so it has the keys when it confirms the ban.
+    node.command("ban 192.0.2.1").unwrap();
+    assert_eq!(held.get_with("/", &header).unwrap().status, 401);
+}
