@@ -82,3 +82,23 @@ fn new_override_or_edited_plan_keeps_the_usage_of_the_largest_plan() {
     assert_remaining(setup, |harness| harness.set_overrides(6, monthly(50).algorithm), 20);
     assert_remaining(setup, |harness| introduce_plans(harness, 5, 50), 20);
 }
+
+#[test]
+fn usage_of_all_nodes_survives_the_cap_of_a_limit_that_gets_cluster_scope() {
+    let edits: [fn(&mut Harness); 3] = [
+        |harness| harness.routes[0][0] = monthly(40),
+        |harness| introduce_plans(harness, 10, 40),
+        |harness| harness.set_overrides(6, monthly(40).algorithm),
+    ];
+    for edit in edits {
+        let limit = LimitPlan { scope: LimitScope::Node, ..monthly(10) };
+        let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![limit]]);
+        harness.request_plans = &["pro"];
+        assert_admits(&mut harness, 30, 30);
+        harness.routes[0][0] = monthly(10);
+        reload_in_turn(&mut harness);
+        edit(&mut harness);
+        reload_in_turn(&mut harness);
+        assert_admits(&mut harness, 45, 10);
+    }
+}

@@ -6,7 +6,7 @@ use super::LimitSync;
 use crate::base::{Actor, BootId, KeyHash, LimitId};
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::traffic::cluster_api::NodeUsage;
-use crate::traffic::{Algorithm, LevelSink};
+use crate::traffic::{Algorithm, LevelSink, Quota};
 
 impl LimitSync {
     /// The tokens that `key` has used according to this node's owner table.
@@ -47,11 +47,18 @@ impl LimitSync {
             let reporter = self.reporters.get_or_assign(now, actor);
             let totals = Vec::from_iter(reporter.map(|reporter| (reporter, total, used)));
             let copy = KeyCopy { key, used, totals };
-            match former_quota.map(Algorithm::TokenBucket) {
-                Some(quota) => {
-                    self.merge_into_tier(now, (limit, &copy), (limit, quota.into()), levels)
-                }
-                None => self.merge_moved(now, limit, &copy, levels),
+            let (family, nodes) = (self.owners.family(limit), self.owners.members().len() as f64);
+            let own_quota = || self.meter(limit, levels)?.quota();
+            // The buckets of all nodes together can hold more than the limit's single bucket.
+            let combined =
+                former_quota.or_else(own_quota).filter(|quota| used * nodes > quota.burst);
+            let combined = combined
+                .map(|Quota { rate, burst }| Quota { rate: rate * nodes, burst: burst * nodes });
+            if former_quota.is_none() {
+                self.merge_moved(now, limit, &copy, levels);
+            }
+            for quota in former_quota.into_iter().chain(combined).map(Algorithm::TokenBucket) {
+                self.merge_into_tier(now, (limit, &copy), (family, quota.into()), levels);
             }
         }
     }
