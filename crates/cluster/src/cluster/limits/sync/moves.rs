@@ -112,8 +112,9 @@ impl LimitSync {
                     self.follow_move(now, (from, key), levels);
                 }
             }
-            // The key's previous owners may not have reloaded yet.
-            if used > 0.0 {
+            // The key's previous owners may not have reloaded yet. The cached usage is needed only if
+            // they differ, and it is too high if it comes from an owner with a smaller quota.
+            if used > 0.0 && self.owners.separates_tiers() {
                 self.merge_moved(now, to, &KeyCopy { key, used, totals: Vec::new() }, levels);
             }
         }
