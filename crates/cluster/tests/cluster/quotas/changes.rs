@@ -2,6 +2,8 @@
 
 use tidegate_core::traffic::LimitScope;
 
+use super::metered::meter;
+use super::plans::configure_plans;
 use super::*;
 
 /// Sends `count` requests for each of six clients to the nodes in turn, and checks that each client
@@ -112,4 +114,36 @@ fn reload_to_cluster_scope_keeps_token_bucket_usage() {
         reload_in_turn(&mut harness);
         assert_admits(&mut harness, 45, remaining);
     }
+}
+
+#[test]
+fn new_override_or_plan_keeps_the_usage_from_before_a_window_was_shortened() {
+    let edits: [fn(&mut Harness); 2] = [
+        |harness| harness.set_overrides(6, daily_window(50).algorithm),
+        |harness| configure_plans(harness, &[("pro", daily_window(50))]),
+    ];
+    for edit in edits {
+        let mut harness = Harness::new(1, LAN, 3, vec![vec![daily_window(50)]]);
+        harness.request_plans = &["pro"];
+        assert_admits(&mut harness, 30, 30);
+        harness.routes[0][0] = window(5, 1);
+        reload_in_turn(&mut harness);
+        (0..2000).for_each(|_| harness.step());
+        edit(&mut harness);
+        reload_in_turn(&mut harness);
+        assert_admits(&mut harness, 30, 20);
+    }
+}
+
+/// An owner that has reloaded warns the other nodes with a level that refers to the smaller limit.
+#[test]
+fn cost_that_settles_during_a_rolling_decrease_counts_once() {
+    let mut harness = Harness::new(1, LAN, 3, vec![vec![daily_window(1000)]]);
+    meter(&mut harness, &[500], SECOND / 5);
+    assert_eq!(request_on(&mut harness, 2), 6);
+    harness.routes[0][0] = daily_window(100);
+    reload_in_turn(&mut harness);
+    harness.set_overrides(6, daily_window(1000).algorithm);
+    reload_in_turn(&mut harness);
+    assert_eq!(request_on(&mut harness, 2), 6);
 }

@@ -13,6 +13,7 @@ use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::LimitInfo;
 use crate::traffic::limiter::former_usage::FormerUsage;
 use crate::traffic::limiter::meter::Meter;
+use crate::traffic::limiter::ticks::ticks_of;
 use crate::traffic::{LevelSink, LimitSpec};
 
 /// Maximum number of foreign limits. They include a node's former tiers, the new tiers of its peers
@@ -30,6 +31,9 @@ pub(super) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
 /// If peers disagree about a foreign limit, the first spec applies until no node has reported it
 /// for this long. A larger size applies immediately, because a smaller bucket would cap the usage.
 pub(super) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The usage of a shorter period expires before another edit can need it.
+const MIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// Owner table of one limit.
 #[derive(Debug)]
@@ -109,8 +113,8 @@ impl LimitTable {
 pub(super) enum Resize {
     /// Tiers may have usage that did not fit in the previous bucket.
     Grown(Meter),
-    /// The listed keys have used more tokens than the new bucket holds.
-    Shrunk(Meter, Vec<KeyCopy>),
+    /// The listed keys have used more tokens than the new bucket holds, or its period is shorter.
+    Shrunk(Meter, WireAlgorithm, Vec<KeyCopy>),
 }
 
 impl Resize {
@@ -120,10 +124,12 @@ impl Resize {
         if old.refills() && meter.burst() > old.burst() {
             return Some(Resize::Grown(old));
         }
-        (meter.refills() && meter.burst() < old.burst()).then(|| {
+        let is_shorter = !meter.lasts_as_long_as(&old) && old.period() >= ticks_of(MIN_PERIOD);
+        (is_shorter || meter.refills() && meter.burst() < old.burst()).then(|| {
             let keys = table.keys.keys_in_use(now, &old, 0..usize::MAX, Duration::ZERO);
             let copies = keys.filter_map(|key| table.keys.copy_of(now, &old, key));
-            Resize::Shrunk(old, copies.filter(|copy| copy.used > meter.burst()).collect())
+            let capped = copies.filter(|copy| is_shorter || copy.used > meter.burst());
+            Resize::Shrunk(old, table.algorithm, capped.collect())
         })
     }
 }
@@ -196,14 +202,10 @@ impl LimitSync {
             return Some(table.meter);
         }
         reported.last_matching_report = now;
-        let (old, resize) = (table.algorithm, Resize::new(table, &meter, table_time));
+        let resize = Resize::new(table, &meter, table_time);
         table.set_algorithm(table_time, algorithm, meter);
-        if let Some(Resize::Shrunk(_, capped)) = resize {
-            // This node does not know the tiers that need the usage above the cap. They find it in
-            // a sibling with the old size.
-            for copy in &capped {
-                self.merge_into_tier(now, (limit, copy), (limit, old), levels);
-            }
+        if let Some(Resize::Shrunk(_, old, capped)) = resize {
+            self.keep_capped_usage(now, (limit, old), &capped, levels);
         }
         Some(meter)
     }

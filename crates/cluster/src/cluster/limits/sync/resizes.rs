@@ -10,8 +10,9 @@ use super::LimitSync;
 use super::limit_tables::Resize;
 use crate::base::LimitId;
 use crate::cluster::limits::owner_table::KeyCopy;
+use crate::cluster::wire::limits::WireAlgorithm;
+use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
-use crate::traffic::{Algorithm, LevelSink};
 
 impl LimitSync {
     /// Copies the usage above the cap of each resized limit, after a load or reload.
@@ -22,9 +23,9 @@ impl LimitSync {
         for (limit, resize) in resizes {
             match resize {
                 Resize::Grown(old) => self.copy_from_tiers(now, (limit, &old), levels),
-                Resize::Shrunk(old, capped) => {
+                Resize::Shrunk(old, algorithm, capped) => {
                     self.copy_to_new_tiers(now, (limit, &old), &capped, levels);
-                    self.keep_capped_usage(now, (limit, &old), &capped, levels);
+                    self.keep_capped_usage(now, (limit, algorithm), &capped, levels);
                 }
             }
         }
@@ -35,13 +36,12 @@ impl LimitSync {
     pub(super) fn keep_capped_usage(
         &mut self,
         now: Instant,
-        (limit, old): (LimitId, &Meter),
+        (limit, old): (LimitId, WireAlgorithm),
         capped: &[KeyCopy],
         levels: &dyn LevelSink,
     ) {
-        let Some(quota) = old.quota().map(Algorithm::TokenBucket) else { return };
         for copy in capped {
-            self.merge_into_tier(now, (limit, copy), (limit, quota.into()), levels);
+            self.merge_into_tier(now, (limit, copy), (limit, old), levels);
         }
     }
 
