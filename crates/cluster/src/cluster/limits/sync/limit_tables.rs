@@ -205,7 +205,7 @@ impl LimitSync {
         let resize = Resize::new(table, &meter, table_time);
         table.set_algorithm(table_time, algorithm, meter);
         if let Some(Resize::Shrunk(_, old, capped)) = resize {
-            self.keep_capped_usage(now, (limit, old), &capped, levels);
+            self.moves.keep_capped_usage(limit, old, capped);
         }
         Some(meter)
     }

@@ -10,6 +10,7 @@ use super::LimitSync;
 use crate::base::{KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
 use crate::cluster::limits::owner_table::KeyCopy;
+use crate::cluster::wire::limits::WireAlgorithm;
 use crate::traffic::LevelSink;
 use crate::traffic::cluster_api::{MovePath, MovedKey, MovedKeys};
 
@@ -28,13 +29,34 @@ pub(super) struct Moves {
     expires_at: Option<Instant>,
     /// For each reload, oldest first, the moves whose usage has not been copied yet. None is empty.
     pending: VecDeque<MovedKeys>,
+    /// The usage that a smaller limit has cut off, with that limit and its earlier quota.
+    capped: BTreeMap<KeyHash, Vec<(LimitId, WireAlgorithm, KeyCopy)>>,
     /// When the next step may start. `None` until the first poll after a step.
     resume_at: Option<Instant>,
 }
 
 impl Moves {
     pub(super) fn is_done(&self) -> bool {
-        self.pending.is_empty()
+        self.next_key().is_none()
+    }
+
+    /// Queues the `capped` keys of `limit` for a tier with its `old` quota. A larger quota that a
+    /// later edit gives to a key finds the usage in that sibling.
+    pub(super) fn keep_capped_usage(
+        &mut self,
+        limit: LimitId,
+        old: WireAlgorithm,
+        capped: Vec<KeyCopy>,
+    ) {
+        for copy in capped {
+            let copies = self.capped.entry(copy.key).or_insert_with(|| Vec::with_capacity(1));
+            copies.push((limit, old, copy));
+        }
+    }
+
+    fn next_key(&self) -> Option<KeyHash> {
+        let moved = self.pending.front().and_then(|keys| keys.keys().next());
+        moved.map(|(key, _)| key).or_else(|| self.capped.keys().next()).copied()
     }
 
     /// Whether the next step may start. The pause begins at the first call after a step, because a
@@ -88,7 +110,7 @@ impl LimitSync {
         self.moves.resume_at = None;
         let mut count = 0;
         while count < MOVE_STEP
-            && let Some(&(key, _)) = self.moves.pending.front().and_then(|keys| keys.keys().next())
+            && let Some(key) = self.moves.next_key()
         {
             // Each tier that knows the key is merged as a sibling, and copied as a source.
             count += 1 + 2 * self.tier_keys.of(key).count();
@@ -98,6 +120,9 @@ impl LimitSync {
 
     /// Copies `key` if it has a pending move. Call it before reading or resetting the key's usage.
     pub(super) fn finish_moves(&mut self, now: Instant, key: KeyHash, levels: &dyn LevelSink) {
+        for (limit, old, copy) in self.moves.capped.remove(&key).unwrap_or_default() {
+            self.merge_into_tier(now, (limit, &copy), (limit, old), levels);
+        }
         for MovedKey { path, used } in self.moves.take_pending(key) {
             self.moves.complete(key, &path);
             let to = path.to;

@@ -10,7 +10,6 @@ use super::LimitSync;
 use super::limit_tables::Resize;
 use crate::base::LimitId;
 use crate::cluster::limits::owner_table::KeyCopy;
-use crate::cluster::wire::limits::WireAlgorithm;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
@@ -25,23 +24,9 @@ impl LimitSync {
                 Resize::Grown(old) => self.copy_from_tiers(now, (limit, &old), levels),
                 Resize::Shrunk(old, algorithm, capped) => {
                     self.copy_to_new_tiers(now, (limit, &old), &capped, levels);
-                    self.keep_capped_usage(now, (limit, algorithm), &capped, levels);
+                    self.moves.keep_capped_usage(limit, algorithm, capped);
                 }
             }
-        }
-    }
-
-    /// Keeps the `capped` keys of `limit` in a tier with its `old` size. A larger quota that a later
-    /// edit gives to a key finds the usage in that sibling.
-    pub(super) fn keep_capped_usage(
-        &mut self,
-        now: Instant,
-        (limit, old): (LimitId, WireAlgorithm),
-        capped: &[KeyCopy],
-        levels: &dyn LevelSink,
-    ) {
-        for copy in capped {
-            self.merge_into_tier(now, (limit, copy), (limit, old), levels);
         }
     }
 
