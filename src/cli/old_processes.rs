@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::admin::api_types::{DrainingProcess, Status};
 use crate::admin::operations::GetStatus;
 use crate::admin::{Client, ClientError};
+use crate::base::time;
 
 const RULES_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -14,9 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Waits until all old processes have the current rules, or until the timeout. Returns the last
 /// status that the node has sent, because a replaced admin token expires during the wait.
 pub(super) async fn wait_for_current_rules(client: &Client) -> Result<Status, ClientError> {
-    let deadline = Instant::now() + RULES_TIMEOUT;
+    let deadline = time::now() + RULES_TIMEOUT;
     let mut status = client.call::<GetStatus>().await?;
-    while status.old_processes.iter().any(|process| process.outdated) && Instant::now() < deadline {
+    while status.old_processes.iter().any(|process| process.outdated) && time::now() < deadline {
         sleep(POLL_INTERVAL).await;
         let Ok(next) = client.call::<GetStatus>().await else { break };
         status = next;
