@@ -278,8 +278,8 @@ pub struct LimitCatalog {
     pub positional: BTreeMap<LimitId, LimitId>,
     /// Positional and previous IDs, and the current ID that each stands for.
     pub aliases: BTreeMap<LimitId, LimitId>,
-    /// The aliases that are IDs from the previous process.
-    pub renamed_at_start: BTreeMap<LimitId, LimitId>,
+    /// The aliases that are IDs from before a reload or from the previous process.
+    pub renames: BTreeMap<LimitId, LimitId>,
     /// The limits that are not tiers.
     pub base_limits: BTreeSet<LimitId>,
     /// The ID of each override tier, and of the limit that it belongs to.

@@ -284,3 +284,18 @@ fn reset_clears_the_usage_above_a_lowered_quota() {
         assert_eq!(roll_out(&mut harness, last, Rollout::Reload, 45), 6 * 40, "{scope:?}");
     }
 }
+
+/// The limit's own bucket holds only a part of the usage, and the new ID selects other owners.
+#[test]
+fn reload_that_changes_the_id_keeps_the_usage_of_a_plan() {
+    let (quota, setting) = (QUOTAS[1].1, Setting::Plan(40));
+    let mut harness = new_harness(quota);
+    let mut total =
+        roll_out(&mut harness, (setting, quota, LimitScope::Cluster), Rollout::Reload, 12);
+    for limits in [vec![quota(FALLBACK), quota(500)], vec![quota(FALLBACK)]] {
+        harness.routes[0] = limits;
+        reload_in_turn(&mut harness);
+        total += admitted(&mut harness, &NODES, 6);
+    }
+    assert_eq!(total + admitted(&mut harness, &NODES, 45), 6 * 40);
+}

@@ -462,8 +462,8 @@ fn build_catalog(
     let mut catalog = LimitCatalog::default();
     let node_limiters = all.iter().filter(|limiter| limiter.plan().scope == LimitScope::Node);
     catalog.node_limits.extend(node_limiters.map(|limiter| limiter.family()));
-    catalog.renamed_at_start.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
-    catalog.aliases.extend(&catalog.renamed_at_start);
+    catalog.renames.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
+    catalog.aliases.extend(&catalog.renames);
     for (id, limiter) in shared {
         match limiter.parent {
             Some(parent) => _ = catalog.parents.insert(*id, parent),
@@ -477,6 +477,8 @@ fn build_catalog(
         }
         let alternate = limiter.alternate_ids();
         catalog.positional.insert(*id, alternate.map_or(*id, |alternate| alternate.positional));
+        let previous = alternate.and_then(|alternate| alternate.previous);
+        catalog.renames.extend(previous.filter(|old| !shared.contains_key(old)).zip(Some(*id)));
         let aliases = alternate
             .into_iter()
             .flat_map(|alternate| [Some(alternate.positional), alternate.previous]);

@@ -37,13 +37,16 @@ impl LimitSync {
             return;
         }
         let previous = self.catalog.replace(Arc::clone(&catalog));
-        let had_renames = previous.is_some_and(|previous| !previous.renamed_at_start.is_empty());
+        let is_new = |(old, new)| {
+            previous.as_ref().is_none_or(|previous| previous.renames.get(old) != Some(new))
+        };
+        let has_new_renames = catalog.renames.iter().any(is_new);
         self.refresh_families(now);
         self.refresh_plans(now);
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
         }
-        if !had_renames && !catalog.renamed_at_start.is_empty() {
+        if has_new_renames {
             self.copy_renamed_tiers(now, levels);
         }
         self.adopt_node_usage(now, levels);

@@ -117,7 +117,7 @@ impl LimitSync {
         }
     }
 
-    /// If a restart has changed the ID of the parent of `from`, copies `key` to the tier with the
+    /// If an edit has changed the ID of the parent of `from`, copies `key` to the tier with the
     /// same quota in the new family. That tier need not be configured, because it is a sibling of
     /// the tier that counts the key now.
     pub(super) fn follow_renamed_tier(
@@ -128,7 +128,7 @@ impl LimitSync {
     ) {
         let Some(catalog) = &self.catalog else { return };
         let family = self.owners.family(from);
-        let Some(&parent) = catalog.renamed_at_start.get(&family) else { return };
+        let Some(&parent) = catalog.renames.get(&family) else { return };
         // With separate tiers, reporters would get other names than in the copy at startup.
         if family == from || self.owners.separates_tiers() {
             return;
