@@ -299,3 +299,17 @@ fn reload_that_changes_the_id_keeps_the_usage_of_a_plan() {
     }
     assert_eq!(total + admitted(&mut harness, &NODES, 45), 6 * 40);
 }
+
+#[test]
+fn faster_plan_keeps_the_usage_of_the_unchanged_limit() {
+    let quota = QUOTAS[1].1;
+    for rollout in ROLLOUTS {
+        let mut harness = new_harness(quota);
+        Setting::Limit(10).configure(&mut harness, quota, LimitScope::Node);
+        harness.reload_all();
+        let before = admitted(&mut harness, &NODES[..1], 6);
+        configure_plans(&mut harness, &[("pro", quota(20))]);
+        rollout.run(&mut harness);
+        assert_eq!(before + admitted(&mut harness, &NODES[..1], 25), 6 * 20, "{rollout:?}");
+    }
+}

@@ -127,13 +127,12 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
     }
     // The key may have moved long ago, so usage from a longer period may no longer apply.
     let source = Meter::new(saved.algorithm, 0);
-    // A plan may be replacing the larger quota that the limit had before the restart.
-    let has_shrunk = saved.limit == parent.plan.id && parent.spec.meter.burst() < source.burst();
+    // A plan may be new, and then only the limit's own bucket has the usage.
+    let is_from_plan = saved.limit != parent.plan.id && index.plans.contains(&saved.limit);
     for (target, buckets) in moved {
         // Both plans have counted the same requests, and the faster bucket has refilled more of them.
-        let are_plans = index.plans.contains(&saved.limit) && index.plans.contains(&target);
-        if are_plans
-            && !has_shrunk
+        if is_from_plan
+            && index.plans.contains(&target)
             && find(target).is_some_and(|target| target.spec.meter.rate() > source.rate())
         {
             continue;
