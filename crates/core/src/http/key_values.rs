@@ -127,7 +127,13 @@ pub(super) fn mask_query_if<'q>(
     query: &'q str,
     is_secret: impl Fn(&[u8], &[u8]) -> bool,
 ) -> Cow<'q, str> {
+    // A part without `=` is a flag or a phrase, unless it is a token or an encoded URL.
+    let is_bare_secret = |name: &[u8], value: &[u8]| match value {
+        [] => !name.contains(&b' ') && is_secret(b"", name),
+        _ => is_secret(name, value),
+    };
     let mask = |part: &'q str| match part.split_once('=') {
+        None if has_parameter(part.as_bytes(), &is_bare_secret, MAX_URL_NESTING) => MASK.into(),
         Some((name, _)) if has_parameter(part.as_bytes(), &is_secret, MAX_URL_NESTING) => {
             Cow::Owned(format!("{name}={MASK}"))
         }

@@ -164,8 +164,10 @@ impl LogMask<'_> {
     /// same rules as headers.
     pub fn query_credentials(self, query: &str) -> String {
         let is_secret = |name: &[u8], value: &[u8]| {
+            let value = String::from_utf8_lossy(value);
             names_credential(&String::from_utf8_lossy(&percent_decode(name)))
-                || is_credential(&String::from_utf8_lossy(value))
+                || is_credential(&value)
+                || has_jwt_segment(&value)
         };
         mask_query_if(&self.query(query), is_secret).into_owned()
     }
@@ -269,7 +271,6 @@ fn names_credential(name: &str) -> bool {
 
 /// Whether `value` contains a JWT, or is an authentication scheme with credentials.
 fn is_credential(value: &str) -> bool {
-    let is_jwt = |word: &str| word.starts_with("eyJ") && word.matches('.').count() >= 2;
     let is_plain_word = |word: &str| word.bytes().skip(1).all(|byte| byte.is_ascii_lowercase());
     let has_scheme = value.split_once(' ').is_some_and(|(scheme, rest)| {
         // `Basic` credentials are Base64, but the token of another scheme can be any word.
@@ -282,9 +283,29 @@ fn is_credential(value: &str) -> bool {
             .any(|word| is_jwt(word) || word.split_once('=').is_some_and(|(_, rest)| is_jwt(rest)))
 }
 
+/// Whether a segment of `path` is a JWT, as in a password reset link.
+pub fn has_jwt_segment(path: &str) -> bool {
+    path.split('/').any(is_jwt)
+}
+
+fn is_jwt(word: &str) -> bool {
+    word.starts_with("eyJ") && word.matches('.').count() >= 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parts_without_a_name_are_masked_only_if_they_are_secret() {
+        let names = SecretNames { headers: Vec::new(), parameters: vec!["ssn".into()] };
+        let mask = LogMask([&names, SecretNames::NONE]);
+        assert_eq!(mask.query("a=1&%2Fp%3Fssn%3D111&ssn"), "a=1&***&ssn");
+        let hidden = "eyJh.e30.c2ln&next=%2Freset%2FeyJh.e30.c2ln";
+        assert_eq!(mask.query_credentials(hidden), "***&next=***");
+        let public = "token&token%20ring&%2Fp%3Fa%3D1&";
+        assert_eq!(mask.query_credentials(public), public);
+    }
 
     #[test]
     fn parameters_and_headers_have_the_same_credential_names() {

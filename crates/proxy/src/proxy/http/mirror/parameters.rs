@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use crate::base::percent::percent_decode;
 use crate::base::redact::{MASK, Syntax, redact_userinfo};
 use crate::base::secrecy::looks_secret;
-use crate::http::log_options::{LogMask, SecretNames};
+use crate::http::log_options::{LogMask, SecretNames, has_jwt_segment};
 use crate::http::message::RequestHead;
 
 /// Maximum number of layers of URL encoding in which credentials are recognized.
@@ -45,8 +45,10 @@ pub(super) fn mask_url<'t>(text: &'t str, mask: LogMask<'_>) -> Cow<'t, str> {
         return text.into();
     }
     let url = mask_userinfo(text);
-    let (start, query) = url.split_at(url.find(['?', '#']).map_or(url.len(), |index| index + 1));
-    match encodes_credential(start) {
+    // In a URL, `;` starts a path parameter such as `jsessionid`.
+    let separators: &[char] = if url.contains("://") { &['?', '#', ';'] } else { &['?', '#'] };
+    let (start, query) = url.split_at(url.find(separators).map_or(url.len(), |index| index + 1));
+    match encodes_credential(start) || has_jwt_segment(start) {
         true => MASK.into(),
         false => format!("{start}{}", mask_query(query, mask)).into(),
     }
@@ -131,4 +133,21 @@ fn form_decode(text: &str) -> Option<String> {
     text.contains(['%', '+']).then(|| {
         String::from_utf8_lossy(&percent_decode(text.replace('+', " ").as_bytes())).into_owned()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_in_the_path_of_a_url_are_masked() {
+        for (value, expected) in [
+            ("https://a.test/reset/eyJh.e30.c2ln", "***"),
+            ("https://a.test/p;jsessionid=s3cr3t", "https://a.test/p;jsessionid=***"),
+            ("https://a.test/p;v=1?a=b", "https://a.test/p;v=1?a=b"),
+            ("text/plain;key=value", "text/plain;key=value"),
+        ] {
+            assert_eq!(mask_url(value, LogMask([SecretNames::NONE; 2])), expected);
+        }
+    }
 }
