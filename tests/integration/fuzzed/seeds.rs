@@ -132,6 +132,7 @@ fn reset_batch() -> Vec<u8> {
         bypassed: false,
         body: usage::Body::Response(usage::Response::Status { in_sync: false }),
         extension: Some(usage::Extension { resets_logged: 1, resets, ..Default::default() }),
+        recent: Vec::new(),
     };
     Record::Usage(message).to_bytes()
 }

@@ -224,6 +224,7 @@ impl Claim {
                 key: self.report.key.0.to_be_bytes(),
                 total: self.report.total as u32,
                 unacked: (self.admitted - replica.admitted) as u32,
+                recent: self.report.recent.min(self.report.tenure),
                 cached,
                 held,
                 wanted,

@@ -283,7 +283,7 @@ impl Links {
     }
 
     /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`,
-    /// `has_backlog` and `extension` fields.
+    /// `has_backlog`, `extension` and `recent` fields.
     pub(super) fn take_output(&mut self) -> Vec<(Actor, UsageMessage)> {
         std::mem::take(&mut self.outbox)
     }
@@ -350,6 +350,7 @@ impl Links {
             bypassed: link.is_some_and(|link| link.unresponsive),
             body,
             extension: None,
+            recent: Vec::new(),
         };
         self.outbox.push((via.unwrap_or(to), message));
     }

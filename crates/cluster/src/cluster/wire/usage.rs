@@ -10,8 +10,9 @@ pub use self::row::UsageRow;
 use super::limits::WireAlgorithm;
 use crate::base::Actor;
 
-/// Maximum rows in one [`Request::Claims`]. A row takes at most 34 bytes.
-pub const MAX_CLAIMS: usize = 30;
+/// Maximum rows in one [`Request::Claims`]. A row takes at most 39 bytes, including its entry in
+/// [`UsageMessage::recent`].
+pub const MAX_CLAIMS: usize = 26;
 /// Maximum rows in one [`ResetBatch`]. A row takes at most 31 bytes.
 pub const MAX_RESET_ROWS: usize = 32;
 /// Maximum keys in one [`Request::Fetch`].
@@ -43,6 +44,28 @@ pub struct UsageMessage {
     /// Older nodes omit this field, and drop it when they relay a message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<Extension>,
+    /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
+    /// It can only follow an `extension`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent: Vec<u32>,
+}
+
+impl UsageMessage {
+    /// Copies the field that older nodes lack from the claims to `recent`, before encoding.
+    pub fn pack_claims(&mut self) {
+        if let Body::Request(Request::Claims(_, rows)) = &self.body
+            && rows.iter().any(|row| row.unacked > 0)
+        {
+            self.recent = rows.iter().map(|row| row.recent).collect();
+        }
+    }
+
+    /// Reverses [`UsageMessage::pack_claims`], after decoding.
+    pub fn unpack_claims(&mut self) {
+        if let Body::Request(Request::Claims(_, rows)) = &mut self.body {
+            rows.iter_mut().zip(&self.recent).for_each(|(row, recent)| row.recent = *recent);
+        }
+    }
 }
 
 /// The sender's state in the parts of the protocol that older nodes lack.
@@ -158,6 +181,10 @@ pub struct ClaimRow {
     pub total: u32,
     /// The admissions in `total` that the recipient has not acknowledged.
     pub unacked: u32,
+    /// The last admissions in `total` that have not been refilled, whichever node has acknowledged
+    /// them. It travels in [`UsageMessage::recent`], and is 0 if an older node sent or relayed it.
+    #[serde(skip)]
+    pub recent: u32,
     /// The cluster's usage as the sender last saw it. It is used if no owner has a record.
     pub cached: f32,
     /// Granted tokens whose requests are still undecided.
@@ -292,6 +319,7 @@ mod tests {
             [1.0, 4_000_000_001.0].map(|tokens| Request::Store(full_records(actors, tokens)))
         });
         for request in stores.chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
+            let has_claims = matches!(request, Request::Claims(..));
             let record = Record::Usage(UsageMessage {
                 relay: Some(Relay { from: actor(0), to: actor(1) }),
                 seq: MAX,
@@ -307,6 +335,7 @@ mod tests {
                     resets_applied: MAX,
                     ..Extension::default()
                 }),
+                recent: vec![MAX; if has_claims { MAX_CLAIMS } else { 0 }],
             });
             let bytes = record.to_bytes();
             assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());

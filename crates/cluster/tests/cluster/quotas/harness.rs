@@ -435,6 +435,11 @@ impl Harness {
         }
     }
 
+    /// The tokens that `client` has used in its first limit, according to the reference counter.
+    pub(super) fn reference_usage(&self, client: Client) -> f64 {
+        self.reference.get(&client).map_or(0.0, |counters| counters[0].0)
+    }
+
     pub(super) fn finish_requests(&mut self) {
         self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
     }

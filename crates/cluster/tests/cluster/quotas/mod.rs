@@ -8,6 +8,7 @@ mod harness;
 mod many_limits;
 mod metered;
 mod overrides;
+mod partitions;
 mod plans;
 mod resets;
 mod resizes;

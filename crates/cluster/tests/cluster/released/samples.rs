@@ -361,6 +361,7 @@ const CLAIM: ClaimRow = ClaimRow {
     key: KEY,
     total: 300,
     unacked: 1,
+    recent: 0,
     cached: 1.5,
     held: 2,
     wanted: 3,
@@ -413,6 +414,7 @@ fn usage(body: Body) -> Record {
         bypassed: false,
         body,
         extension: None,
+        recent: Vec::new(),
     })
 }
 

@@ -62,6 +62,23 @@ impl OwnerTable {
         }
     }
 
+    /// Raises the share of `reporter` toward `tokens`, out of the usage that no reporter has yet,
+    /// such as an adopted cache. The key's level does not change.
+    pub fn attribute_usage(
+        &mut self,
+        now: TableTime,
+        meter: &Meter,
+        (key, reporter): (KeyHash, Reporter),
+        tokens: u32,
+    ) {
+        let Some(index) = self.find(KeySlot::from_key(key)) else { return };
+        let attributed = self.subtract_refill(now, meter, index);
+        let unattributed = self.tokens_used(now, meter, index) - attributed;
+        if let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) {
+            row.share += (f64::from(tokens) - row.share).min(unattributed).max(0.0);
+        }
+    }
+
     /// The tokens in `report` that this table has not counted.
     pub fn unseen_tokens(&self, key: KeyHash, reporter: Reporter, report: CounterReport) -> u32 {
         let entry = self.find(KeySlot::from_key(key)).map(|index| &self.entries[index]);

@@ -479,6 +479,27 @@ fn merge_adds_usage_from_both_sides_of_partition() {
     }
 }
 
+/// A node that is cut off adopts its cache, and is then upgraded from reporter `A` to `B`.
+#[test]
+fn attributed_cache_keeps_the_admissions_from_before_a_partition() {
+    let (now, meter, peers) = (at_ms(0), meter(0.001, 100.0), Reporter(3));
+    let admit = |table: &mut OwnerTable, reporter, counts| {
+        table.count_admissions((now, now), &meter, (KEY, reporter), counts);
+    };
+    let (mut owner, mut isolated) = (table(), table());
+    admit(&mut owner, A, (4, 4));
+    admit(&mut owner, peers, (32, 32));
+    isolated.merge_copy(now, &meter, &KeyCopy { key: KEY, used: 12.0, totals: Vec::new() });
+    admit(&mut isolated, A, (5, 1));
+    isolated.attribute_usage(now, &meter, (KEY, A), 5);
+    assert_eq!(level(&isolated, &meter, 0).round(), 100.0 - 13.0);
+    admit(&mut isolated, B, (10, 10));
+    // After the partition, the next claim arrives before the copy.
+    admit(&mut owner, B, (11, 1));
+    owner.merge_copy(now, &meter, &isolated.copy_of(now, &meter, KEY).unwrap());
+    assert_eq!(level(&owner, &meter, 0).round(), 100.0 - 48.0);
+}
+
 #[test]
 fn cached_usage_is_not_added_to_copies_of_the_same_usage() {
     let (mut table, meter) = (table(), meter(0.001, 100.0));

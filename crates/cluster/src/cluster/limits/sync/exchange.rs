@@ -55,10 +55,11 @@ impl LimitSync {
         &mut self,
         now: Instant,
         sender: Actor,
-        message: UsageMessage,
+        mut message: UsageMessage,
         levels: &dyn LevelSink,
     ) {
         self.detect_stall(now);
+        message.unpack_claims();
         let origin = message
             .relay
             .map_or(Some(sender), |relay| (relay.to == self.local).then_some(relay.from));
@@ -252,6 +253,7 @@ impl LimitSync {
                 message.owners_digest = self.owners.digest();
                 let peer = message.relay.map_or(hop, |relay| relay.to);
                 message.extension = Some(self.extension_for(now, peer, &message.body));
+                message.pack_claims();
                 message.has_backlog = self.handover.has_queued(peer);
             }
             by_hop.entry(hop).or_default().push(Record::Usage(message).to_bytes());

@@ -9,6 +9,7 @@ use crate::cluster::limits::claim::ROUNDING_TOLERANCE;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::reservations::Reservation;
 use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, Response};
+use crate::crdt::CounterReport;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
@@ -50,15 +51,10 @@ impl LimitSync {
             let is_current = same_window && !self.is_outdated(from, key.1);
             let cached = if is_current { claim.cached } else { 0.0 };
             let force = claim.force || renamed || (trusts_requester && !self.is_primary(key));
-            let claim = ClaimRow { cached, force, ..*claim };
-            let added = claim.unacked > 0
-                && self.count_admissions(
-                    now,
-                    &meter,
-                    (key, from),
-                    (claim.total, claim.unacked),
-                    levels,
-                );
+            let recent = if is_current { claim.recent } else { 0 };
+            let claim = ClaimRow { recent, cached, force, ..*claim };
+            let added =
+                claim.unacked > 0 && self.count_claim(now, &meter, (key, from), &claim, levels);
             self.merge_siblings(now, key, levels);
             if claim.forward || (added && !same_view) {
                 self.forward_to_owners(key, None);
@@ -138,6 +134,35 @@ impl LimitSync {
             self.warn_if_low(now, key.0, meter, slot, levels);
         }
         true
+    }
+
+    /// Debits the admissions in `claim`. Returns whether any had not been counted yet.
+    ///
+    /// During a partition, `node` may have reported earlier admissions only to other nodes. Merging
+    /// copies relies on each share covering the reporter's latest tokens without a gap, so these
+    /// admissions are counted too.
+    fn count_claim(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (key, node): (LimitedKey, Actor),
+        claim: &ClaimRow,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        // A node's count of its recent usage decays more slowly than the bucket refills.
+        let max_recent = if meter.refills() { claim.cached.round() as u32 } else { u32::MAX };
+        let recent = claim.recent.min(max_recent);
+        let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
+        let report = CounterReport { total: claim.total, tenure: recent, recent: claim.unacked };
+        let table = self.tables.get(&key.0);
+        let unseen = table.map_or(0, |table| table.keys.unseen_tokens(key.1, reporter, report));
+        let counts = (claim.total, unseen.max(claim.unacked));
+        let added = self.count_admissions(now, meter, (key, node), counts, levels);
+        let table_time = self.table_time(now);
+        if let Some(table) = self.tables.get_mut(&key.0).filter(|_| added) {
+            table.keys.attribute_usage(table_time, meter, (key.1, reporter), recent);
+        }
+        added
     }
 
     /// Decides how many of the tokens that `node` wants are granted, and reserves them together
