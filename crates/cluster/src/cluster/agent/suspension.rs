@@ -54,7 +54,7 @@ impl Agent {
             sleep(Duration::from_millis(1));
         }
         let (now, mut snapshot) = (time::now(), Snapshot::default());
-        machine.keep_unreported_costs(now);
+        machine.keep_unreported_usage(now);
         while !machine.extend_snapshot(now, &mut snapshot) {}
         SuspendedState { state: machine.state(now), usage: snapshot.file.finish() }
     }

@@ -33,8 +33,8 @@ impl GossipMachine {
     }
 
     /// Prepares the owner tables for a snapshot from which another process continues.
-    pub fn keep_unreported_costs(&mut self, now: Instant) {
-        self.limit_sync.keep_unreported_costs(now, &*self.deps.usage, &*self.deps.levels);
+    pub fn keep_unreported_usage(&mut self, now: Instant) {
+        self.limit_sync.keep_unreported_usage(now, &*self.deps.usage, &*self.deps.levels);
     }
 
     /// Releases tokens whose grant could not be delivered, because the client has disconnected.

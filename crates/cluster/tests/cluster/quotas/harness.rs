@@ -168,6 +168,11 @@ impl Harness {
         let mut buckets = UsageFile::default();
         buckets.push_identities(unix_ms, &*old);
         old.export_buckets(now, &mut |saved| buckets.push_local(unix_ms, &saved));
+        self.fabric.hosts[node]
+            .machine
+            .as_mut()
+            .expect("a running node")
+            .keep_unreported_usage(now);
         let tables = self.snapshot(node).file.finish();
         self.kill(node);
         self.nodes[node] = Node::default();

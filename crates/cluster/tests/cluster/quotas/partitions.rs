@@ -64,3 +64,17 @@ fn claims_that_overtake_the_copies_lose_no_usage() {
         assert!(extra.iter().all(|extra| extra.abs() <= 1), "seed {seed}: {extra:?}");
     }
 }
+
+#[test]
+fn upgrade_of_an_isolated_node_keeps_its_latest_admissions() {
+    let mut harness = Harness::new(1, LAN, 3, vec![vec![daily_window(QUOTA)]]);
+    harness.fabric.partition(&[0], &[1, 2]);
+    harness.run_until("the node is alone", |harness| harness.fabric.machine(0).alive_count() == 1);
+    for _ in 0..2 {
+        (0..20_000).for_each(|_| harness.step());
+        (0..10 * CLIENTS).for_each(|n| harness.request(0, (0, n % CLIENTS)));
+    }
+    harness.upgrade(0);
+    harness.fabric.heal();
+    assert_eq!(exhaust(&mut harness), [0; CLIENTS as usize]);
+}

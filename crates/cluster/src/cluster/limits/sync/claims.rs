@@ -116,14 +116,20 @@ impl LimitSync {
         self.claims.get_or_create(now, report).record_outcome(outcome, now);
     }
 
-    /// Counts the metered costs that their owners have not acknowledged in this node's own tables,
-    /// so that a snapshot includes them. No reservation would stand in for them after an upgrade.
-    pub fn keep_unreported_costs(
+    /// Counts usage in this node's own tables, so that a snapshot includes it: the latest admissions
+    /// of a node without peers, and the metered costs that their owners have not acknowledged. No
+    /// reservation would stand in for them after an upgrade.
+    pub fn keep_unreported_usage(
         &mut self,
         now: Instant,
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
+        if !self.has_peers() {
+            let mut reports = Vec::new();
+            usage.drain(now, true, usize::MAX, &mut reports);
+            reports.into_iter().for_each(|report| self.route_report(now, report, levels));
+        }
         self.collect_token_outcomes(now, usage, levels);
         let open = self
             .claims
