@@ -4,7 +4,8 @@
 
 mod row;
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::row::UsageRow;
 use super::limits::WireAlgorithm;
@@ -42,7 +43,7 @@ pub struct UsageMessage {
     /// The content.
     pub body: Body,
     /// Older nodes omit this field, and drop it when they relay a message.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "require_some")]
     pub extension: Option<Extension>,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
     /// It can only follow an `extension`.
@@ -283,11 +284,17 @@ impl RecordsBuilder {
     }
 }
 
+/// Rejects an encoded `None`. Encoding it again would omit it, and shift the fields that follow.
+fn require_some<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Extension>, D::Error> {
+    Option::deserialize(input)?.map(Some).ok_or_else(|| D::Error::custom("empty extension"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::{BootId, NodeId};
     use crate::cluster::wire::MAX_PAYLOAD;
+    use crate::cluster::wire::encoding::decode;
     use crate::cluster::wire::records::{Record, decode_records};
 
     const MAX: u32 = u32::MAX;
@@ -341,5 +348,14 @@ mod tests {
             assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());
             assert_eq!(decode_records(&bytes).unwrap(), [record]);
         }
+    }
+
+    #[test]
+    fn recent_usage_without_an_extension_is_rejected() {
+        // A status request with zeros in its header. A relay could not encode the last tail again.
+        let decodes = |tail: &[u8]| decode::<UsageMessage>(&[&[0; 10], tail].concat()).is_ok();
+        assert!(decodes(&[]));
+        assert!(decodes(&[1, 0, 0, 0, 0, 1, 7]));
+        assert!(!decodes(&[0, 1, 7]));
     }
 }
