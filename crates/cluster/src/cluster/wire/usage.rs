@@ -46,7 +46,7 @@ pub struct UsageMessage {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "require_some")]
     pub extension: Option<Extension>,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
-    /// It can only follow an `extension`.
+    /// A message with entries here must have an `extension`, because fields are encoded by position.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent: Vec<u32>,
 }
@@ -183,7 +183,8 @@ pub struct ClaimRow {
     /// The admissions in `total` that the recipient has not acknowledged.
     pub unacked: u32,
     /// The last admissions in `total` that have not been refilled, whichever node has acknowledged
-    /// them. It travels in [`UsageMessage::recent`], and is 0 if an older node sent or relayed it.
+    /// them. The value is sent in [`UsageMessage::recent`], and is 0 if an older node sent or
+    /// relayed the claim.
     #[serde(skip)]
     pub recent: u32,
     /// The cluster's usage as the sender last saw it. It is used if no owner has a record.
@@ -352,7 +353,7 @@ mod tests {
 
     #[test]
     fn recent_usage_without_an_extension_is_rejected() {
-        // A status request with zeros in its header. A relay could not encode the last tail again.
+        // A status request with zeros in its header. `tail` follows its body.
         let decodes = |tail: &[u8]| decode::<UsageMessage>(&[&[0; 10], tail].concat()).is_ok();
         assert!(decodes(&[]));
         assert!(decodes(&[1, 0, 0, 0, 0, 1, 7]));
