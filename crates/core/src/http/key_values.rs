@@ -127,17 +127,12 @@ pub(super) fn mask_query_if<'q>(
     query: &'q str,
     is_secret: impl Fn(&[u8], &[u8]) -> bool,
 ) -> Cow<'q, str> {
-    // A part without `=` is a flag or a phrase, unless it is a token or an encoded URL.
-    let is_bare_secret = |name: &[u8], value: &[u8]| match value {
-        [] => !name.contains(&b' ') && is_secret(b"", name),
-        _ => is_secret(name, value),
-    };
+    let has_secret = |text: &str| has_parameter(text.as_bytes(), &is_secret, MAX_URL_NESTING);
     let mask = |part: &'q str| match part.split_once('=') {
-        None if has_parameter(part.as_bytes(), &is_bare_secret, MAX_URL_NESTING) => MASK.into(),
-        Some((name, _)) if has_parameter(part.as_bytes(), &is_secret, MAX_URL_NESTING) => {
-            Cow::Owned(format!("{name}={MASK}"))
-        }
-        _ => Cow::Borrowed(part),
+        _ if !has_secret(part) => Cow::Borrowed(part),
+        // The text before `=` can be a token or an encoded URL instead of a name.
+        Some((name, _)) if !has_secret(name) => format!("{name}={MASK}").into(),
+        _ => MASK.into(),
     };
     query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
 }
@@ -147,10 +142,14 @@ pub(super) fn mask_query_if<'q>(
 fn has_parameter(text: &[u8], is_secret: &impl Fn(&[u8], &[u8]) -> bool, depth: usize) -> bool {
     let is_found = text.split(|byte| b"&;?#".contains(byte)).any(|parameter| {
         let key = parameter.split(|byte| *byte == b'=').next().unwrap_or_default();
-        let value = parameter.get(key.len() + 1..).unwrap_or_default();
-        is_secret(key, value)
-            || key.contains(&b'[')
-                && key.split(|byte| b"[]".contains(byte)).any(|key| is_secret(key, value))
+        let value = parameter.get(key.len() + 1..);
+        // A name is not a secret, unless it is itself a token. A name with spaces is a phrase.
+        let is_secret = |key: &[u8]| {
+            value.is_some_and(|value| is_secret(key, value))
+                || !key.contains(&b' ') && is_secret(b"", key)
+        };
+        is_secret(key)
+            || key.contains(&b'[') && key.split(|byte| b"[]".contains(byte)).any(is_secret)
     });
     is_found
         || depth > 0

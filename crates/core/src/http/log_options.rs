@@ -308,6 +308,22 @@ mod tests {
     }
 
     #[test]
+    fn secret_before_the_first_equals_sign_is_masked() {
+        let names = SecretNames { headers: Vec::new(), parameters: vec!["ssn".into()] };
+        let mask = LogMask([&names, SecretNames::NONE]);
+        for (query, expected) in [
+            ("%2Fp%3Fssn%3D111%26page=2", "***"),
+            ("/reset/eyJh.e30.c2ln?lang=en", "***"),
+            ("eyJh.e30.c2ln=", "***"),
+            ("v=1;eyJh.e30.c2ln", "v=***"),
+            ("ssn=;111", "ssn=***"),
+            ("/docs/keys?page=2", "/docs/keys?page=2"),
+        ] {
+            assert_eq!(mask.query_credentials(query), expected);
+        }
+    }
+
+    #[test]
     fn parameters_and_headers_have_the_same_credential_names() {
         let mask = LogMask([SecretNames::NONE; 2]);
         for name in ["refresh_token", "accessToken", "secret", "sig", "X-Amz-Signature"] {
