@@ -172,14 +172,16 @@ impl LogMask<'_> {
         mask_query_if(&self.query(query), is_secret).into_owned()
     }
 
-    /// Masks the secret parameters in the query and the fragment of `url`.
+    /// Masks the secret parameters in the path, the query and the fragment of `url`.
     pub fn url(self, url: &str) -> Cow<'_, str> {
-        if self.0.iter().any(|names| !names.parameters.is_empty())
-            && let Some(index) = url.find(['?', '#'])
-        {
-            return format!("{}{}", &url[..=index], self.query(&url[index + 1..])).into();
+        if self.0.iter().all(|names| names.parameters.is_empty()) || !url.contains(['=', '%']) {
+            return url.into();
         }
-        url.into()
+        let (path, rest) = url.split_at(url.find(['?', '#']).unwrap_or(url.len()));
+        let (separator, query) = rest.split_at(rest.len().min(1));
+        // A segment can have path parameters, or be an encoded URL.
+        let segments = Vec::from_iter(path.split('/').map(|segment| self.query(segment)));
+        format!("{}{separator}{}", segments.join("/"), self.query(query)).into()
     }
 
     /// Whether the name or the value of a header marks it as a credential.
@@ -321,6 +323,15 @@ mod tests {
         ] {
             assert_eq!(mask.query_credentials(query), expected);
         }
+    }
+
+    #[test]
+    fn listed_parameters_in_a_path_are_masked() {
+        let names = SecretNames { headers: Vec::new(), parameters: vec!["ssn".into()] };
+        let mask = LogMask([&names, SecretNames::NONE]);
+        assert_eq!(mask.url("/login/%2Fp%3Fssn%3D111/a?ssn=111"), "/login/***/a?ssn=***");
+        assert_eq!(mask.url("/p;ssn=111/a"), "/p;ssn=***/a");
+        assert_eq!(mask.url("//ssn/a%20b;v=1/#ssn"), "//ssn/a%20b;v=1/#ssn");
     }
 
     #[test]

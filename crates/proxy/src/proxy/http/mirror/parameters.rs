@@ -46,9 +46,11 @@ pub(super) fn mask_url<'t>(text: &'t str, mask: LogMask<'_>) -> Cow<'t, str> {
     }
     let url = mask_userinfo(text);
     // In a URL, `;` starts a path parameter such as `jsessionid`.
-    let separators: &[char] = if url.contains("://") { &['?', '#', ';'] } else { &['?', '#'] };
+    let is_url = url.contains("://") || url.trim_start_matches(['<', '.']).starts_with('/');
+    let separators: &[char] = if is_url { &['?', '#', ';'] } else { &['?', '#'] };
     let (start, query) = url.split_at(url.find(separators).map_or(url.len(), |index| index + 1));
-    match encodes_credential(start) || has_jwt_segment(start) {
+    let has_encoded_secret = start.contains('%') && mask_query(start, mask) != start;
+    match has_encoded_secret || encodes_credential(start) || has_jwt_segment(start) {
         true => MASK.into(),
         false => format!("{start}{}", mask_query(query, mask)).into(),
     }
@@ -144,6 +146,12 @@ mod tests {
         for (value, expected) in [
             ("https://a.test/reset/eyJh.e30.c2ln", "***"),
             ("https://a.test/p;jsessionid=s3cr3t", "https://a.test/p;jsessionid=***"),
+            ("/p;jsessionid=s3cr3t", "/p;jsessionid=***"),
+            ("../p;jsessionid=s3cr3t", "../p;jsessionid=***"),
+            ("https%3A%2F%2Fa.test%2Fp%3Fpassword%3Ds3cr3t", "***"),
+            ("https://a.test/login/%2Fp%3Fpassword%3Ds3cr3t?a=b", "***"),
+            ("https://a.test/keys/a%20b?a=b", "https://a.test/keys/a%20b?a=b"),
+            ("https://a.test/a;b/keys?page=2", "https://a.test/a;b/keys?page=2"),
             ("https://a.test/p;v=1?a=b", "https://a.test/p;v=1?a=b"),
             ("text/plain;key=value", "text/plain;key=value"),
         ] {
