@@ -37,6 +37,23 @@ pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
     mask(value.into(), userinfo_ranges(value, syntax))
 }
 
+/// Masks the userinfo of each URL in `text`. A space or `&` ends a URL only after a host name, because
+/// a password may contain both characters.
+pub fn redact_embedded_userinfo(text: &str) -> Cow<'_, str> {
+    if !text.as_bytes().contains(&b'@') {
+        return text.into();
+    }
+    let (mut masked, mut start, mut end) = (String::new(), 0, 0);
+    for word in text.split_inclusive([' ', '&']) {
+        end += word.len();
+        if end == text.len() || ends_with_url_host(word) {
+            masked.push_str(&redact_userinfo(&text[start..end], Syntax::Valid));
+            start = end;
+        }
+    }
+    masked.into()
+}
+
 /// Formats `path` for a message. If a URL was written in place of a file name, its userinfo is
 /// masked.
 pub fn redact_path(path: &Path) -> String {
@@ -117,6 +134,15 @@ fn userinfo_length(text: &str, has_scheme: bool, syntax: Syntax) -> Option<usize
     let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with([']', '}']);
     let has_invalid_port = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
     authority.rfind('@').or(has_invalid_port.then_some(text.len()))
+}
+
+/// Whether `word` ends with `://`, a host name and optional punctuation.
+fn ends_with_url_host(word: &str) -> bool {
+    let word = word.trim_end_matches([' ', '&', ';', ',', ')', '>']);
+    word.split_once("://").is_some_and(|(_, host)| {
+        host.contains('.')
+            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+    })
 }
 
 /// Replaces each byte range in `secrets` with `***`. The ranges must be in ascending order.

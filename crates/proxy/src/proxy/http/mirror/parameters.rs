@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use crate::base::percent::percent_decode;
-use crate::base::redact::{MASK, Syntax, redact_userinfo};
+use crate::base::redact::{MASK, redact_embedded_userinfo};
 use crate::base::secrecy::looks_secret;
 use crate::http::log_options::{LogMask, SecretNames, has_jwt_segment};
 use crate::http::message::RequestHead;
@@ -36,7 +36,10 @@ pub(super) fn mask_query(query: &str, mask: LogMask<'_>) -> String {
         let is_false_positive = masked != parameter && is_public_phrase(parameter, mask);
         if is_false_positive { parameter.to_owned() } else { masked }
     });
-    mask_parameters(&mask_userinfo(&Vec::from_iter(parameters).join("&")), encodes_credential)
+    mask_parameters(
+        &redact_embedded_userinfo(&Vec::from_iter(parameters).join("&")),
+        encodes_credential,
+    )
 }
 
 /// Masks the credentials in the value of a header such as `Referer`.
@@ -44,7 +47,7 @@ pub(super) fn mask_url<'t>(text: &'t str, mask: LogMask<'_>) -> Cow<'t, str> {
     if !text.contains(['/', '?', '%', '+']) {
         return text.into();
     }
-    let url = mask_userinfo(text);
+    let url = redact_embedded_userinfo(text);
     // In a URL, `;` starts a path parameter such as `jsessionid`.
     let is_url = url.contains("://") || url.trim_start_matches(['<', '.']).starts_with('/');
     let separators: &[char] = if is_url { &['?', '#', ';'] } else { &['?', '#'] };
@@ -75,7 +78,7 @@ fn encodes_credential(text: &str) -> bool {
     layers.take(MAX_ENCODING_LAYERS).any(|layer| {
         // `Digest username=a` must not be mistaken for the phrase `Digest username`.
         layer.split(['?', '&']).flat_map(|pair| pair.split_inclusive('=')).any(is_token)
-            || mask_userinfo(&layer) != layer
+            || redact_embedded_userinfo(&layer) != layer
     })
 }
 
@@ -105,29 +108,6 @@ fn is_ordinary_word(word: &str) -> bool {
         && word.split(['-', '\'']).all(|part| {
             part.chars().all(char::is_alphabetic) && !part.chars().skip(1).any(char::is_uppercase)
         })
-}
-
-/// Masks the userinfo of each URL in `text`. A space or `&` ends a URL only after a host name, because
-/// a password may contain both characters.
-fn mask_userinfo(text: &str) -> String {
-    let (mut masked, mut start, mut end) = (String::new(), 0, 0);
-    for word in text.split_inclusive([' ', '&']) {
-        end += word.len();
-        if end == text.len() || ends_with_url_host(word) {
-            masked.push_str(&redact_userinfo(&text[start..end], Syntax::Valid));
-            start = end;
-        }
-    }
-    masked
-}
-
-/// Whether `word` ends with `://`, a host name and optional punctuation.
-fn ends_with_url_host(word: &str) -> bool {
-    let word = word.trim_end_matches([' ', '&', ';', ',', ')', '>']);
-    word.split_once("://").is_some_and(|(_, host)| {
-        host.contains('.')
-            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
-    })
 }
 
 /// Returns `None` if `text` has nothing to decode.
