@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::base::redact::redact_embedded_userinfo;
 use crate::http::log_options::LogMask;
 use crate::http::owned_head::OwnedRequestHead;
 
@@ -28,6 +29,13 @@ impl RequestStrings {
         let query = head.query().map(|query| mask.query(query));
         // The path of a malformed request may contain parameters too.
         let path = mask.url(head.path());
+        let (path, query) = match path.starts_with('/') {
+            true => {
+                (redact_embedded_userinfo(&path), query.as_deref().map(redact_embedded_userinfo))
+            }
+            // Any other target may be a malformed URL, whose userinfo the log masks by stricter rules.
+            false => (Cow::Borrowed(&*path), query.as_deref().map(Cow::Borrowed)),
+        };
         let (user_agent, referer) = (user_agent.map(to_text), referer.map(to_text));
         let referer = referer.as_deref().map(|referer| mask.url(referer));
         let parts = [
@@ -63,7 +71,7 @@ impl RequestStrings {
         self.part(2)
     }
 
-    /// The path and the query, as the client sent them.
+    /// The path and the query, with their secrets masked.
     pub(crate) fn target(&self) -> &str {
         &self.text[self.ends[2] as usize..self.ends[5] as usize]
     }
@@ -99,17 +107,34 @@ mod tests {
     use crate::http::log_options::SecretNames;
     use crate::http::request::parse_request;
 
+    fn strings_of(bytes: &[u8]) -> RequestStrings {
+        let mut space = FieldStorage::new();
+        let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
+        RequestStrings::new(
+            &OwnedRequestHead::new(&head, "7", None),
+            head.host,
+            LogMask([SecretNames::NONE; 2]),
+        )
+    }
+
+    #[test]
+    fn userinfo_of_a_url_inside_the_target_is_masked() {
+        let public = "/@bob?u=https://a.test&mail=bob@b.test";
+        for (target, expected) in [
+            ("/?u=https://bob:s3cr3t@a.test/", "/?u=https://***@a.test/"),
+            ("/fetch/https://bob:s3cr3t@a.test/?a=b", "/fetch/https://***@a.test/?a=b"),
+            (public, public),
+        ] {
+            let request = format!("GET {target} HTTP/1.1\r\nHost: c\r\n\r\n");
+            assert_eq!(strings_of(request.as_bytes()).target(), expected);
+        }
+    }
+
     #[test]
     fn every_part_can_be_read_back() {
         let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: \xffd\r\nReferer: e\r\n\
                       user-agent: f\r\nreferer: g\r\n\r\n";
-        let mut space = FieldStorage::new();
-        let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
-        let strings = RequestStrings::new(
-            &OwnedRequestHead::new(&head, "7", None),
-            head.host,
-            LogMask([SecretNames::NONE; 2]),
-        );
+        let strings = strings_of(bytes);
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
         assert_eq!(
             [strings.target(), strings.user_agent(), strings.referer()],

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::base::redact::{Syntax, redact_userinfo};
+use crate::base::redact::redact_embedded_userinfo;
 use crate::http::authority::Authority;
 use crate::http::log_options::{LogMask, SecretNames};
 use crate::http::message::RequestHead;
@@ -32,7 +32,8 @@ impl Request {
             recording.request_attributes.reserve(ATTRIBUTES_CAPACITY);
             let mask = LogMask([&tracer.secrets, rule_secrets]);
             let secrets = &tracer.secret_values;
-            let path = secrets.mask(&mask.url(self.head.path())).into_owned();
+            let path = mask.url(self.head.path());
+            let path = secrets.mask(&redact_embedded_userinfo(&path)).into_owned();
             let out = &mut Attributes(&mut recording.request_attributes);
             out.text("url.path", &path);
             self.describe(out, mask, secrets);
@@ -89,10 +90,7 @@ impl Request {
         }
         out.text("url.scheme", origin.scheme.as_str());
         if let Some(query) = head.query() {
-            out.text(
-                "url.query",
-                &secrets.mask(&redact_userinfo(&mask.query(query), Syntax::Valid)),
-            );
+            out.text("url.query", &secrets.mask(&redact_embedded_userinfo(&mask.query(query))));
         }
         if let Some(authority) = Authority::parse(self.public_host().as_bytes()) {
             out.text("server.address", &secrets.mask(authority.host.trim_matches(['[', ']'])));
