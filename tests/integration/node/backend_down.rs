@@ -14,7 +14,7 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 
 /// Starts a server that passes HTTP health checks while `healthy` is true.
-async fn health_endpoint(healthy: &Arc<AtomicBool>) -> Backend {
+pub(super) async fn health_endpoint(healthy: &Arc<AtomicBool>) -> Backend {
     let healthy = Arc::clone(healthy);
     Backend::start(move |mut stream| {
         let status = if healthy.load(Relaxed) { "200 OK" } else { "503 Replica" };

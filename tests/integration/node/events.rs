@@ -1,5 +1,7 @@
 //! Any node serves the events of the whole cluster and the views of all nodes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use tidegate::admin::api_types::{Backends, Event, Events, NodeResponses, Status};
@@ -7,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::node::backend_down::health_endpoint;
 use crate::node::cluster::start_cluster;
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::TEST_TIMEOUT;
@@ -64,9 +67,10 @@ async fn post(node: &TestNode, path: &str, body: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_events_are_reported_once_on_any_node() {
-    let backend = Backend::echo().await;
+    let healthy = Arc::new(AtomicBool::new(true));
+    let backend = health_endpoint(&healthy).await;
     let address = backend.address;
-    let check = "health_check: { interval: 100ms, timeout: 5s, rise: 1, fall: 1 }";
+    let check = "health_check: { type: http, interval: 100ms, timeout: 5s, rise: 1, fall: 1 }";
     let mut nodes = start_cluster(3, &format!("backends: [\"{address}\"], {check}")).await;
     let mut follower = EventFollower::default();
     follower.wait_for_event(&nodes[0], "node_started", "n3").await;
@@ -78,8 +82,9 @@ async fn cluster_events_are_reported_once_on_any_node() {
     post(&nodes[0], "/api/v1/bans/lift", r#"{"client": "203.0.113.7"}"#).await;
     follower.wait_for_event(&nodes[2], "client_unbanned", "203.0.113.7").await;
 
-    // A change that every node detects independently is also a single event.
-    drop(backend);
+    // A change that every node detects independently is also a single event, if the cause is the
+    // same. Closing the listener would reset a check in flight, and refuse the other checks.
+    healthy.store(false, Relaxed);
     let subject = format!("web/{address}");
     assert!(!follower.wait_for_event(&nodes[2], "backend_down", &subject).await.is_empty());
 
