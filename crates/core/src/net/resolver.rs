@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::answer::{LookupResult, combine_answers, sort_and_dedup};
+use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
 pub use self::families::Family;
 use self::families::HostConnectivity;
 #[doc(hidden)]
@@ -54,8 +54,37 @@ mod srv;
 const HOSTS_TTL: Duration = Duration::from_secs(30);
 /// Minimum TTL, so that a TTL of zero does not cause a busy loop.
 const MIN_TTL: Duration = Duration::from_secs(1);
+/// Maximum time for which addresses are cached. Docker's name server, for example, returns a TTL of
+/// 600 s for containers that can be replaced at any moment.
+const MAX_POSITIVE_TTL: Duration = Duration::from_secs(60);
 /// Maximum TTL of a negative answer. It is short because names appear as containers start.
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(2);
+
+/// Whether a lookup may use cached responses.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CacheUse {
+    /// A response is reused within its TTL.
+    Allow,
+    /// The name servers are queried, because the cached addresses have failed.
+    Bypass,
+}
+
+/// A lookup that found no address.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LookupFailure {
+    /// The cause.
+    pub error: ResolveError,
+    /// The name servers deny that the name has an address, as opposed to failing.
+    pub is_denied: bool,
+}
+
+impl From<ResolveError> for LookupFailure {
+    fn from(error: ResolveError) -> Self {
+        LookupFailure { error, is_denied: false }
+    }
+}
 
 /// Resolves the names of backends and peers. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -177,6 +206,16 @@ impl Resolver {
     /// # Errors
     /// The name does not exist or the lookup failed; [`ResolveError`] distinguishes the two.
     pub async fn resolve(&self, host: &Host) -> Result<Resolved, ResolveError> {
+        self.lookup(host, CacheUse::Allow).await.map_err(|failure| failure.error)
+    }
+
+    /// Like [`Resolver::resolve`], with control over the cache and more detail about a failure.
+    #[doc(hidden)]
+    pub async fn lookup(
+        &self,
+        host: &Host,
+        cache_use: CacheUse,
+    ) -> Result<Resolved, LookupFailure> {
         let name = match host {
             Host::Ip(ip) => {
                 let (addresses, valid_for) = (vec![*ip], Duration::MAX);
@@ -194,13 +233,17 @@ impl Resolver {
             return Ok(Resolved { addresses, valid_for, unanswered: None });
         }
         let servers = self.name_servers()?;
-        let mut any_unreachable = false;
+        let (mut any_unreachable, mut is_denied) = (false, true);
         let mut search = Search::new(&servers.settings, name);
         while let Some(candidate) = search.next_name() {
+            if cache_use == CacheUse::Bypass {
+                servers.forget_addresses(&candidate);
+            }
             let (v4, v6) = tokio::join!(
                 servers.query(&candidate, Family::V4, families),
                 servers.query(&candidate, Family::V6, families),
             );
+            is_denied &= ![&v4, &v6].contains(&&DnsAnswer::FallbackNxDomain);
             match combine_answers(v4, v6, time::now()) {
                 LookupResult::Found(resolved) => return Ok(resolved),
                 LookupResult::NotFound { unreachable } => any_unreachable |= unreachable,
@@ -208,16 +251,16 @@ impl Resolver {
             }
         }
         if let Some(error) = search.into_error() {
-            return Err(match servers.settings.no_server_configured {
+            return Err(LookupFailure::from(match servers.settings.no_server_configured {
                 true => ResolveError::NoServer(Arc::clone(name)),
                 false => lookup_error(error),
-            });
+            }));
         }
         if any_unreachable {
             let error = "its addresses are all in an IP family (IPv4 or IPv6) that this host lacks";
-            return Err(lookup_error(error.to_owned()));
+            return Err(lookup_error(error.to_owned()).into());
         }
-        Err(ResolveError::NoAddress(Arc::clone(name)))
+        Err(LookupFailure { error: ResolveError::NoAddress(Arc::clone(name)), is_denied })
     }
 
     /// Returns the target of the CNAME record of exactly this name, if it has one.

@@ -13,9 +13,9 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
 
-use super::MAX_NEGATIVE_TTL;
 use super::connected_socket::ConnectedProvider;
 use super::settings::Settings;
+use super::{MAX_NEGATIVE_TTL, MAX_POSITIVE_TTL};
 
 /// Queries one name server, and replaces all TCP connections to it after a timeout.
 ///
@@ -36,6 +36,11 @@ impl DnsClient {
     ) -> Result<Self, NetError> {
         let current = Mutex::new(Arc::new(build_resolver(server, settings, cache)?));
         Ok(DnsClient { server, cache, current })
+    }
+
+    /// Drops the cached response for exactly this name.
+    pub(super) fn forget(&self, name: &Name, record_type: RecordType) {
+        self.current.lock().resolver.clear_lookup_cache(name.clone(), record_type);
     }
 
     /// Makes one attempt to look up exactly this name.
@@ -93,6 +98,7 @@ fn build_resolver(
     options.attempts = 0;
     options.edns0 = settings.edns;
     options.use_hosts_file = ResolveHosts::Never;
+    options.positive_max_ttl = Some(MAX_POSITIVE_TTL);
     options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
     if !cache {
         options.cache_size = 0;

@@ -81,6 +81,14 @@ impl NameServers {
         DnsAnswer::Failed(QueryFailure { message: errors.join("; "), code })
     }
 
+    /// Drops the cached addresses of exactly this name.
+    pub(super) fn forget_addresses(&self, name: &Name) {
+        for server in &self.servers {
+            server.forget(name, RecordType::A);
+            server.forget(name, RecordType::AAAA);
+        }
+    }
+
     /// Looks up the CNAME record of exactly this name, using the first server that answers.
     #[cfg(feature = "node")]
     pub(super) async fn alias_target(&self, name: &Name) -> Result<Option<Name>, String> {

@@ -241,11 +241,33 @@ async fn both_families_are_returned_sorted_and_cached() {
     let found = fixture.resolve("app.test").await.unwrap();
     let expected = ["10.0.0.1", "10.0.0.9", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
     assert_eq!((found.addresses, found.unanswered), (expected.to_vec(), None));
-    assert!(found.valid_for > Duration::from_secs(100), "{:?}", found.valid_for);
-    assert!(found.valid_for <= Duration::from_secs(120), "{:?}", found.valid_for);
     server.take_queried_names();
-    fixture.resolve("app.test").await.unwrap();
-    assert!(server.take_queried_names().is_empty(), "the response must be cached for its TTL");
+    let valid_for = fixture.resolve("app.test").await.unwrap().valid_for;
+    assert!(server.take_queried_names().is_empty(), "the response must be cached");
+    assert!((40..=60).contains(&valid_for.as_secs()), "a TTL of 120 s is capped: {valid_for:?}");
+}
+
+#[tokio::test]
+async fn lookup_can_bypass_the_cache() {
+    let (port, [server]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch test");
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.1"]);
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.1"]);
+    let fresh = fixture.resolver.lookup(&Host::Name("app".into()), CacheUse::Bypass).await;
+    assert_eq!(fresh.unwrap().addresses, [IpAddr::from([10, 0, 0, 2])]);
+}
+
+#[tokio::test]
+async fn nxdomain_from_a_fallback_server_is_not_a_denial() {
+    let (port, [first, _public]) = start_name_servers();
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
+    first.set_replies("app.test", SERVFAIL, SERVFAIL);
+    for (name, is_denied) in [("app.test", false), ("none.test", true)] {
+        let result = fixture.resolver.lookup(&Host::Name(name.into()), CacheUse::Allow).await;
+        assert_eq!(result.unwrap_err().is_denied, is_denied, "{name}");
+    }
 }
 
 #[tokio::test]
