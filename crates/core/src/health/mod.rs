@@ -22,6 +22,8 @@ mod datagram;
 mod dialogue;
 mod ejection;
 mod error_rate;
+#[doc(hidden)]
+pub mod failover;
 mod peers;
 mod plan;
 mod rise_fall;
