@@ -5,13 +5,16 @@
 //! `docs/architecture.md` explains it):
 //!
 //! ```text
-//! 7  cli                        commands and tools
-//! 6  node                       startup, reload, sockets, shutdown
-//! 5  config      admin          configuration parsing         |  metrics, API and tables
-//! 4  proxy                      connection and request handling
-//! 3  upstream    cluster        pools and connecting          |  membership and gossip
+//! 8  cli                        commands and tools
+//! 7  node                       startup, reload, sockets, shutdown
+//! 6  config      admin          configuration parsing         |  metrics, API and tables
+//!    compat                     the released library API
+//! 5  proxy                      connection and request handling
+//! 4  upstream    cluster        pools and connecting          |  membership and gossip
 //!    acme                       certificates from an ACME CA
+//! 3  http_client                tidegate's own HTTP requests
 //! 2  net                        sockets, listeners, TLS, relay, splice, DNS
+//!    cache                      the HTTP cache's store
 //! 1  balance  health  http  auth  traffic  crdt        decision logic without I/O
 //! 0  base                       types that all modules share
 //! ```
