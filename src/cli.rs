@@ -71,7 +71,7 @@ use tail::TailArgs;
 use test_tools::{BackendServerArgs, CertsArgs, ClientArgs};
 use top::TopArgs;
 
-/// A TCP, TLS and HTTP load balancer with built-in clustering.
+/// A TCP, UDP, TLS and HTTP load balancer with built-in clustering.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidegate",

@@ -1,4 +1,4 @@
-//! tidegate: a TCP, TLS and HTTP load balancer with built-in clustering.
+//! tidegate: a TCP, UDP, TLS and HTTP load balancer with built-in clustering.
 //!
 //! Every node runs the complete proxy data plane and a SWIM gossip agent. The modules form layers,
 //! and a module imports only from layers below its own (`tests/integration/architecture` checks this, and
