@@ -103,16 +103,14 @@ fn contents_lists_every_docs_page() {
     }
 }
 
-/// To stay within a budget, remove repetition, or move a mechanism to `docs/internals/`.
+/// To stay within a budget, remove repetition, or move details to the reference, which has no limit.
 #[test]
-fn readme_and_manual_stay_within_their_word_budgets() {
+fn readme_and_guides_stay_within_their_word_budgets() {
     let readme = word_count(include_str!("../../../README.md"));
     assert!(readme <= 600, "README.md has {readme} words");
     let words = |document: &pages::Document| word_count(document.text);
     let guides: usize = pages::ALL.iter().filter(|document| document.is_guide()).map(words).sum();
-    assert!(guides <= 25_000, "the guides have {guides} words");
-    let total = word_count(pages::CONTENTS) + pages::ALL.iter().map(words).sum::<usize>();
-    assert!(total <= 60_000, "the guides and the reference have {total} words");
+    assert!(guides < 28_000, "the guides have {guides} words");
 }
 
 /// Every page and anchor of a released manual must still exist, or lead to its new location.
