@@ -11,6 +11,7 @@ mod diff;
 mod directory;
 mod discovery;
 mod errors;
+mod failover;
 mod floating_ips;
 mod foreign_syntax;
 mod golden;

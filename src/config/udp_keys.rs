@@ -67,6 +67,8 @@ pub(super) const RESTRICTIONS: &[Restriction] = &[
         "remove it; `idle_timeout` limits the wait for a response",
     )
     .shareable(),
+    reject("connect_retry_for", "datagrams are not queued, and clients send them again", REMOVE)
+        .shareable(),
     reject("health_check.on_down", "flows always leave a backend that is down", REMOVE).shareable(),
     reject("backend_queue", NO_QUEUE, REMOVE).shareable(),
     reject("connection_limit.queue", NO_QUEUE, REMOVE),

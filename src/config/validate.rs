@@ -10,6 +10,7 @@ mod cluster;
 mod conditions;
 mod context;
 mod discovery;
+mod failover;
 mod filters;
 mod floating_ips;
 mod foreign_syntax;

@@ -235,6 +235,8 @@ mod tests {
             ("", ", http: { max_body: 1MiB }", "http.max_body"),
             (", balance: leastconn", ", balance: leastconn, slow_start: 0s", "slow_start"),
             (", idle_timeout: 60s", ", idle_timeout: 1m, connect_attempts: 5", "connect_attempts"),
+            ("", ", panic_threshold: 0%", "panic_threshold"),
+            ("", ", outlier: { failures: 5 }", "outlier.failures"),
             (&route(2), &route(3), "routes[0].retries.attempts"),
             (&forward("auth"), &forward("auth:80"), "auth.forward"),
         ] {

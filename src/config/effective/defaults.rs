@@ -1,8 +1,10 @@
 //! Defaults that depend on other settings. No default is shown for a key that would conflict with
 //! another key, or that would change behavior if it were set explicitly.
 
-use crate::config::file::{File, Mapping, Retries, Upstream, Yaml};
+use crate::config::file::{File, HealthCheck, Mapping, Retries, Rule, Upstream, Yaml};
 use crate::config::plan::Plan;
+use crate::config::scalars::ConfigScalar as _;
+use crate::health::OutlierPlan;
 use crate::internal::proxy::RuleSpec;
 
 /// The value to show for a key that is not set.
@@ -32,7 +34,23 @@ pub(super) fn shown_default(
     // Use the last path segment: `rules[3].routes[0]` is a route.
     let section = field.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
+    // Writing one of these keys changes behavior, even with its default value.
+    let as_comment =
+        |value: Yaml| if has(key) { ShownDefault::Nothing } else { ShownDefault::Derived(value) };
+    let has_pool = || rule_at(field, plan).is_none_or(|rule| !relies_on_upstreams(rule));
     match (section, key) {
+        ("rules" | "upstreams", "connect_attempts") if has_pool() => {
+            as_comment(Rule::default().connect_attempts.into())
+        }
+        ("rules" | "upstreams", "panic_threshold") if has_pool() => as_comment("0%".into()),
+        // These are comments so that the output also loads in versions that lack the keys.
+        ("rules" | "upstreams", "connect_retry_for") if has_pool() => {
+            as_comment(Rule::default().connect_retry_for.0.canonical().into())
+        }
+        ("rules" | "upstreams", "dns_expire_after") if has_pool() => {
+            as_comment(Rule::default().dns_expire_after.0.canonical().into())
+        }
+        ("outlier", "failures") => as_comment(OutlierPlan::default().failures.into()),
         // For an explicitly set key, the plan holds the configured value rather than a default.
         ("", "workers") | ("cluster", "node_name") | ("rules", "name" | "slow_start")
             if has(key) =>
@@ -65,6 +83,12 @@ pub(super) fn shown_default(
             ShownDefault::Value(Yaml::Sequence(
                 causes.map(|cause| cause.0.keyword().into()).collect(),
             ))
+        }
+        ("health_check", "timeout") if has_value("type", "http") || has_value("type", "grpc") => {
+            match serde_yaml::from_value::<HealthCheck>(written.clone().into()) {
+                Ok(check) => as_comment(check.default_timeout().canonical().into()),
+                Err(_) => ShownDefault::Nothing,
+            }
         }
         ("health_check", "on_down") => ShownDefault::Value("keep".into()),
         // These keys apply only to cookie-based sticky sessions.

@@ -191,9 +191,16 @@ fn canonical_rule(written: &Yaml, route_indexes: &[usize]) -> Option<(Value, Ite
     let mut rule = File::from_checked(&Yaml::Mapping(file)).ok()?.rules.pop()??;
     let routes = std::mem::take(&mut rule.routes);
     let mut settings = to_json(&rule);
-    // The default of `slow_start` depends on `balance`, so writing `0s` is a change.
-    if written.get("slow_start").is_none() {
-        settings["slow_start"] = Value::Null;
+    // Writing the default value of these keys changes behavior.
+    for key in ["slow_start", "connect_attempts", "panic_threshold"] {
+        if written.get(key).is_none() {
+            settings[key] = Value::Null;
+        }
+    }
+    for (section, key) in [("outlier", "failures"), ("health_check", "timeout")] {
+        if written[section].get(key).is_none() {
+            settings[section][key] = Value::Null;
+        }
     }
     Some((settings, routes))
 }

@@ -7,11 +7,15 @@ use crate::config::schema::parsers::{
 };
 use crate::health::CheckPlan;
 
+const MAX_DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
+
 section! {
     struct HealthCheck {
         kind as "type": CheckType = CheckType::Tcp => optional(CheckType::KIND);
         interval: Scalar<Duration> = Scalar(CheckPlan::default().interval)
             => optional(Text(interval));
+        fast_interval: Option<Scalar<Duration>>
+            => optional(Text(interval)), omit_if "Option::is_none";
         timeout: Scalar<Duration> = Scalar(CheckPlan::default().timeout) => optional(TIMEOUT);
         rise: u32 = CheckPlan::default().rise => optional(Int(1, 1000));
         fall: u32 = CheckPlan::default().fall => optional(Int(1, 1000));
@@ -33,6 +37,20 @@ section! {
             Shorthand(BackendTls::KEYS),
             "checks use TLS only if client traffic to the same port does",
         ), omit_if "Option::is_none";
+    }
+}
+
+impl HealthCheck {
+    /// The timeout if none is written. An HTTP or gRPC endpoint often queries a database, and a slow
+    /// database must not empty the pool, so these checks may take their interval within bounds.
+    ///
+    /// The field keeps the released default, so that the digest stays the same.
+    pub(in crate::config) fn default_timeout(&self) -> Duration {
+        let min = CheckPlan::default().timeout;
+        match self.kind {
+            CheckType::Http | CheckType::Grpc => self.interval.0.clamp(min, MAX_DEFAULT_TIMEOUT),
+            _ => min,
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use super::hash_by::HASH_BY;
 use super::*;
 use crate::base::Ratio;
 use crate::config::schema::parsers::{non_empty_header_value, route_name, route_path};
+use crate::health::failover::FailoverPlan;
 use crate::internal::upstream::PoolPlan;
 use crate::traffic::request_limits::MAX_COST;
 
@@ -36,6 +37,10 @@ rule_and_route! {
     inherited connect_timeout: Scalar<Duration> = Scalar(default_pool().connect_timeout)
         => optional(TIMEOUT);
     inherited connect_attempts: u32 = default_pool().connect_attempts => optional(Int(1, 100));
+    inherited connect_retry_for: Scalar<Duration> = Scalar(FailoverPlan::NODE.retry_for)
+        => optional(DURATION), omit_if "is_default_retry_for";
+    inherited dns_expire_after: Scalar<Duration> = Scalar(default_pool().dns_expire_after)
+        => optional(DURATION), omit_if "is_default_dns_expiry";
     rule idle_timeout: Scalar<Duration> = seconds(600) => optional(DURATION);
     inherited backend_connection_limit: Option<BackendConnectionLimit>
         => guard(Shorthand(BackendConnectionLimit::KEYS), "backends have no connection limit");
@@ -145,6 +150,14 @@ const ROUTE_KEYS: &[Key] = &move_before::<{ Route::KEYS.len() }>(
 );
 
 keywords! { enum Protocol { Tcp = "tcp", Http = "http", Udp = "udp" } }
+
+pub(super) fn is_default_retry_for(time: &Scalar<Duration>) -> bool {
+    time.0 == FailoverPlan::NODE.retry_for
+}
+
+pub(super) fn is_default_dns_expiry(time: &Scalar<Duration>) -> bool {
+    time.0 == default_pool().dns_expire_after
+}
 
 fn default_pool() -> PoolPlan {
     PoolPlan::new("")

@@ -1,5 +1,6 @@
 //! The `upstreams:` section.
 
+use super::rule::{is_default_dns_expiry, is_default_retry_for};
 use super::*;
 use crate::base::Ratio;
 
@@ -20,6 +21,10 @@ section! {
         connect_timeout: Scalar<Duration> = Rule::default().connect_timeout
             => rule_key("connect_timeout");
         connect_attempts: u32 = Rule::default().connect_attempts => rule_key("connect_attempts");
+        connect_retry_for: Scalar<Duration> = Rule::default().connect_retry_for
+            => rule_key("connect_retry_for"), omit_if "is_default_retry_for";
+        dns_expire_after: Scalar<Duration> = Rule::default().dns_expire_after
+            => rule_key("dns_expire_after"), omit_if "is_default_dns_expiry";
         backend_connection_limit: Option<BackendConnectionLimit>
             => rule_key("backend_connection_limit");
         backend_queue: BackendQueue => rule_key("backend_queue");
@@ -48,6 +53,8 @@ impl Upstream {
             panic_threshold: self.panic_threshold,
             connect_timeout: self.connect_timeout,
             connect_attempts: self.connect_attempts,
+            connect_retry_for: self.connect_retry_for,
+            dns_expire_after: self.dns_expire_after,
             backend_connection_limit: self.backend_connection_limit,
             backend_queue: self.backend_queue,
             bandwidth_limit: self.bandwidth_limit,

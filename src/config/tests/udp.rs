@@ -9,7 +9,7 @@ use crate::traffic::Consistency;
 /// The keys that take effect in a UDP rule. `.*` includes all nested keys.
 const SUPPORTED: &str = "
 name listen protocol udp.* balance upstream backup_policy outlier.* panic_threshold slow_start connect_attempts
-idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
+dns_expire_after idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
 backends backends.address backends.srv backends.name backends.weight backends.backup backends.max_connections
 prefer_zone backends.zone backends.kubernetes backends.port backends.consul backends.tag
 backends.check_port backend_connection_limit backend_connection_limit.limit backend_connection_limit.scope

@@ -23,10 +23,11 @@ pub(super) fn plan(
 ) -> CheckPlan {
     warn_about_unused_keys(check, field_path, diagnostics);
     reject_misplaced_name(check, field_path, diagnostics);
+    let has_timeout = diagnostics.positions.has(&format!("{field_path}.timeout"));
     CheckPlan {
         kind: check_kind(check, field_path, diagnostics),
         interval: check.interval.0,
-        timeout: check.timeout.0,
+        timeout: if has_timeout { check.timeout.0 } else { check.default_timeout() },
         rise: check.rise,
         fall: check.fall,
         port: check.port,

@@ -205,6 +205,7 @@ fn inline_pool(
         send_proxy: primary.send_proxy,
         protocol: primary.protocol,
         tcp: primary.tcp,
+        dns_expire_after: primary.dns_expire_after,
         ..PoolPlan::new(MirrorPlan::pool_key(site.rule_name, site.route_name))
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::backends::DefaultTls;
 use super::context::RuleContext;
-use super::{Diagnostics, backends, check, limits};
+use super::{Diagnostics, backends, check, failover, limits};
 use crate::balance::Policy;
 use crate::config::file::{self, Balance, SendProxy};
+use crate::health::failover::FailoverPlan;
 use crate::health::{BreakerPlan, CheckKind, OutlierPlan, most_out};
 use crate::internal::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 use crate::net::tls::TlsRoute;
@@ -49,6 +50,7 @@ pub(super) fn plan(
         },
         protocol: rule.http.backend_protocol.map(Into::into).unwrap_or_default(),
         tcp,
+        failover: FailoverPlan::NODE,
         ..PoolPlan::new(context.name.clone())
     };
     apply(rule.into(), &mut pool, context, diagnostics);
@@ -97,6 +99,7 @@ pub(super) fn apply(
     }
     pool.connect_timeout = settings.connect_timeout.map_or(pool.connect_timeout, |time| time.0);
     pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
+    failover::apply(&settings, pool, context, diagnostics);
     if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) =
         settings.backend_connection_limit
     {

@@ -31,9 +31,10 @@ impl<'a> Pools<'a> {
         for (from, to) in find_moves(old_rules, plan.rules.iter()) {
             moved_from.entry(to).or_default().extend(running.get(&from).map(|pool| &***pool));
         }
-        let outdated = outdated_queues(plan, previous);
+        let (outdated, opaque) = (outdated_queues(plan, previous), opaque_pools(plan));
         let pools = distinct_uses(plan).into_iter().map(|(key, uses)| {
-            let plan = base_plan(&uses);
+            let mut plan = base_plan(&uses);
+            plan.failover.serves_only_http = !opaque.contains(key);
             let base = match running.get(key) {
                 Some(old) if *old.plan() == plan && !outdated.contains(key) => Arc::clone(old),
                 Some(old) => start_pool(&plan, Predecessor::Replaced(old), deps),
@@ -83,6 +84,12 @@ fn distinct_uses(plan: &Plan) -> HashMap<&RuleName, Vec<&PoolPlan>> {
         }
     }
     by_key
+}
+
+/// The pools that a TCP or UDP rule uses. Their backends may be databases, whichever check they have.
+fn opaque_pools(plan: &Plan) -> HashSet<&RuleName> {
+    let rules = plan.rules.iter().filter(|rule| rule.http.is_none());
+    rules.flat_map(RuleSpec::pool_uses).map(|pool| &pool.rule).collect()
 }
 
 /// The plan of the pool behind all `uses`, which also determines how health checks connect.

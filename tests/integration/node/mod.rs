@@ -20,6 +20,7 @@ mod discovery;
 mod docs;
 mod events;
 mod explain;
+mod failover;
 mod forget;
 mod grpc;
 mod jwt;

@@ -1,7 +1,7 @@
 //! The proxy on real loopback sockets: workers, listeners, rules and backends, without a node.
 
 mod closing_backends;
-mod http;
+pub(crate) mod http;
 mod library;
 mod library_tls;
 mod limits;

@@ -23,11 +23,12 @@ mod suspension;
 use std::time::Duration;
 
 pub use check_history::{CheckHistory, CheckResponse, CheckScope};
-pub use comparison::{Anomaly, Cause, Comparison, Grade, Origin, Ticket, sample_spacing};
+pub use comparison::{Anomaly, Cause, Comparison, Grade, Ticket, sample_spacing};
 pub use exclusions::{EjectionRuling, Exclusions, FAILURE_MEMORY};
 pub use preference::{Candidate, Preference, PreferenceTier, Standing};
 pub use restart_wait::{MAX_WAITERS, ROUND_SPACING, RestartWait};
 pub use round::{ConnectFailure, Round};
+pub use streaks::Origin;
 pub use suspension::Suspension;
 
 /// The failover settings of a pool. The default is the behavior that the library promises, in which

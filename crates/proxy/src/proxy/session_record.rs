@@ -215,10 +215,14 @@ impl SessionRecord {
         self.listener.opened_at + Duration::from_micros(offset_us)
     }
 
+    /// When the session was connected to a backend.
+    pub(super) fn connected_at(&self) -> Instant {
+        self.dialed_at() + from_micros(self.connect_us)
+    }
+
     /// Time since the session was connected to a backend.
     pub(super) fn relay_duration(&self) -> Duration {
-        let connected_at = self.dialed_at() + from_micros(self.connect_us);
-        time::now().saturating_duration_since(connected_at)
+        time::now().saturating_duration_since(self.connected_at())
     }
 
     /// Bytes delivered to backends and to the client.

@@ -14,13 +14,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::activity::Activity;
 use super::capped_idle::CappedIdle;
 use super::delivery::DeliveryWatch;
 use super::probe_permit::ProbePermit;
 use super::request_cap::RequestCap;
+use super::sampler::Sampler;
 use super::session_health::{CutReason, LastCut, SilentCloses};
 use crate::balance::BackendLoad;
 use crate::base::{BackendSocket, Endpoint, time};
+use crate::health::failover::{Anomaly, Grade};
 use crate::health::{BreakerPlan, RequestTotals, SharedCircuit};
 use crate::http::RequestStats;
 use crate::net::tls::{OriginatePlan, Originator};
@@ -45,6 +48,21 @@ pub(super) trait FailureObserver: Send + Sync {
     /// Called when the backend has closed the sessions of `client_count` different clients
     /// immediately and without data, and has responded to no other client in between.
     fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32);
+
+    /// Called when the comparison has found backends whose samples are unusually bad.
+    fn anomalies_found(&self, anomalies: &[Anomaly], now: Instant);
+
+    /// Called when a request to a suspended backend becomes a sample. It may be a trial.
+    fn sampled_while_suspended(&self, backend: &BackendCounters, now: Instant);
+
+    /// Called with the result of a suspended backend's sample that began at `started_at`.
+    fn graded_while_suspended(
+        &self,
+        backend: &BackendCounters,
+        started_at: Instant,
+        grade: Grade,
+        now: Instant,
+    );
 }
 
 /// Receives the result of a circuit breaker probe. Dropping it first means that there was no
@@ -74,6 +92,9 @@ pub(super) struct BackendCounters {
     /// The failure streak that the last success ended. It is restored if that response is
     /// truncated.
     previous_streak: AtomicU32,
+    pub(super) activity: Activity,
+    /// The backend does far worse than its peers, so the pool needs the results of its samples.
+    pub(super) is_suspended: AtomicBool,
     /// The backend's age in milliseconds when it last sent a datagram to a UDP flow.
     pub(super) last_datagram_ms: AtomicU64,
     pub(super) delivery: Mutex<DeliveryWatch>,
@@ -127,6 +148,8 @@ impl BackendCounters {
             connect_failures: AtomicU64::new(0),
             consecutive_failures: AtomicU32::new(0),
             previous_streak: AtomicU32::new(0),
+            activity: Activity::default(),
+            is_suspended: AtomicBool::new(false),
             last_datagram_ms: AtomicU64::new(0),
             delivery: Mutex::default(),
             delegated: AtomicBool::new(false),
@@ -161,12 +184,11 @@ impl BackendCounters {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a failed connect and returns the number of consecutive failures.
-    pub(super) fn record_connect_failure(&self) -> u32 {
+    /// Counts a failed connect in the statistics.
+    pub(super) fn count_connect_failure(&self) {
         self.connect_failures.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.request_failures.fetch_add(1, Ordering::Relaxed);
-        self.record_failure()
     }
 
     /// Resets the failure streak, and saves it in case the response later turns out to be
@@ -180,6 +202,7 @@ impl BackendCounters {
         if self.previous_streak.load(Ordering::Relaxed) != failures {
             self.previous_streak.store(failures, Ordering::Relaxed);
         }
+        self.activity.record_success();
     }
 
     /// Restores the failure streak after a response that first counted as a success has failed.
@@ -189,8 +212,9 @@ impl BackendCounters {
     }
 
     /// Counts a failure and returns the number of consecutive failures.
-    fn record_failure(&self) -> u32 {
+    pub(super) fn record_failure(&self) -> u32 {
         self.record_balancer_failure();
+        self.activity.record_failure(self.age(time::now()));
         self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1)
     }
 
@@ -260,6 +284,8 @@ pub(super) struct PoolBackend {
     pub(super) selectable_in: AtomicUsize,
     /// Set if a circuit breaker evaluates this backend's responses.
     pub(super) breaker: Option<BreakerPlan>,
+    /// Set if the backend is compared with its peers.
+    pub(super) sampler: Option<Arc<Sampler>>,
     /// The limit on concurrent requests across the whole pool.
     pub(super) request_cap: Option<RequestCap>,
     /// The cluster-wide permit to probe this backend. `None` on a standalone node.
@@ -362,6 +388,14 @@ impl PoolBackend {
         active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment).is_ok()
     }
 
+    /// Whether the backend has responded to other requests since `started_at`. A timeout then means
+    /// overload, and ejecting the backend would only overload its peers. A circuit breaker counts
+    /// every timeout, because its purpose is to shed load.
+    pub(super) fn is_merely_busy(&self, started_at: Instant) -> bool {
+        self.breaker.is_none()
+            && self.counters.activity.has_responded_since(self.counters.age(started_at))
+    }
+
     /// Whether the latest published backend set can select this backend.
     pub(super) fn is_in_use(&self) -> bool {
         self.selectable_in.load(Ordering::Relaxed) != 0
@@ -438,6 +472,7 @@ impl PoolBackend {
             sends_proxy_header: self.sends_proxy_header,
             selectable_in: AtomicUsize::new(0),
             breaker: self.breaker,
+            sampler: self.sampler.clone(),
             request_cap: self.request_cap.clone(),
             probe_cap: None,
             probe: None,
@@ -514,6 +549,22 @@ impl Lease {
     ) -> bool {
         self.record_request_stats((worker, started_at), response.unwrap_or_default());
         self.evaluate_request(started_at, response)
+    }
+
+    /// Whether a timeout of a request that began at `started_at` only means overload.
+    pub(crate) fn is_merely_busy(&self, started_at: Instant) -> bool {
+        self.0.is_merely_busy(started_at)
+    }
+
+    /// Like [`Lease::report_request`], for a failure that does not count toward an ejection. Status 0
+    /// means no response.
+    pub(crate) fn report_excused_failure(
+        &self,
+        stamp: (usize, Instant),
+        response: (u16, Duration),
+    ) {
+        self.record_request_stats(stamp, response);
+        self.counters().record_balancer_failure();
     }
 
     /// Records a request in the statistics. Status 0 means no response, and a zero duration means

@@ -12,6 +12,7 @@ use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
 use super::pool::Pool;
 use crate::base::{BackendSocket, time};
+use crate::health::failover::ConnectFailure;
 use crate::net::tls::Session;
 use crate::net::{self, MaybeTlsStream};
 
@@ -104,17 +105,33 @@ impl Pool {
             let dial_error = match result {
                 Ok(Ok((stream, session))) => {
                     backend.counters.record_connect();
+                    self.inner().record_reachable(&backend.counters);
                     return Ok(Connection { stream, session, connect_time: elapsed });
                 }
                 Ok(Err(error)) => DialError::Connect { address, error, attempts: 1, took_us },
                 Err(_) => DialError::Timeout { address, attempts: 1, took_us },
             };
             if is_backend_failure(&dial_error) {
-                self.record_connect_failure(&backend.counters, &dial_error);
-                backend.probe_failed();
+                self.report_failed_attempt(backend, &dial_error, started_at);
             }
             Err(dial_error)
         }
+    }
+
+    /// Reports an attempt that began at `started_at` and failed because of the backend.
+    #[cold]
+    fn report_failed_attempt(&self, backend: &PoolBackend, error: &DialError, started_at: Instant) {
+        let (counters, failure) = (&backend.counters, error.connect_failure());
+        if failure != ConnectFailure::Other {
+            counters.activity.record_unreachable(counters.age(started_at));
+        }
+        if failure == ConnectFailure::TimedOut && backend.is_merely_busy(started_at) {
+            counters.count_connect_failure();
+            counters.record_balancer_failure();
+            return;
+        }
+        self.record_connect_failure(counters, error);
+        backend.probe_failed();
     }
 }
 

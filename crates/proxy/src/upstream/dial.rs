@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
 use super::backend::Lease;
-use super::connect::{self, Connection, Preamble};
+use super::connect::{Connection, Preamble};
 use super::connections::ConnectionLookup;
 use super::error::DialError;
 use super::plan::BackendProtocol;
@@ -58,36 +58,6 @@ pub(crate) struct AcquiredConnection {
 enum ConnectionSource<T> {
     Idle(T),
     New(Connection),
-}
-
-impl Selection<'_> {
-    /// Excludes the backend of `lease` after `error`, and returns the error to report if no other
-    /// backend succeeds. `connect_time` is the total time spent connecting so far.
-    ///
-    /// # Errors
-    /// The dial must stop, because its deadline has passed or this node is out of resources.
-    fn skip_failed_backend(
-        &mut self,
-        lease: Lease,
-        error: DialError,
-        connect_time: Duration,
-        last_error: Option<DialError>,
-    ) -> Result<DialError, DialError> {
-        if matches!(error, DialError::Deadline) {
-            return Err(last_error.unwrap_or(error));
-        }
-        let error = error.with_totals(self.failure_count() + 1, connect_time);
-        if error.is_local_failure() {
-            return Err(error);
-        }
-        self.mark_failed(lease);
-        // The failure only confirms the health check, so clients and logs see the same outcome as
-        // without the attempt.
-        if connect::is_backend_failure(&error) && self.is_last_resort() {
-            return Ok(DialError::NoBackend);
-        }
-        Ok(error)
-    }
 }
 
 impl Pool {
@@ -158,6 +128,7 @@ impl Pool {
         };
         unreachable.extend_from_slice(selection.failed_backends());
         let (lease, stream, reused, connect_time) = connected?;
+        selection.report_connected();
         let (attempts, acquired_at) =
             (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
         Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at })
@@ -215,6 +186,7 @@ impl Pool {
                 self.connect_to_any(&mut selection, preamble, deadline, no_idle).await?;
             // The relayed protocol is opaque, so a successful connect counts as a success.
             lease.report(Ok(()));
+            selection.report_connected();
             let Connection { stream, session, .. } = connection;
             let (attempts, queued) = (selection.failure_count() + 1, selection.queue_time());
             Ok(Dialed { stream, session, lease, attempts, queued, connect })
@@ -237,12 +209,8 @@ impl Pool {
     {
         async move {
             let mut connect_time = Duration::ZERO;
-            let mut last_error = None;
-            while selection.failure_count() < self.plan().connect_attempts.max(1) {
-                let lease = match selection.next().await {
-                    Ok(lease) => lease,
-                    Err(error) => return Err(error.or_last_error(last_error)),
-                };
+            loop {
+                let lease = selection.next_attempt().await?;
                 if let Some(connection) = take_idle(&lease, selection.queue_time() + connect_time) {
                     return Ok((lease, ConnectionSource::Idle(connection), connect_time));
                 }
@@ -253,16 +221,10 @@ impl Pool {
                     }
                     Err(error) => {
                         connect_time += error.connect_time();
-                        last_error = Some(selection.skip_failed_backend(
-                            lease,
-                            error,
-                            connect_time,
-                            last_error,
-                        )?);
+                        selection.skip_failed_backend(lease, error, connect_time)?;
                     }
                 }
             }
-            Err(last_error.unwrap_or(DialError::NoBackend).into())
         }
     }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::base::BackendSocket;
+use crate::health::failover::ConnectFailure;
 use crate::net::is_resource_exhaustion;
 
 /// Why a client could not be connected to a backend.
@@ -86,6 +87,15 @@ impl DialError {
     /// pointless.
     pub(crate) fn is_local_failure(&self) -> bool {
         matches!(self, DialError::Connect { error, .. } if is_resource_exhaustion(error))
+    }
+
+    /// How the last connection attempt failed.
+    pub(super) fn connect_failure(&self) -> ConnectFailure {
+        match self {
+            DialError::Connect { error, .. } => error.kind().into(),
+            DialError::Timeout { .. } => ConnectFailure::TimedOut,
+            _ => ConnectFailure::Other,
+        }
     }
 
     /// Time spent connecting.

@@ -11,7 +11,7 @@ use crate::base::time;
 use crate::traffic::{Ending, Tells};
 
 /// Whether `status` indicates a backend failure. 501 and 505 only reject an unsupported request.
-fn is_failure(status: u16) -> bool {
+pub(crate) fn is_failure_status(status: u16) -> bool {
     (500..600).contains(&status) && !matches!(status, 501 | 505)
 }
 
@@ -28,7 +28,7 @@ impl Lease {
     /// `None` if it was not. A failure status yields no latency sample (`Tells::Nothing`).
     pub(crate) fn report_response(&self, status: u16, now: Instant, sent_at: Option<Instant>) {
         self.record_status(status, now);
-        match (is_failure(status), sent_at) {
+        match (is_failure_status(status), sent_at) {
             (false, _) => self.report_response_started(now, sent_at),
             (true, Some(sent_at)) => self.update_adaptive_limit(|| now, sent_at, Tells::Nothing),
             (true, None) => {}
@@ -54,7 +54,7 @@ impl Lease {
     /// Records a success or a failure for the load-aware policies.
     fn record_status(&self, status: u16, now: Instant) {
         let load = &self.counters().load;
-        match is_failure(status) {
+        match is_failure_status(status) {
             true => load.failures.failed(self.counters().age(now)),
             false => load.failures.succeeded(|| self.counters().age(now)),
         }

@@ -5,7 +5,6 @@
 //! In a large pool, an event at one backend updates only that backend. The maintenance task then
 //! publishes all such changes as one batch.
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -14,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
 
-use super::backend::{BackendCounters, FailureObserver};
+use super::backend::BackendCounters;
 use super::backend_set::BackendSet;
 use super::carryover::SharedCarryover;
 use super::checker::Checker;
@@ -22,19 +21,23 @@ use super::deps::PoolDeps;
 use super::plan::{OnDown, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
+use super::sampler::Sampler;
 use super::session_health::CutReason;
 use super::state::{BackendEntry, PoolState};
 use super::subset::SetInputs;
+use super::waiting_room::WaitingRoom;
 use crate::balance::ZoneDemand;
 use crate::base::events::EventKind;
 use crate::base::weak_map::WeakMap;
-use crate::base::{BackendSocket, Publisher, time};
+use crate::base::{BackendSocket, Publisher};
 use crate::health::{Transition, Verdict};
 
 mod backends;
 mod checks;
 mod circuits;
 mod dns;
+mod ejections;
+mod fast_checks;
 mod maintenance;
 mod previous_entries;
 mod service;
@@ -42,10 +45,6 @@ mod srv;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
 pub(super) use maintenance::Maintenance;
-
-/// If a backend could not be ejected, the next attempt follows after this many further failures.
-/// This keeps a storm of failures from making workers contend for the pool's lock.
-const EJECTION_RETRY_FAILURES: u32 = 64;
 
 /// The log target, which `log.level` filters can name.
 const LOG_TARGET: &str = "tidegate::upstream::core";
@@ -72,6 +71,9 @@ pub(super) struct PoolInner {
     pub(super) open_circuits: AtomicU32,
     /// A retryable request has arrived since the last maintenance tick.
     pub(super) retryable_seen: AtomicBool,
+    /// Set if the backends are compared with each other.
+    pub(super) sampler: Option<Arc<Sampler>>,
+    pub(super) waiting_room: WaitingRoom,
     /// The limit on concurrent requests.
     pub(super) request_cap: Option<RequestCap>,
     /// Set with `prefer_zone`.
@@ -112,6 +114,7 @@ impl PoolInner {
         // gone, so the ejection ends early.
         if verdict == Verdict::Up && !first {
             entry.health.ejection.cancel(now);
+            entry.end_suspension(now);
             entry.make_probe_due(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
@@ -168,6 +171,13 @@ impl PoolInner {
         }
     }
 
+    /// Records that a backend has accepted a connection, which may end the wait of other clients.
+    pub(super) fn record_reachable(&self, counters: &BackendCounters) {
+        if counters.activity.record_reachable() {
+            self.waiting_room.announce_change();
+        }
+    }
+
     /// Resumes local health checks of a backend that only other nodes were checking, because a
     /// connect to it has failed.
     pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
@@ -179,70 +189,18 @@ impl PoolInner {
         }
     }
 
-    /// Opens the backend's circuit or ejects it, if it has enough consecutive failures and the
-    /// settings allow it.
-    pub(super) fn eject_if_failing(
-        &self,
-        counters: &BackendCounters,
-        reason: &str,
-        consecutive_failures: u32,
-        now: Instant,
-    ) {
-        if self.open_circuit_if_failing(counters, reason, consecutive_failures, now) {
-            return;
-        }
-        let outlier = &self.plan.outlier;
-        if outlier.failures == 0 || consecutive_failures < outlier.failures {
-            return;
-        }
-        let mut state = self.state.lock();
-        if state.closed {
-            return;
-        }
-        let Some(duration) = state.eject(&counters.address, &self.plan, now) else { return };
-        counters.consecutive_failures.store(0, Ordering::Relaxed);
-        counters.silent_closes.clear();
-        let description = format!(
-            "is ejected for {} s: {reason}, {consecutive_failures} in a row",
-            duration.as_secs()
-        );
-        let Some(entry) = state.find(&counters.address) else { return };
-        self.emit_event(EventKind::BackendEjected, entry, &description);
-        tracing::warn!(
-            target: LOG_TARGET,
-            rule = %self.plan.rule,
-            address = %counters.address,
-            label = entry.backend.label.as_deref(),
-            failures = consecutive_failures,
-            seconds = duration.as_secs_f64(),
-            "backend is ejected: {reason}"
-        );
-        self.backend_changed(&mut state, now);
-    }
-
     /// Ends expired ejections, evaluates circuit breakers and publishes the resulting backend set.
     /// Returns the time at which to call this again, or `None` if no timer is pending.
     pub(super) fn tick(self: &Arc<Self>, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         self.merge_lookups(&mut state, now);
         state.exclusions = None;
-        for entry in state.backends_mut() {
-            if entry.health.ejection.readmit(now) {
-                entry.health.slow_start.begin(now);
-                let (rule, address) = (&self.plan.rule, entry.address());
-                self.emit_event(
-                    EventKind::BackendReadmitted,
-                    entry,
-                    "is back in service after its ejection",
-                );
-                let label = entry.backend.label.as_deref();
-                tracing::info!(target: LOG_TARGET, %rule, %address, label, "backend ejection ended");
-            }
-        }
+        self.readmit_expired(&mut state, now);
         self.tick_circuits(&mut state, now);
         self.publish_if_changed(&mut state, now, false);
+        let next_check = self.run_fast_checks(&mut state, now);
         let circuit_change = self.next_circuit_change(&state, now);
-        state.next_change(&self.plan, now).into_iter().chain(circuit_change).min()
+        [state.next_change(&self.plan, now), circuit_change, next_check].into_iter().flatten().min()
     }
 
     /// Applies the peers' health check results (votes) to each backend. They can change its health,
@@ -278,6 +236,12 @@ impl PoolInner {
             entry.backend.counters.delegated.store(delegated, Ordering::Relaxed);
             if let Some(transition) = effect.transition {
                 entry.verdict.invalidate();
+                if transition.verdict == Verdict::Up {
+                    entry.health.checks.adopt_positive();
+                } else if entry.check_scope.fails_open(&self.plan.failover) {
+                    // A vote does not show whether the backend is slow or has declared itself unfit.
+                    entry.check_now();
+                }
                 self.apply_transition(
                     entry,
                     transition,
@@ -318,11 +282,11 @@ impl PoolInner {
 
     fn publish_set(&self, state: &mut PoolState, now: Instant, backends_changed: bool) {
         let eligibility = state.eligibility(&self.plan, now);
-        let last_resort = state.last_resort(&self.plan);
+        let standings = state.standings(&self.plan, &eligibility, now);
         let previous = self.publisher.current();
         if !backends_changed
             && eligibility == state.eligibility
-            && last_resort == previous.inputs().last_resort
+            && standings == previous.inputs().standings
         {
             return;
         }
@@ -332,10 +296,13 @@ impl PoolInner {
             backup_policy: self.plan.backup_policy,
             backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
             eligibility: eligibility.clone(),
-            last_resort,
+            standings,
             unresolved: state.unresolved_names(),
             zone_demand: self.zone_demand.clone(),
         });
+        if let Some(sampler) = &self.sampler {
+            sampler.set_backend_count(eligibility.len());
+        }
         state.eligibility = eligibility;
         set.mark_in_use(&previous);
         if set.is_panic_mode() != previous.is_panic_mode() {
@@ -352,12 +319,15 @@ impl PoolInner {
         self.publisher.publish(set);
         // A backend that came up has slots for queued connections.
         self.queue.backend_set_changed();
+        self.waiting_room.announce_change();
     }
 
     /// Stops the pool's background tasks, and releases their results. The last backend set
     /// remains available to connection attempts in flight.
     pub(super) fn close(&self) {
         self.maintenance.stop();
+        // Waiting clients continue with the replacement pool.
+        self.waiting_room.announce_change();
         let removed = {
             let mut state = self.state.lock();
             state.closed = true;
@@ -366,29 +336,5 @@ impl PoolInner {
         };
         // Drop outside the lock: the last reference to a verdict entry removes it from the table.
         drop(removed);
-    }
-}
-
-impl FailureObserver for PoolInner {
-    /// Tries to eject the backend when its failure streak reaches the threshold, and again after
-    /// every `EJECTION_RETRY_FAILURES` further failures.
-    fn request_failed(
-        &self,
-        backend: &BackendCounters,
-        reason: &dyn fmt::Display,
-        consecutive_failures: u32,
-    ) {
-        let (rule, address) = (&self.plan.rule, &backend.address);
-        tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
-        let excess = consecutive_failures.checked_sub(self.failure_threshold());
-        if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {
-            let reason = format!("requests failed ({reason})");
-            self.eject_if_failing(backend, &reason, consecutive_failures, time::now());
-        }
-    }
-
-    fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32) {
-        let reason = "sessions closed immediately without data";
-        self.eject_if_failing(backend, reason, client_count, time::now());
     }
 }

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! A dial reads the last published set and takes a slot with one atomic operation. It takes a lock
-//! only to queue, to take over a delegated health check after a failed connect, or to eject a
-//! backend.
+//! only to queue, after a failed connect, or for a sample that compares the backends (`sampling`).
+//! [`crate::health::failover`] decides in which order backends are tried, when they are ejected, and
+//! how long a client waits for a restart (`restart_wait`).
 //!
 //! Backends come from sources such as the configuration, DNS and the admin API (`source`). With a
 //! circuit breaker, request results open and close each backend's circuit (`inner::circuits`), and
@@ -25,6 +26,7 @@
 //! With HTTP/2 backends, a request takes a stream of a shared connection (`shared`). Connections
 //! that have carried NTLM or Negotiate stay with their client (`private`).
 
+mod activity;
 mod backend;
 mod backend_set;
 mod capped_idle;
@@ -39,7 +41,6 @@ mod deps;
 mod dial;
 mod discovery;
 mod error;
-mod exclusions;
 mod feedback;
 mod idle;
 mod idle_quota;
@@ -56,6 +57,9 @@ mod probe;
 mod probe_permit;
 mod queue;
 mod request_cap;
+mod restart_wait;
+mod sampler;
+mod sampling;
 mod selection;
 mod selection_order;
 mod session_health;
@@ -67,6 +71,7 @@ mod sticky;
 mod subset;
 mod target;
 mod verdict_entry;
+mod waiting_room;
 mod zone_demand;
 
 pub use backend::Lease;
@@ -82,6 +87,7 @@ pub use dial::Dialed;
 #[doc(hidden)]
 pub use discovery::{Discovery, Instance, ServiceState};
 pub use error::DialError;
+pub(crate) use feedback::is_failure_status;
 pub(crate) use idle_quota::IdleQuota;
 #[cfg(feature = "node")]
 #[doc(hidden)]
@@ -93,6 +99,8 @@ pub use plan::{BackendPlan, BackendProtocol, CheckTls, OnDown, PoolPlan, QueuePl
 pub use pool::{Pool, Predecessor};
 pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
+pub(crate) use restart_wait::FailedRound;
+pub(crate) use sampling::Sample;
 pub(crate) use selection::{
     FlowBackend, FlowBackends, SelectionParams, WaitContext, WaitingDialError,
 };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::balance::Policy;
 use crate::base::{Endpoint, LimitId, Ratio, RuleName};
+use crate::health::failover::FailoverPlan;
 use crate::health::{BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan};
 use crate::net::HeaderVersion;
 use crate::net::tls::OriginatePlan;
@@ -20,6 +21,8 @@ pub(crate) const DEFAULT_PANIC_THRESHOLD: f32 = 0.0;
 pub(crate) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default [`PoolPlan::connect_attempts`].
 pub(crate) const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
+/// The default [`PoolPlan::dns_expire_after`], which is HAProxy's default for `hold nx`.
+const DEFAULT_DNS_EXPIRE_AFTER: Duration = Duration::from_secs(30);
 
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,6 +67,11 @@ pub struct PoolPlan {
     pub connect_timeout: Duration,
     /// Maximum number of backends tried for one connection.
     pub connect_attempts: u32,
+    /// How refusals, restarts and slow health checks are handled.
+    pub failover: FailoverPlan,
+    /// How long a name keeps its addresses while the name servers deny that it exists. Zero keeps
+    /// them indefinitely.
+    pub dns_expire_after: Duration,
     /// Maximum number of concurrent connections per backend.
     pub connection_limit: Option<NonZeroU32>,
     /// Treat the connection limit as a ceiling, and lower it when latency rises.
@@ -109,6 +117,8 @@ impl PoolPlan {
             slow_start: Duration::ZERO,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             connect_attempts: DEFAULT_CONNECT_ATTEMPTS,
+            failover: FailoverPlan::default(),
+            dns_expire_after: DEFAULT_DNS_EXPIRE_AFTER,
             connection_limit: None,
             adaptive: false,
             shared_caps: None,

@@ -23,11 +23,13 @@ use super::lookups::Lookups;
 use super::plan::{BackendPlan, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
+use super::sampler::Sampler;
 use super::session_health::CutReason;
 use super::source::Source;
 use super::state::{BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
+use super::waiting_room::WaitingRoom;
 use super::zone_demand;
 use crate::balance::PickSeed;
 use crate::base::{BackendSocket, Endpoint, View, publish_and_view, time};
@@ -119,7 +121,7 @@ impl Pool {
             backup_policy: plan.backup_policy,
             backends: Vec::new(),
             eligibility: Vec::new(),
-            last_resort: Vec::new(),
+            standings: Vec::new(),
             unresolved: Vec::new(),
             zone_demand: None,
         }));
@@ -141,6 +143,8 @@ impl Pool {
         let previous_demand = previous.and_then(|old| old.inner.zone_demand.as_ref());
         let zone_demand = zone_demand::start(&plan, &deps, previous_demand);
         let inner = Arc::new(PoolInner {
+            sampler: Sampler::for_plan(&plan),
+            waiting_room: WaitingRoom::default(),
             plan,
             deps,
             carryover,
@@ -498,12 +502,14 @@ impl Pool {
 
     /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
     pub(super) fn record_connect_failure(&self, counters: &BackendCounters, error: &DialError) {
-        let consecutive_failures = counters.record_connect_failure();
+        counters.count_connect_failure();
+        let consecutive_failures = counters.record_failure();
         tracing::debug!(target: LOG_TARGET, rule = %self.plan().rule, address = %counters.address, fault = %error, "connect failed");
         let now = time::now();
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);
         }
+        self.inner.state.lock().refresh_name_of(&counters.address);
         self.inner.eject_if_failing(
             counters,
             "connection attempts failed",

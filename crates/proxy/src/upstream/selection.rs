@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::failures::Failures;
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
 use super::pool::Pool;
@@ -19,6 +20,7 @@ use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
 use crate::base::{BackendSocket, ClientAddr, id};
 
+mod failures;
 mod flows;
 mod permits;
 mod preview;
@@ -85,6 +87,8 @@ pub(crate) struct Selection<'a> {
     excluded: Vec<BackendSocket>,
     /// The number of entries in `excluded` that come from earlier attempts.
     tried_count: u16,
+    /// Set after the first failed connection attempt.
+    failures: Option<Box<Failures>>,
     may_queue: bool,
     /// Time spent in the queue. Stored as milliseconds to keep the dial future small.
     queued_ms: u32,
@@ -165,6 +169,7 @@ impl Pool {
             subset,
             excluded,
             tried_count: tried,
+            failures: None,
             may_queue,
             queued_ms: 0,
             retryable,
@@ -246,23 +251,30 @@ impl Selection<'_> {
         match self.try_slot_unless_queued() {
             Some(SlotResult::Acquired(lease)) => Ok(lease),
             _ if self.pool.is_at_max_requests() => Err(DialError::MaxRequests.into()),
-            Some(SlotResult::Exhausted) if self.pool.has_open_circuit() => {
-                Err(DialError::CircuitOpen.into())
-            }
-            Some(SlotResult::Exhausted) => Err(DialError::NoBackend.into()),
+            Some(SlotResult::Exhausted) => Ok(self.next_from_reserve()?),
             Some(SlotResult::Full) => self.next_when_full().await,
             None => self.next_from_queue().await,
         }
     }
 
+    /// Takes a slot at an ejected or down backend, after all backends in service have failed. A retry
+    /// does not get one, because a backend in service has been reached and its result may be better.
+    fn next_from_reserve(&mut self) -> Result<Lease, DialError> {
+        if self.tried_count == 0
+            && let Some(lease) = self.with_order(SelectionOrder::reserve_slot)
+        {
+            return Ok(lease);
+        }
+        Err(if self.pool.has_open_circuit() {
+            DialError::CircuitOpen
+        } else {
+            DialError::NoBackend
+        })
+    }
+
     /// Excludes the backend of `lease` from the rest of this selection.
     pub(crate) fn mark_failed(&mut self, lease: Lease) {
         self.excluded.push(lease.address());
-    }
-
-    /// Whether all allowed backends are down.
-    pub(super) fn is_last_resort(&mut self) -> bool {
-        self.with_order(|order, _, _| order.last_resort)
     }
 
     /// The seed to pass as [`SelectionParams::resume_seed`].

@@ -1,4 +1,4 @@
-//! The order in which backends are tried: by the policy, primaries before backups.
+//! The order in which backends are tried: tier by tier, and by the policy within each tier.
 
 mod zones;
 
@@ -8,13 +8,14 @@ use self::zones::ZoneTiers;
 use super::backend::{Lease, PoolBackend};
 use crate::balance::{BackendLoad, Loads, PickSeed, Policy, Selector, WeightedBackend, ZoneDemand};
 use crate::base::{BackendSocket, time};
-use crate::health::Selection;
+use crate::health::failover::Preference;
 
-/// Two tiers of backends. The second is used when the first is exhausted.
+/// A [`Preference`] with a balancer for each tier.
 #[derive(Debug)]
 pub(super) struct SelectionOrder {
-    first: Tier,
-    second: Tier,
+    tiers: Box<[Tier]>,
+    /// The number of leading tiers that are in service. The others are in reserve.
+    in_service: usize,
     /// The first tier by zone, if the pool prefers zones.
     zones: Option<Box<ZoneTiers>>,
     /// Panic mode: too few backends are healthy, so all are used.
@@ -31,6 +32,8 @@ struct Tier {
     loads: Box<[Arc<BackendLoad>]>,
     /// The weights that the backends have once slow start is over.
     full_weights: Box<[u32]>,
+    /// The tier takes the clients for which the previous one has no room.
+    extends_previous: bool,
 }
 
 impl Loads for Tier {
@@ -79,59 +82,55 @@ impl Tier {
         // Effective weights are in hundredths of the configured weight.
         let full_weights = backends.iter().map(|backend| backend.weight.saturating_mul(100));
         let full_weights = full_weights.collect();
-        Tier { selector: Selector::new(policy, &weighted), backends, loads, full_weights }
+        let selector = Selector::new(policy, &weighted);
+        Tier { selector, backends, loads, full_weights, extends_previous: false }
     }
 }
 
 impl SelectionOrder {
-    /// Builds the two tiers from `selection`: the backends to try first, and the fallbacks
-    /// (`then`). The indexes in `selection` refer to `backends`.
+    /// Builds the tiers of `preference`, whose indexes refer to `backends`.
     pub(super) fn new(
         policy: Policy,
         backends: &[&Arc<PoolBackend>],
-        selection: &Selection,
+        preference: &Preference,
         zone_demand: Option<&ZoneDemand>,
     ) -> Self {
+        let tiers = preference.tiers.iter().map(|tier| Tier {
+            extends_previous: tier.extends_previous,
+            ..Tier::new(policy, backends, &tier.backends)
+        });
         SelectionOrder {
-            first: Tier::new(policy, backends, &selection.first),
-            second: Tier::new(policy, backends, &selection.then),
+            tiers: tiers.collect(),
+            in_service: preference.in_service,
             zones: zone_demand
-                .and_then(|demand| ZoneTiers::new(policy, backends, selection, demand))
+                .and_then(|demand| ZoneTiers::new(policy, backends, preference, demand))
                 .map(Box::new),
-            panic: selection.panic,
-            last_resort: false,
+            panic: preference.panic,
+            last_resort: preference.is_last_resort,
         }
     }
 
-    /// Takes a slot at the first backend that has room and is not in `excluded`. A full first tier
-    /// does not overflow into the second: backups replace failed backends, not busy ones.
+    /// Takes a slot at the first backend in service that has room and is not in `excluded`.
     pub(super) fn first_slot(&self, seed: PickSeed, excluded: &[BackendSocket]) -> SlotResult {
         if let Some(zones) = &self.zones
             && let Some(lease) = zones.first_accepted(seed, excluded, PoolBackend::try_acquire_slot)
         {
             return SlotResult::Acquired(lease);
         }
-        for tier in [&self.first, &self.second] {
-            let mut any_full = false;
-            for index in tier.selector.candidates(seed, tier) {
-                let backend = &tier.backends[index];
-                if excluded.contains(&backend.counters.address) {
-                    continue;
-                }
-                if let Some(lease) = backend.try_acquire_slot() {
-                    return SlotResult::Acquired(lease);
-                }
-                any_full = true;
-            }
-            if any_full {
-                return SlotResult::Full;
-            }
-        }
-        SlotResult::Exhausted
+        first_slot_in(self.tiers_in_service(), seed, excluded)
     }
 
-    /// Like [`SelectionOrder::first_slot`], but `accept` decides whether a backend has room.
-    /// Consistent hashing ignores load here, so that every node selects the same backend for a flow.
+    /// Like [`SelectionOrder::first_slot`], among the backends in reserve.
+    pub(super) fn reserve_slot(&self, seed: PickSeed, excluded: &[BackendSocket]) -> Option<Lease> {
+        match first_slot_in(&self.tiers[self.in_service..], seed, excluded) {
+            SlotResult::Acquired(lease) => Some(lease),
+            SlotResult::Full | SlotResult::Exhausted => None,
+        }
+    }
+
+    /// The first result of `accept` in the first tier that has an untried backend, which may be in
+    /// reserve. Consistent hashing ignores load here, so that every node selects the same backend for
+    /// a flow.
     pub(super) fn first_accepted<T>(
         &self,
         policy: Policy,
@@ -146,7 +145,7 @@ impl SelectionOrder {
         }
         let is_untried = |backend: &PoolBackend| !excluded.contains(&backend.counters.address);
         let has_untried = |tier: &&Tier| tier.backends.iter().any(|backend| is_untried(backend));
-        let tier = [&self.first, &self.second].into_iter().find(has_untried)?;
+        let tier = self.tiers.iter().find(has_untried)?;
         let try_backend = |index: usize| {
             let backend = &tier.backends[index];
             if is_untried(backend) { accept(backend) } else { None }
@@ -158,42 +157,72 @@ impl SelectionOrder {
         }
     }
 
-    /// All selectable backends.
+    /// All backends in service.
     pub(super) fn backends(&self) -> impl Iterator<Item = &Arc<PoolBackend>> {
-        self.first.backends.iter().chain(&self.second.backends)
+        self.tiers_in_service().iter().flat_map(|tier| &tier.backends)
     }
 
-    /// Whether the backend at `address` is in the first tier.
+    /// Whether the backend at `address` is in the first tier, or would be if it were not slow.
     pub(super) fn is_in_first_tier(&self, address: &BackendSocket) -> bool {
-        self.first.backends.iter().any(|backend| backend.counters.address == *address)
+        let first = self.tiers.chunk_by(|_, next| next.extends_previous).next();
+        let mut backends = first.into_iter().flatten().flat_map(|tier| &tier.backends);
+        backends.any(|backend| backend.counters.address == *address)
     }
 
-    /// Whether every backend is in `excluded`.
+    /// Whether every backend in service is in `excluded`.
     pub(super) fn is_exhausted(&self, excluded: &[BackendSocket]) -> bool {
         self.backends().all(|backend| excluded.contains(&backend.counters.address))
     }
 
     /// The backends that have a cluster-wide connection limit, in this connection's selection order
-    /// and without the `excluded` ones. The fallback tier is used only if the first has no backend
-    /// left.
+    /// and without the `excluded` ones. A later tier is used only if no earlier backend is left.
     pub(super) fn backends_with_shared_caps(
         &self,
         seed: PickSeed,
         excluded: &[BackendSocket],
     ) -> Vec<Arc<PoolBackend>> {
-        let tier = |tier: &Tier| {
-            let backends = tier.selector.candidates(seed, tier).map(|index| &tier.backends[index]);
-            let untried = backends.filter(|backend| !excluded.contains(&backend.counters.address));
-            untried.cloned().collect::<Vec<_>>()
-        };
-        let first = tier(&self.first);
-        let mut backends = if first.is_empty() { tier(&self.second) } else { first };
+        let mut backends = Vec::new();
+        for tier in self.tiers_in_service() {
+            if !backends.is_empty() && !tier.extends_previous {
+                break;
+            }
+            let ordered = tier.selector.candidates(seed, tier).map(|index| &tier.backends[index]);
+            let untried = ordered.filter(|backend| !excluded.contains(&backend.counters.address));
+            backends.extend(untried.cloned());
+        }
         backends.retain(|backend| backend.shared_cap.is_some());
         if let Some(zones) = &self.zones {
             zones.sort(seed, &mut backends);
         }
         backends
     }
+
+    fn tiers_in_service(&self) -> &[Tier] {
+        &self.tiers[..self.in_service]
+    }
+}
+
+/// Takes a slot at the first backend of `tiers` that has room and is not in `excluded`. A full tier
+/// does not overflow into the next: backups replace failed backends, not busy ones.
+#[inline]
+fn first_slot_in(tiers: &[Tier], seed: PickSeed, excluded: &[BackendSocket]) -> SlotResult {
+    let mut any_full = false;
+    for tier in tiers {
+        if any_full && !tier.extends_previous {
+            break;
+        }
+        for index in tier.selector.candidates(seed, tier) {
+            let backend = &tier.backends[index];
+            if excluded.contains(&backend.counters.address) {
+                continue;
+            }
+            if let Some(lease) = backend.try_acquire_slot() {
+                return SlotResult::Acquired(lease);
+            }
+            any_full = true;
+        }
+    }
+    if any_full { SlotResult::Full } else { SlotResult::Exhausted }
 }
 
 #[derive(Debug)]

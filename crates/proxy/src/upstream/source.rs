@@ -22,10 +22,6 @@ use super::target::Target;
 use crate::base::{BackendSocket, Endpoint, Service};
 use crate::net::resolver::SrvRecord;
 
-/// How long the records of an SRV name are kept while the name servers deny that they exist. This is
-/// HAProxy's default for `hold nx`.
-pub(super) const SRV_HOLD_TIME: Duration = Duration::from_secs(30);
-
 /// The origin of some of a pool's backends. If two sources list the same endpoint, the settings of
 /// the earlier variant apply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -67,7 +63,7 @@ struct Report {
     instances: Arc<[Instance]>,
     /// The name under which the SRV records were found, including its search domain.
     srv_owner: Option<String>,
-    /// The start of an unbroken series of lookups that denied the SRV records.
+    /// The start of an unbroken series of lookups that denied the name's records.
     denied_since: Option<Instant>,
     /// The error of the last refresh. The list is then the last successful result.
     error: Option<String>,
@@ -122,18 +118,20 @@ impl Sources {
         }
     }
 
-    /// Records a lookup of the SRV name `name` that found nothing. Returns the time until its records
-    /// expire, or `None` if it has none or they are kept indefinitely.
-    pub(super) fn hold_srv(
+    /// Records a lookup of the host name or SRV name `name` that found nothing. Returns the time until
+    /// its records expire, or `None` if it has none or they are kept indefinitely.
+    pub(super) fn hold_records(
         &mut self,
         name: &Endpoint,
         is_denied: bool,
+        expire_after: Duration,
         now: Instant,
     ) -> Option<Duration> {
         let report = self.0.get_mut(&Source::Lookup(name.clone()))?;
-        let is_expiring = is_denied && !report.srv_records.is_empty();
+        let has_records = !report.backends.is_empty() || !report.srv_records.is_empty();
+        let is_expiring = is_denied && has_records && !expire_after.is_zero();
         report.denied_since = is_expiring.then_some(report.denied_since.unwrap_or(now));
-        Some((report.denied_since? + SRV_HOLD_TIME).saturating_duration_since(now))
+        Some(expire_after.saturating_sub(now.saturating_duration_since(report.denied_since?)))
     }
 
     /// The last known records of the SRV name `name`.

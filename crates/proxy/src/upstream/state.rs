@@ -1,24 +1,27 @@
 //! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
 //! and publishes the result.
 
+mod rotation;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
 use super::checker::Subscription;
-use super::exclusions::Exclusions;
 use super::plan::{BackendPlan, PoolPlan};
 use super::probe_permit::ProbePermit;
 use super::source::{Aliases, Sources};
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendSocket, Endpoint};
+use crate::health::failover::{CheckHistory, CheckScope, Exclusions, Suspension};
 use crate::health::{
     BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
-    HealthTracker, RequestTotals, SlowStart, most_out,
+    HealthTracker, RequestTotals, SlowStart,
 };
 use crate::http::RequestCounts;
 
@@ -43,7 +46,7 @@ pub(super) struct PoolState {
     /// Counted on first use in each batch.
     pub(super) exclusions: Option<Exclusions>,
     /// The task that follows each listed host name or service.
-    pub(super) lookup_tasks: HashMap<Endpoint, AbortOnDropTask>,
+    pub(super) lookup_tasks: HashMap<Endpoint, LookupTask>,
     /// Startup is over, so new backends begin with a slow start.
     pub(super) is_running: bool,
     /// The eligibility in the published backend set.
@@ -77,9 +80,9 @@ pub(super) struct BackendEntry {
     pub(super) health: Box<BackendHealth>,
     /// Service discovery reports that the backend is about to stop.
     pub(super) is_draining: bool,
-    /// The health check does nothing but connect to the traffic port. A client's own connect then
-    /// tests the same thing, and is more recent.
-    pub(super) has_connect_check: bool,
+    pub(super) check_scope: CheckScope,
+    /// A check was requested ahead of the interval, and has not finished.
+    pub(super) awaits_fast_check: bool,
     /// `None` if health checks are disabled.
     pub(super) check: Option<Subscription>,
 }
@@ -88,10 +91,16 @@ pub(super) struct BackendEntry {
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
+    pub(super) checks: CheckHistory,
     pub(super) ejection: Ejection,
+    pub(super) suspension: Suspension,
+    /// When the comparison last found the backend's samples to be unusually bad.
+    pub(super) anomaly_at: Option<Instant>,
     pub(super) slow_start: SlowStart,
     /// The backend's circuit is open, and the pool has applied that change.
     pub(super) circuit_open: bool,
+    /// The circuit opened while the backend accepted no connections, as during a restart.
+    pub(super) circuit_opened_unreachable: bool,
     pub(super) error_rate: ErrorRate,
     /// The request totals at the last evaluation of the circuits.
     pub(super) last_totals: RequestTotals,
@@ -103,6 +112,14 @@ pub(super) struct BackendHealth {
     /// The verdict from the carryover, until the first check has finished.
     pub(super) was_healthy: Option<bool>,
     pub(super) last_check: String,
+}
+
+/// The task that follows one host name or service.
+#[derive(Debug)]
+pub(super) struct LookupTask {
+    pub(super) _task: AbortOnDropTask,
+    /// Requests a lookup ahead of the TTL.
+    pub(super) refresh: Arc<Notify>,
 }
 
 /// A task that is aborted on drop.
@@ -143,32 +160,10 @@ impl BackendEntry {
         }
     }
 
-    /// Whether the backend may receive traffic. It is `Out` while it is ejected or its circuit is
-    /// open, and otherwise depends on the health checks.
-    fn condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
-        match self.health.ejection.until().is_some() || self.health.circuit_open {
-            true => Condition::Out,
-            false => self.condition_from_checks(plan, now),
-        }
-    }
-
-    /// Whether, and at what percentage of its weight, the backend may receive traffic according to
-    /// health checks and slow start alone. The weight is halved if most peers report it down
-    /// (`Doubted`).
-    fn condition_from_checks(&self, plan: &PoolPlan, now: Instant) -> Condition {
-        let percent = self.health.slow_start.percent(plan.slow_start, now);
-        match self.combined_verdict(plan) {
-            CombinedVerdict::Good => Condition::Usable { percent },
-            CombinedVerdict::Doubted => Condition::Usable { percent: percent / 2 },
-            CombinedVerdict::Bad => Condition::Out,
-            CombinedVerdict::Unknown => Condition::Unknown,
-        }
-    }
-
     /// The state to show in the admin API. An open circuit appears as `Ejected`. A backend that
     /// only the peers report down (`Doubted`) still appears as `Up`.
     fn state(&self, plan: &PoolPlan) -> BackendState {
-        if self.health.ejection.until().is_some() || self.health.circuit_open {
+        if self.is_ejected() || self.health.circuit_open {
             return BackendState::Ejected;
         }
         match self.combined_verdict(plan) {
@@ -268,6 +263,13 @@ impl PoolState {
         Some(&self.listed.get(listed)?.plan.address)
     }
 
+    /// Looks up the name of the failing backend at `address` again, in case it has moved.
+    pub(super) fn refresh_name_of(&self, address: &BackendSocket) {
+        if let Some(task) = self.owner(address).and_then(|name| self.lookup_tasks.get(name)) {
+            task.refresh.notify_one();
+        }
+    }
+
     fn position(&self, address: &BackendSocket) -> Option<(usize, usize)> {
         let index = self.positions.binary_search_by_key(&address, |(address, _)| address).ok()?;
         Some(self.positions[index].1)
@@ -298,55 +300,6 @@ impl PoolState {
         entry.is_draining || self.is_listed(&self.drained, entry)
     }
 
-    /// Returns the weight, backup flag and usability of each backend, in listed order. If no
-    /// backend is usable and `max_ejected` is below 100%, ejections and open circuits are ignored.
-    pub(super) fn eligibility(&self, plan: &PoolPlan, now: Instant) -> Vec<Eligibility> {
-        let eligibility_of = |entry: &BackendEntry| Eligibility {
-            // Weight 0 excludes it even in panic mode, and from the healthy share.
-            weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
-            backup: entry.backend.is_backup(),
-            condition: match self.is_listed(&self.dismissed, entry) && self.is_drained(entry) {
-                true => Condition::Out,
-                false => entry.condition(plan, now),
-            },
-        };
-        let mut eligibilities: Vec<_> = self.backends().map(eligibility_of).collect();
-        let weighted = || eligibilities.iter().filter(|eligibility| eligibility.weight > 0);
-        let total = weighted().count();
-        if weighted().all(|eligibility| eligibility.condition == Condition::Out)
-            && most_out(&plan.outlier, total) < total
-        {
-            // No other backend is left since these were ejected, so use the ejected ones.
-            for (eligibility, entry) in eligibilities.iter_mut().zip(self.backends()) {
-                if eligibility.weight > 0 {
-                    eligibility.condition = entry.condition_from_checks(plan, now);
-                    entry.make_probe_due(now);
-                }
-            }
-        }
-        eligibilities
-    }
-
-    /// For each backend in listed order, whether it may be tried when no backend is usable. This
-    /// applies to a down backend whose check is a plain TCP connect, because it may have restarted
-    /// since then.
-    pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
-        if plan.check.kind.is_none() {
-            return vec![false; self.backends().count()];
-        }
-        let accepts_traffic =
-            |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
-        let total = self.backends().filter(accepts_traffic).count();
-        // With `max_ejected: 100%`, ejections and open circuits apply to the last backend too.
-        let can_eject_all = most_out(&plan.outlier, total) >= total;
-        let may_try = |entry: &BackendEntry| {
-            entry.combined_verdict(plan) == CombinedVerdict::Bad
-                && entry.has_connect_check
-                && !(can_eject_all && entry.state(plan) == BackendState::Ejected)
-        };
-        self.backends().map(may_try).collect()
-    }
-
     /// Whether every backend has a result from its current check, and every name was looked up.
     pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
         let is_checked = |entry: &BackendEntry| {
@@ -359,71 +312,14 @@ impl PoolState {
             && self.backends().all(is_checked)
     }
 
-    /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
-    pub(super) fn eject(
-        &mut self,
-        address: &BackendSocket,
-        plan: &PoolPlan,
-        now: Instant,
-    ) -> Option<Duration> {
-        let entry = self.find(address)?;
-        let in_use = entry.health.ejection.until().is_none()
-            && matches!(
-                entry.combined_verdict(plan),
-                CombinedVerdict::Good | CombinedVerdict::Doubted
-            );
-        if !in_use {
-            return None;
-        }
-        let (pool, backend) = self.count_exclusions(address, plan)?;
-        if !pool.try_eject(backend, &plan.outlier) {
-            return None;
-        }
-        Some(self.find(address)?.health.ejection.eject(&plan.outlier, now))
-    }
-
-    /// Whether the circuit of the backend at `address` may open. If so, the caller must open it.
-    pub(super) fn reserve_open_circuit(
-        &mut self,
-        address: &BackendSocket,
-        plan: &PoolPlan,
-    ) -> bool {
-        self.count_exclusions(address, plan)
-            .is_some_and(|(pool, backend)| pool.try_open_circuit(backend, &plan.outlier))
-    }
-
-    /// The counts of the pool, and those of the backend at `address`.
-    fn count_exclusions(
-        &mut self,
-        address: &BackendSocket,
-        plan: &PoolPlan,
-    ) -> Option<(&mut Exclusions, Exclusions)> {
-        let count = |entry: &BackendEntry| {
-            let is_undrained = !self.is_drained(entry);
-            let is_candidate = is_undrained && entry.backend.weight > 0;
-            let state = entry.state(plan);
-            let is_in_use = matches!(state, BackendState::Up | BackendState::Unchecked);
-            Exclusions {
-                undrained: is_undrained.into(),
-                ejected: entry.health.ejection.until().is_some().into(),
-                candidates: is_candidate.into(),
-                excluded: (is_candidate && state == BackendState::Ejected).into(),
-                in_use: (is_candidate && is_in_use).into(),
-            }
-        };
-        let (listed, entry) = self.position(address)?;
-        let backend = count(self.listed.get(listed)?.entries.get(entry)?);
-        let cached = self.exclusions.filter(|_| self.is_batched());
-        let pool = cached.or_else(|| self.backends().map(count).reduce(Exclusions::sum))?;
-        Some((self.exclusions.insert(pool), backend))
-    }
-
-    /// The time at which the next ejection ends or the next slow start step is due.
+    /// The time at which the next ejection ends, or the next trial or slow start step is due.
     pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
-        let next_step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
-        self.backends()
-            .filter_map(|entry| entry.health.ejection.until().or_else(|| next_step(&entry.health)))
-            .min()
+        let next_change = |health: &BackendHealth| {
+            let next_step = || health.slow_start.next_step(plan.slow_start, now);
+            let next_trial = health.suspension.next_change(&plan.outlier, now);
+            health.ejection.until().or_else(next_step).into_iter().chain(next_trial).min()
+        };
+        self.backends().filter_map(|entry| next_change(&entry.health)).min()
     }
 
     /// The pool's status, except for panic mode and the queue, which the caller fills in.
@@ -507,6 +403,7 @@ impl PoolState {
             let mut previous = entry.inherited_state();
             if check_changed(&entry.backend.name) {
                 previous.health.tracker.reset();
+                previous.health.checks = CheckHistory::default();
                 previous.health.was_healthy = None;
                 previous.health.has_new_check = true;
             }

@@ -15,7 +15,8 @@ use super::backend::PoolBackend;
 use super::selection_order::SelectionOrder;
 use crate::balance::{Policy, ZoneDemand};
 use crate::base::{BackendSocket, Endpoint, Ratio};
-use crate::health::{BackupPolicy, Condition, Eligibility, select};
+use crate::health::failover::{Candidate, Preference, Standing};
+use crate::health::{BackupPolicy, Condition, Eligibility};
 
 /// Decides by configured name and address whether a backend may be used. An unresolved name is
 /// passed with the unspecified address.
@@ -33,8 +34,8 @@ pub(super) struct SetInputs {
     pub(super) backends: Vec<Arc<PoolBackend>>,
     /// Indexed like `backends`.
     pub(super) eligibility: Vec<Eligibility>,
-    /// By index: the backend is down, but may be tried when no other backend can be used.
-    pub(super) last_resort: Vec<bool>,
+    /// Indexed like `backends`.
+    pub(super) standings: Vec<Standing>,
     /// Listed host names that have no backend in this set.
     pub(super) unresolved: Vec<Endpoint>,
     /// Set with `prefer_zone`.
@@ -58,8 +59,7 @@ impl SetInputs {
         self.order_where(policy, |index| mask.allows(index))
     }
 
-    /// The order of the backends whose index `allows` accepts. If none of them is usable, the
-    /// last-resort backends are treated as unchecked, so that they are tried.
+    /// The order of the backends whose index `allows` accepts.
     pub(super) fn order_where(
         &self,
         policy: Policy,
@@ -67,24 +67,16 @@ impl SetInputs {
     ) -> SelectionOrder {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
-        let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();
-        let select_from = |eligibility: &[Eligibility]| {
-            let selection = select(eligibility, self.panic_threshold);
-            self.backup_policy.apply(selection, |index| backends[index].rank)
+        let candidate = |index: usize| Candidate {
+            eligibility: self.eligibility[index],
+            standing: self.standings[index],
+            rank: self.backends[index].rank,
         };
-        let selection = select_from(&eligibility);
-        if !selection.first.is_empty() {
-            return SelectionOrder::new(policy, &backends, &selection, self.zone_demand.as_deref());
-        }
-        let as_unchecked = |index: usize| match self.last_resort[index] {
-            true => Eligibility { condition: Condition::Unknown, ..self.eligibility[index] },
-            false => self.eligibility[index],
-        };
-        let eligibility: Vec<_> = allowed().map(as_unchecked).collect();
-        let selection = select_from(&eligibility);
-        let mut order = SelectionOrder::new(policy, &backends, &selection, None);
-        order.last_resort = !selection.first.is_empty();
-        order
+        let candidates: Vec<_> = allowed().map(candidate).collect();
+        let keeps_slow = policy == Policy::ConsistentHash;
+        let preference =
+            Preference::new(&candidates, self.panic_threshold, self.backup_policy, keeps_slow);
+        SelectionOrder::new(policy, &backends, &preference, self.zone_demand.as_deref())
     }
 }
 

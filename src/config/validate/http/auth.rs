@@ -9,6 +9,7 @@ use crate::config::file::{self, BackendTls};
 use crate::config::url::Url;
 use crate::config::validate::context::RuleContext;
 use crate::config::validate::{Diagnostics, listeners, originate};
+use crate::health::failover::FailoverPlan;
 use crate::http::field_name::{Role, names_equal};
 use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use crate::internal::proxy::http_plan::HttpPlan;
@@ -131,7 +132,15 @@ fn forward_plan(
     // Nodes share the auth service's health under this name, which no route can have.
     let rule = RuleName::from(format!("{}/#auth", rule_name(context)).as_str());
     let backend = BackendPlan { tls, ..BackendPlan::new(endpoint) };
-    let pool = PoolPlan { backends: vec![backend], ..PoolPlan::new(rule) };
+    let pool = PoolPlan {
+        backends: vec![backend],
+        failover: FailoverPlan {
+            retry_for: context.rule.connect_retry_for.0,
+            ..FailoverPlan::NODE
+        },
+        dns_expire_after: context.rule.dns_expire_after.0,
+        ..PoolPlan::new(rule)
+    };
     Some(ForwardPlan {
         pool,
         host: url.host.clone(),

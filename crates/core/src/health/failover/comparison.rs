@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::streaks::{Significance, Streaks, Thresholds};
+use super::streaks::{Origin, Significance, Streaks, Thresholds};
 use crate::health::OutlierPlan;
 
 /// Minimum time between two samples of one backend, which bounds the cost under load.
@@ -39,15 +39,6 @@ const MAX_STREAK_IDLE: Duration = Duration::from_secs(120);
 pub fn sample_spacing(backend_count: usize) -> Duration {
     let count = u32::try_from(backend_count).unwrap_or(u32::MAX);
     MIN_SAMPLE_SPACING.max(POOL_SAMPLE_SPACING * count)
-}
-
-/// The backend and the request that a sample is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The ID of the backend.
-    pub backend: u64,
-    /// A hash that is equal for requests that take the same work, such as the method and the path.
-    pub request: u32,
 }
 
 /// Identifies a sample whose request was sent completely.

@@ -3,8 +3,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::comparison::Origin;
-
 /// The number of recent results that are kept for the whole pool.
 const HISTORY_LENGTH: usize = 128;
 /// A streak is significant if the usual share of bad results makes it at most this probable.
@@ -13,6 +11,15 @@ const MAX_CHANCE: f64 = 1e-6;
 const MIN_PEER_SUCCESSES: usize = 2;
 /// A streak with this many different requests is not caused by one broken URL.
 const MIN_DISTINCT_REQUESTS: usize = 3;
+
+/// The backend and the request that a sample is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The ID of the backend.
+    pub backend: u64,
+    /// A hash that is equal for requests that take the same work, such as the method and the path.
+    pub request: u32,
+}
 
 /// The least evidence that makes a streak significant.
 #[derive(Clone, Copy, Debug)]

@@ -237,7 +237,9 @@ impl Balancer {
             }
         };
         dialed.map_err(|error| match error {
-            WaitingDialError::Failed(error) => DialError::from_internal(error).into(),
+            WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _) => {
+                DialError::from_internal(error).into()
+            }
             // This pool is never replaced.
             WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_) => {
                 BalanceError::ClientGone(io::ErrorKind::ConnectionAborted.into())

@@ -206,6 +206,10 @@ impl Caller for ProxiedRequest<'_, '_> {
         self.cx.request.head.method()
     }
 
+    fn path(&self) -> &str {
+        self.cx.request.head.path()
+    }
+
     #[inline]
     fn io(&mut self) -> CallerIo<'_> {
         let cx = &mut *self.cx;
@@ -431,7 +435,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         self.groups.backend_count()
     }
 
-    /// Switches a queued request to the reloaded version of its route, and returns the new pool.
+    /// Switches a waiting request to the reloaded version of its route, and returns the new pool.
     /// Returns `None` if the route was removed or no longer forwards.
     fn follow_reload(&mut self) -> Option<Arc<Pool>> {
         let rule = self.cx.session.reloaded_rule(self.cx.rule)?;

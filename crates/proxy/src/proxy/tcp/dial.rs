@@ -2,6 +2,7 @@
 //! queued, the new rule applies.
 
 use std::pin::pin;
+use std::ptr;
 use std::time::Duration;
 
 use crate::base::{BackendSocket, Endpoint};
@@ -13,7 +14,9 @@ use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::Outcome;
 use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, WaitContext, WaitingDialError};
+use crate::upstream::{
+    DialError, Dialed, Lease, Preamble, QueueEntry, Sample, WaitContext, WaitingDialError,
+};
 
 use super::Connected;
 
@@ -29,13 +32,14 @@ impl Authenticated {
             drop(self.admitted.client.peer.0.handshake.take());
         }
         // Boxed, so that the long-lived relay does not keep the dial's memory.
-        let dialed = Box::pin(self.dial_across_reloads(record)).await;
+        let dialed = Box::pin(self.dial_across_restarts(record, age_before_dial)).await;
         match dialed {
             Ok(dialed) => {
                 record.set_phase_times(age_before_dial, dialed.queued, dialed.connect);
                 record.attempts = u8::try_from(dialed.attempts).unwrap_or(u8::MAX);
                 record.backend = Some(dialed.lease.address());
                 record.record_backend_names(|_| BackendNames::from_lease(&dialed.lease));
+                let sample = self.sample(record, &dialed.lease);
                 let upstream = MaybeTlsStream::with_optional_tls(dialed.stream, dialed.session);
                 let Admitted { client, permit, pacer } = self.admitted;
                 let stream = client.peer.0.stream;
@@ -43,12 +47,19 @@ impl Authenticated {
                     stream,
                     self.client_tls.and_then(|client_tls| client_tls.session),
                 );
-                Ok(Connected { client, upstream, lease: dialed.lease, pacer, _permit: permit })
+                Ok(Connected {
+                    client,
+                    upstream,
+                    lease: dialed.lease,
+                    sample,
+                    pacer,
+                    _permit: permit,
+                })
             }
             Err(WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_)) => {
                 Err(self.reject(admission::CLIENT_DISCONNECTED))
             }
-            Err(WaitingDialError::Failed(error)) => {
+            Err(WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _)) => {
                 record.attempts = u8::try_from(error.attempts()).unwrap_or(u8::MAX);
                 let dial_time = record.age().saturating_sub(age_before_dial);
                 if let DialError::Connect { error, .. } = &error {
@@ -78,9 +89,36 @@ impl Authenticated {
         }
     }
 
+    /// Makes the session a sample for the comparison of the backends, if one is due. Its latency is
+    /// the time until the backend first sends data.
+    fn sample(&self, record: &SessionRecord, lease: &Lease) -> Option<Box<Sample>> {
+        if record.is_health_check {
+            return None;
+        }
+        // Each TLS route can lead to another service, whose backends are not comparable.
+        let route = || self.route(record).map_or(0, |route| ptr::from_ref(route).addr() as u32);
+        let mut sample = lease.sample(record.connected_at(), route)?;
+        sample.request_sent();
+        Some(sample)
+    }
+
+    /// Connects to a backend, and waits if all of them may be restarting.
+    async fn dial_across_restarts(
+        &mut self,
+        record: &mut SessionRecord,
+        age_before_dial: Duration,
+    ) -> Result<Dialed, WaitingDialError> {
+        let first = match self.dial_across_reloads(record).await {
+            Err(WaitingDialError::Unreachable(error, round)) => (error, round),
+            dialed => return dialed,
+        };
+        // Boxed, so that rare waiting does not enlarge every dial future.
+        Box::pin(self.wait_for_restart(record, first, age_before_dial)).await
+    }
+
     /// Connects to a backend of the connection's rule. If a reload replaces the pool while the client
     /// is queued, it continues with the new rule.
-    async fn dial_across_reloads(
+    pub(super) async fn dial_across_reloads(
         &self,
         record: &mut SessionRecord,
     ) -> Result<Dialed, WaitingDialError> {

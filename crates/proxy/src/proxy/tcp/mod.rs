@@ -3,10 +3,11 @@
 
 use crate::net::MaybeTlsStream;
 use crate::traffic::{ClientPacer, Permit};
-use crate::upstream::Lease;
+use crate::upstream::{Lease, Sample};
 
 mod dial;
 mod relay;
+mod restart;
 mod session_watch;
 
 pub(crate) use session_watch::is_early_backend_close;
@@ -16,6 +17,7 @@ pub(super) struct Connected {
     client: MaybeTlsStream,
     upstream: MaybeTlsStream,
     lease: Lease,
+    sample: Option<Box<Sample>>,
     pacer: Option<Box<ClientPacer>>,
     _permit: Option<Box<Permit>>,
 }

@@ -38,8 +38,8 @@ impl Connected {
         self,
         record: &SessionRecord,
     ) -> impl Future<Output = Result<RelayEnd, CutReason>> {
-        let Connected { client, upstream, lease, pacer, _permit: permit } = self;
-        let session = SessionWatch { record, lease };
+        let Connected { client, upstream, lease, sample, pacer, _permit: permit } = self;
+        let session = SessionWatch { record, lease, sample: sample.into() };
         let mut state = RelayState { client, upstream, session, pacer, permit };
         async move {
             // Borrow the whole struct. Otherwise the block captures only the fields that it uses,

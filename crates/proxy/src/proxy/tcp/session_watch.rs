@@ -3,9 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::base::time;
 use crate::net::{ByteCounter, MaybeTlsStream, RelayEnd};
-use crate::upstream::{CutReason, Lease};
+use crate::upstream::{CutReason, Lease, Sample};
 
 use crate::proxy::live_connection::Activity;
 use crate::proxy::session_record::SessionRecord;
@@ -17,12 +19,21 @@ const EARLY_CLOSE_THRESHOLD: Duration = Duration::from_secs(1);
 pub(super) struct SessionWatch<'a> {
     pub(super) record: &'a SessionRecord,
     pub(super) lease: Lease,
+    /// Set until the backend first sends data, if the session is compared with those of other
+    /// backends. Only one task uses it, but through a shared reference.
+    pub(super) sample: Mutex<Option<Box<Sample>>>,
 }
 
 impl SessionWatch<'_> {
     /// Why the session must be closed, if its backend went down or was drained with `--cut`.
     pub(super) fn cut_reason(&self) -> Option<CutReason> {
         self.lease.cut_reason(|| self.record.dialed_at())
+    }
+
+    #[inline(never)]
+    fn report_first_data(&self) {
+        let times = (self.record.connected_at(), time::now());
+        self.lease.report_to_comparison(self.sample.lock().take(), false, times);
     }
 
     /// Reports the session to the pool if the backend closed it without sending data. Health checks
@@ -42,7 +53,11 @@ impl ByteCounter for SessionWatch<'_> {
     fn moved(&self, up: u64, down: u64) {
         self.record.moved(up, down);
         if down > 0 {
-            self.lease.report_data_received(self.record.bytes().1 == down);
+            let is_first = self.record.bytes().1 == down;
+            self.lease.report_data_received(is_first);
+            if is_first {
+                self.report_first_data();
+            }
         }
     }
 

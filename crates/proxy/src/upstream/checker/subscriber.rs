@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::base::BackendSocket;
+use crate::health::failover::CheckScope;
 use crate::health::{CheckKind, DatagramCheck};
 use crate::net::HeaderVersion;
 use crate::net::tls::{OriginatePlan, Originator};
@@ -77,10 +78,13 @@ pub(super) struct CheckSettings<'a> {
 }
 
 impl Subscriber {
-    /// Whether the check does nothing but connect to the traffic port.
-    pub(in crate::upstream) fn is_connect_check(&self) -> bool {
+    /// How much the check tests.
+    pub(in crate::upstream) fn scope(&self) -> CheckScope {
         let CheckSettings { kind, tls, address, .. } = self.settings();
-        kind == Some(&CheckKind::Tcp) && tls.is_none() && address == *self.address()
+        if address != *self.address() {
+            return CheckScope::OtherPort;
+        }
+        CheckScope::of_traffic_port(kind, tls.is_some())
     }
 
     /// The backend's address for client traffic.

@@ -30,12 +30,8 @@ impl Pool {
         mut find: impl FnMut(&Lease, Instant) -> ConnectionLookup,
     ) -> Result<AcquiredStream, WaitingDialError> {
         let mut connect_time = Duration::ZERO;
-        let mut last_error = None;
-        while selection.failure_count() < self.plan().connect_attempts.max(1) {
-            let lease = match selection.next().await {
-                Ok(lease) => lease,
-                Err(error) => return Err(error.or_last_error(last_error)),
-            };
+        loop {
+            let lease = selection.next_attempt().await?;
             let started_at = time::now();
             let grant = match find(&lease, started_at) {
                 ConnectionLookup::Ready { stream, reused } => {
@@ -73,17 +69,9 @@ impl Pool {
                     return Ok((lease, stream.into(), false, connect_time));
                 }
                 Ok(StreamGrant::NeedsNew) => return Err(DialError::Deadline.into()),
-                Err(error) => {
-                    last_error = Some(selection.skip_failed_backend(
-                        lease,
-                        error,
-                        connect_time,
-                        last_error,
-                    )?);
-                }
+                Err(error) => selection.skip_failed_backend(lease, error, connect_time)?,
             }
         }
-        Err(last_error.unwrap_or(DialError::NoBackend).into())
     }
 
     /// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
 
 use super::previous_entries::PreviousEntries;
 use super::{LOG_TARGET, PoolInner, dns, service, srv};
@@ -24,7 +26,7 @@ use crate::upstream::session_health::CutReason;
 use crate::upstream::source::{Source, Sources};
 use crate::upstream::state::{
     AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
-    PoolState,
+    LookupTask, PoolState,
 };
 use crate::upstream::target::Target;
 use crate::upstream::verdict_entry::VerdictEntry;
@@ -190,14 +192,19 @@ impl PoolInner {
         state.lookup_tasks.retain(|name, _| names.contains(name));
         for name in names {
             state.lookup_tasks.entry(name).or_insert_with_key(|name| {
-                let pool = Arc::clone(self);
-                if let Some(service) = name.service() {
-                    return AbortOnDropTask(service::start(pool, &service, &mut state.sources));
-                }
-                AbortOnDropTask(match name.srv_name() {
-                    Some(_) => spawn_supervised("SRV refresh", srv::run(pool, name.clone())),
-                    None => spawn_supervised("backend DNS refresh", dns::run(pool, name.clone())),
-                })
+                let (pool, refresh) = (Arc::clone(self), Arc::new(Notify::new()));
+                let task = if let Some(service) = name.service() {
+                    service::start(pool, &service, &mut state.sources)
+                } else if name.srv_name().is_some() {
+                    spawn_supervised(
+                        "SRV refresh",
+                        srv::run(pool, name.clone(), Arc::clone(&refresh)),
+                    )
+                } else {
+                    let lookups = dns::run(pool, name.clone(), Arc::clone(&refresh));
+                    spawn_supervised("backend DNS refresh", lookups)
+                };
+                LookupTask { _task: AbortOnDropTask(task), refresh }
             });
         }
     }
@@ -272,6 +279,7 @@ impl PoolInner {
             forces_http1: false,
             tls_plan: configured.tls.clone(),
             breaker: self.plan.breaker.filter(BreakerPlan::opens),
+            sampler: self.sampler.clone(),
             request_cap: self.request_cap.clone(),
             probe_cap: is_shared.then(|| self.probe_cap(stable_id)).flatten(),
             probe: None,
@@ -306,6 +314,9 @@ impl PoolInner {
                 let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
                 let mut health =
                     BackendHealth { added_at_runtime, was_healthy, ..BackendHealth::default() };
+                if was_healthy == Some(true) {
+                    health.checks.adopt_positive();
+                }
                 if added_at_runtime && checks_disabled {
                     health.slow_start.begin(now);
                 }
@@ -328,10 +339,19 @@ impl PoolInner {
             backend: Arc::clone(&backend),
             demand: if has_result { Demand::Periodic } else { Demand::NextResult },
         };
-        let has_connect_check = subscriber.is_connect_check();
+        let check_scope = subscriber.scope();
         let check = (!checks_disabled).then(|| self.checker.subscribe(subscriber, self.seed));
-        let mut entry =
-            BackendEntry { backend, verdict, health, is_draining, has_connect_check, check };
+        let is_suspended = health.suspension.cause().is_some();
+        backend.counters.is_suspended.store(is_suspended, Ordering::Relaxed);
+        let mut entry = BackendEntry {
+            backend,
+            verdict,
+            health,
+            is_draining,
+            check_scope,
+            awaits_fast_check: false,
+            check,
+        };
         entry.inherit_circuit(self.plan.breaker.as_ref());
         entry
     }

@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 use super::PoolInner;
 use super::backends::new_originator;
 use crate::base::BackendSocket;
+use crate::health::CombinedVerdict;
+use crate::health::failover::{CheckResponse, CheckScope};
 use crate::net::tls::Originator;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::check::CheckOutcome;
 use crate::upstream::checker::CheckedPool;
 use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan};
+use crate::upstream::state::BackendEntry;
 
 impl CheckedPool for PoolInner {
     fn plan(&self) -> &PoolPlan {
@@ -49,13 +52,20 @@ impl CheckedPool for PoolInner {
     ) {
         let mut state = self.state.lock();
         let Some(entry) = state.find(address) else { return };
-        let (healthy, message) = match outcome {
-            CheckOutcome::Healthy(message) => (true, message),
-            CheckOutcome::Unhealthy(message) => (false, message),
+        entry.awaits_fast_check = false;
+        let (response, message) = match outcome {
+            CheckOutcome::Healthy(message) => (CheckResponse::Positive, message),
+            CheckOutcome::Unhealthy(message) => (CheckResponse::Negative, message),
+            CheckOutcome::Unresponsive(message) => (CheckResponse::Missing, message),
             // Neither a success nor a failure: a node that runs out of file descriptors must not
             // mark its backends down or report them as down to its peers.
-            CheckOutcome::Inconclusive(message) => return entry.health.last_check = message,
+            CheckOutcome::Inconclusive(message) => {
+                entry.health.checks.record_inconclusive(now);
+                return entry.health.last_check = message;
+            }
         };
+        let healthy = response == CheckResponse::Positive;
+        let has_new_standing = self.record_response(entry, response, now);
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
         let previous = entry.health.tracker.combined();
@@ -77,8 +87,41 @@ impl CheckedPool for PoolInner {
         }
         entry.health.was_healthy = None;
         entry.health.last_check = message;
-        if is_first || effect.transition.is_some() || entry.health.tracker.combined() != previous {
-            self.backend_changed(&mut state, now);
+        let verdict = entry.health.tracker.combined();
+        if !healthy {
+            state.refresh_name_of(address);
         }
+        if is_first || effect.transition.is_some() || verdict != previous || has_new_standing {
+            self.backend_changed(&mut state, now);
+        } else if verdict == CombinedVerdict::Bad && (healthy || self.is_starved()) {
+            // The maintenance task schedules the next fast check.
+            self.maintenance.wake();
+        }
+    }
+}
+
+impl PoolInner {
+    /// Records how a backend responded to a check. Returns whether that changes its eligibility as a
+    /// last resort.
+    fn record_response(
+        &self,
+        entry: &mut BackendEntry,
+        response: CheckResponse,
+        now: Instant,
+    ) -> bool {
+        let (counters, scope) = (&entry.backend.counters, entry.check_scope);
+        // Checks keep the downtime current while a backend has no traffic.
+        if scope != CheckScope::OtherPort {
+            match response {
+                CheckResponse::Missing => counters.activity.record_unreachable(counters.age(now)),
+                CheckResponse::Positive | CheckResponse::Negative => {
+                    self.record_reachable(counters)
+                }
+            }
+        }
+        let checks = &mut entry.health.checks;
+        let was_last_resort = checks.allows_last_resort(scope, &self.plan.failover);
+        checks.record(response, now);
+        checks.allows_last_resort(scope, &self.plan.failover) != was_last_resort
     }
 }

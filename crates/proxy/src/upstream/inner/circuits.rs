@@ -77,7 +77,7 @@ impl PoolInner {
             && !counters.circuit().with(|circuit| circuit.is_open())
         {
             let mut state = self.state.lock();
-            if !state.closed && state.reserve_open_circuit(&counters.address, &self.plan) {
+            if !state.closed && state.reserve_open_circuit(&counters.address, &self.plan, now) {
                 let reason = format!("{reason}, {consecutive_failures} in a row");
                 let open_for = breaker.open_for;
                 counters.circuit().with(|circuit| circuit.trip(now, reason, open_for));
@@ -146,7 +146,7 @@ impl PoolInner {
             }
         }
         for (counters, reason) in failing {
-            if !state.reserve_open_circuit(&counters.address, &self.plan) {
+            if !state.reserve_open_circuit(&counters.address, &self.plan, now) {
                 continue;
             }
             match reason {
@@ -171,6 +171,8 @@ impl PoolInner {
         let opened = entry.backend.counters.circuit().with(|circuit| circuit.state(now));
         match (std::mem::replace(&mut entry.health.circuit_open, opened.is_some()), opened) {
             (false, Some(opened)) => {
+                entry.health.circuit_opened_unreachable =
+                    entry.backend.counters.activity.is_unreachable();
                 let description =
                     format!("has an open circuit and receives no requests: {}", opened.reason);
                 self.emit_event(EventKind::CircuitOpened, entry, &description);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
-use tokio::time::{sleep, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
 
-use super::dns::{MAX_BACKOFF, MAX_TTL, MIN_TTL};
+use super::dns::{MAX_BACKOFF, MAX_TTL, MIN_TTL, wait_for_next_lookup};
 use super::{LOG_TARGET, PoolInner};
 use crate::base::{Endpoint, Host, time};
-use crate::net::resolver::{SrvAnswer, SrvError, SrvRecord};
+use crate::net::resolver::{CacheUse, SrvAnswer, SrvError, SrvRecord};
 use crate::net::{Resolved, Resolver};
 use crate::upstream::source::Source;
 
@@ -20,16 +21,18 @@ const MAX_CONCURRENT_LOOKUPS: usize = 16;
 /// Time for the lookups of all targets, so that a few slow names cannot hold back the list.
 const TARGETS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Looks up the SRV name `name` whenever its TTL expires and reports the records to the pool. A
-/// failed lookup keeps the previous list, but only for a while if the name no longer exists.
-pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
+/// Looks up the SRV name `name` whenever its TTL expires or `refresh` is notified, and reports the
+/// records to the pool. A failed lookup keeps the previous list, but only for a while if the name no
+/// longer exists.
+pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint, refresh: Arc<Notify>) {
     let Some(query) = name.srv_name() else { return };
     let rule = &pool.plan.rule;
     let mut known = pool.state.lock().sources.srv_records(&name).to_vec();
-    let mut backoff = MIN_TTL;
+    let (mut backoff, mut cache_use) = (MIN_TTL, CacheUse::Allow);
     loop {
         let owner = pool.state.lock().sources.srv_owner(&name);
-        let delay = match resolve(&pool.deps.resolver, query, owner.as_deref(), &known).await {
+        let lookup = resolve(&pool.deps.resolver, query, owner.as_deref(), &known, cache_use);
+        let delay = match lookup.await {
             Ok(SrvAnswer { records, valid_for, owner }) => {
                 if records != known {
                     log_records(&pool, &name, &records);
@@ -41,7 +44,7 @@ pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
                 valid_for.clamp(MIN_TTL, MAX_TTL)
             }
             Err(SrvError { message: reason, is_denied }) => {
-                let hold = pool.state.lock().sources.hold_srv(&name, is_denied, time::now());
+                let hold = pool.hold_records(&name, is_denied);
                 if hold == Some(Duration::ZERO) {
                     tracing::warn!(target: LOG_TARGET, %rule, %name, "SRV name no longer exists; removing its backends");
                     known.clear();
@@ -56,7 +59,7 @@ pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
                 delay
             }
         };
-        sleep(delay).await;
+        cache_use = wait_for_next_lookup(delay, &refresh).await;
     }
 }
 
@@ -67,13 +70,16 @@ async fn resolve(
     name: &str,
     owner: Option<&str>,
     known: &[SrvRecord],
+    cache_use: CacheUse,
 ) -> Result<SrvAnswer, SrvError> {
     let mut answer = resolver.resolve_srv(name, owner).await?;
     let deadline = time::now() + TARGETS_TIMEOUT;
     let unresolved = answer.records.iter().filter(|record| record.addresses.is_empty());
     let targets: BTreeSet<Arc<str>> = unresolved.map(|record| Arc::clone(&record.target)).collect();
-    let lookups: Vec<_> =
-        targets.into_iter().map(|name| resolve_target(resolver.clone(), name, deadline)).collect();
+    let lookups: Vec<_> = targets
+        .into_iter()
+        .map(|name| resolve_target(resolver.clone(), name, cache_use, deadline))
+        .collect();
     let results: HashMap<Arc<str>, Option<Resolved>> =
         stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await;
     let known: HashMap<&str, &[IpAddr]> =
@@ -100,10 +106,11 @@ async fn resolve(
 async fn resolve_target(
     resolver: Resolver,
     name: Arc<str>,
+    cache_use: CacheUse,
     deadline: Instant,
 ) -> (Arc<str>, Option<Resolved>) {
     let host = Host::Name(Arc::clone(&name));
-    let result = timeout_at(deadline.into(), resolver.resolve(&host)).await;
+    let result = timeout_at(deadline.into(), resolver.lookup(&host, cache_use)).await;
     (name, result.ok().and_then(Result::ok))
 }
 

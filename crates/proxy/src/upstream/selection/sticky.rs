@@ -134,6 +134,7 @@ impl Selection<'_> {
             subset: None,
             excluded: mem::take(&mut self.excluded),
             tried_count: self.tried_count,
+            failures: None,
             may_queue: self.may_queue,
             queued_ms: self.queued_ms,
             retryable: self.retryable,

@@ -13,6 +13,7 @@ use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
 use crate::upstream::plan::QueuePlan;
 use crate::upstream::queue::{QueueEntry, QueueFull, QueueReply, SlotRequest};
+use crate::upstream::restart_wait::FailedRound;
 use crate::upstream::selection_order::SlotResult;
 use crate::upstream::subset::Subset;
 
@@ -34,20 +35,14 @@ pub(crate) struct WaitContext<'a> {
 pub(crate) enum WaitingDialError {
     /// An ordinary dial failure.
     Failed(DialError),
+    /// No backend accepted a connection, but one may be restarting. See [`Pool::start_waiting`].
+    ///
+    /// [`Pool::start_waiting`]: crate::upstream::Pool::start_waiting
+    Unreachable(DialError, FailedRound),
     /// The client disconnected.
     ClientGone,
     /// The pool was replaced. Dial the new pool with this queue entry.
     PoolReplaced(Box<QueueEntry>),
-}
-
-impl WaitingDialError {
-    /// Prefers the last attempt's error, which is more informative than "no backend".
-    pub(crate) fn or_last_error(self, last_error: Option<DialError>) -> Self {
-        match (self, last_error) {
-            (WaitingDialError::Failed(_), Some(last_error)) => WaitingDialError::Failed(last_error),
-            (error, _) => error,
-        }
-    }
 }
 
 impl From<DialError> for WaitingDialError {
@@ -57,10 +52,10 @@ impl From<DialError> for WaitingDialError {
 }
 
 impl From<WaitingDialError> for DialError {
-    /// For dials without a watched client, where only `Failed` occurs.
+    /// For dials without a watched client, where only the first two variants occur.
     fn from(error: WaitingDialError) -> Self {
         match error {
-            WaitingDialError::Failed(error) => error,
+            WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _) => error,
             WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_) => {
                 DialError::NoBackend
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Tier;
 use crate::balance::{PickSeed, Policy, ZoneDemand, ZoneSplit};
 use crate::base::BackendSocket;
-use crate::health::Selection;
+use crate::health::failover::Preference;
 use crate::upstream::backend::PoolBackend;
 
 /// A pool with more zones ignores them, because a selection can read the rate of every zone.
@@ -21,19 +21,19 @@ pub(super) struct ZoneTiers {
 }
 
 impl ZoneTiers {
-    /// Groups the first tier of `selection`. Returns `None` if zones do not apply: consistent
-    /// hashing must agree between nodes, and in panic mode the healthy capacity is unknown.
+    /// Groups the first tier of `preference`. Returns `None` if zones do not apply: consistent
+    /// hashing must agree between nodes, and among unhealthy backends the capacity is unknown.
     pub(super) fn new(
         policy: Policy,
         backends: &[&Arc<PoolBackend>],
-        selection: &Selection,
+        preference: &Preference,
         demand: &ZoneDemand,
     ) -> Option<Self> {
-        if policy == Policy::ConsistentHash || selection.panic {
+        if policy == Policy::ConsistentHash || preference.panic || preference.is_last_resort {
             return None;
         }
         let mut by_zone: BTreeMap<Option<&str>, Vec<(usize, u32)>> = BTreeMap::new();
-        for &(index, weight) in &selection.first {
+        for &(index, weight) in &preference.tiers.first()?.backends {
             by_zone.entry(backends[index].zone.as_deref()).or_default().push((index, weight));
         }
         if !(2..=MAX_ZONES).contains(&by_zone.len()) {

@@ -6,11 +6,12 @@ use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 
 use super::*;
 
-/// A name server for one name, with TTL 0 and addresses that the test controls. Without addresses
-/// it returns NXDOMAIN.
+/// A name server for one name, with addresses that the test controls. Without addresses it returns
+/// NXDOMAIN.
 #[derive(Clone, Default)]
 struct FakeNameServer {
     addresses: Arc<Mutex<Vec<IpAddr>>>,
+    ttl: u32,
     /// Queries of this type fail.
     failing_type: Arc<Mutex<Option<RecordType>>>,
 }
@@ -42,7 +43,11 @@ impl FakeNameServer {
                 }
                 for data in records.into_iter().map(RData::from) {
                     if data.record_type() == query.query_type() {
-                        response.add_answer(Record::from_rdata(query.name().clone(), 0, data));
+                        response.add_answer(Record::from_rdata(
+                            query.name().clone(),
+                            name_server.ttl,
+                            data,
+                        ));
                     }
                 }
                 response.add_query(query);
@@ -122,6 +127,44 @@ async fn failed_lookup_keeps_previous_addresses() {
     let failed = || pool.inner().state.lock().sources.lookup_error(name).is_some();
     wait_until("the resolution failed", failed).await;
     assert_eq!(dial_counts(&pool, 2).await, HashMap::from([(first.address, 2)]));
+}
+
+#[tokio::test]
+async fn failing_address_triggers_a_lookup_ahead_of_the_ttl() {
+    for has_checks in [false, true] {
+        let (first, second) = two_servers_on_one_port().await;
+        let name_server = FakeNameServer { ttl: 600, ..FakeNameServer::default() };
+        name_server.set(&["127.0.0.1"]);
+        let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+        let mut plan = plan_with_host_name(first.address.port());
+        plan.check.kind = has_checks.then_some(CheckKind::Tcp);
+        let pool = Pool::start(plan, deps, None, 1);
+        wait_until("the name is resolved", || addresses(&pool) == [first.address]).await;
+        name_server.set(&["127.0.0.2"]);
+        first.stop().await;
+        if !has_checks {
+            pool.dial(client(), None).await.unwrap_err();
+        }
+        wait_until("the name has moved", || addresses(&pool) == [second.address]).await;
+    }
+}
+
+#[tokio::test]
+async fn denied_name_loses_its_addresses_unless_expiry_is_off() {
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let [expiring, keeping] = [Duration::from_millis(1), Duration::ZERO].map(|dns_expire_after| {
+        let mut plan = PoolPlan { dns_expire_after, ..plan_with_host_name(80) };
+        plan.check.kind = None;
+        Pool::start(plan, deps.clone(), None, 1)
+    });
+    let counts = || [&expiring, &keeping].map(|pool| addresses(pool).len());
+    wait_until("the name is resolved", || counts() == [1, 1]).await;
+    name_server.set(&[]);
+    wait_until("the addresses expire", || counts() == [0, 1]).await;
+    name_server.set(&["127.0.0.1"]);
+    wait_until("the name is back", || counts() == [1, 1]).await;
 }
 
 #[tokio::test]

@@ -122,8 +122,8 @@ async fn consecutive_request_failures_eject_backend() {
 /// the second within 64 more failures (`EJECTION_RETRY_FAILURES`).
 #[tokio::test]
 async fn blocked_ejection_is_retried_after_further_failures() {
-    let (a, b) = (dead_backend(), dead_backend());
-    let pool = start_pool(ejecting_plan(&[a.1, b.1], LONG_EJECTION));
+    let backends = [(); 3].map(|()| dead_backend());
+    let pool = start_pool(ejecting_plan(&backends.each_ref().map(|dead| dead.1), LONG_EJECTION));
     let (first, second) =
         (pool.try_lease(client(), None).unwrap(), pool.try_lease(client(), None).unwrap());
     let (first_address, second_address) =

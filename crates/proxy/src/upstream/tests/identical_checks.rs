@@ -106,7 +106,7 @@ async fn different_checks_are_sent_separately() {
 async fn idle_checks_share_one_task() {
     let dead = [(); 5].map(|()| dead_backend());
     let mut plan = checked_plan(&dead.each_ref().map(|dead| dead.1));
-    plan.check.interval = HOUR;
+    (plan.check.interval, plan.failover.fast_interval) = (HOUR, Some(HOUR));
     let pool = start_pool(plan);
     pool.first_checks().await;
     let metrics = tokio::runtime::Handle::current().metrics();

@@ -31,6 +31,7 @@ mod dialing;
 mod dns;
 mod draining;
 mod ejection;
+mod failover;
 mod grpc;
 mod identical_checks;
 mod idle;

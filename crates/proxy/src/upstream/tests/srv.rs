@@ -6,7 +6,6 @@ use hickory_proto::rr::{Name, RData, Record};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::upstream::source::SRV_HOLD_TIME;
 
 /// The priority, weight and port of each record. Without records, queries get an error code.
 type Records = Arc<Mutex<Vec<(u16, u16, u16)>>>;
@@ -96,10 +95,13 @@ async fn deleted_name_loses_its_backends_after_the_hold_time_even_across_a_reloa
 
     records.lock().clear();
     let (name, now) = (&old.plan().backends[0].address, crate::base::time::now());
-    let hold = |is_denied, now| old.inner().state.lock().sources.hold_srv(name, is_denied, now);
-    assert_eq!(hold(true, now - SRV_HOLD_TIME * 2), Some(SRV_HOLD_TIME));
-    assert_eq!(hold(false, now - SRV_HOLD_TIME), None, "an outage restarts the hold time");
-    assert_eq!(hold(true, now - SRV_HOLD_TIME), Some(SRV_HOLD_TIME));
+    let hold_time = old.plan().dns_expire_after;
+    let hold = |is_denied, now| {
+        old.inner().state.lock().sources.hold_records(name, is_denied, hold_time, now)
+    };
+    assert_eq!(hold(true, now - hold_time * 2), Some(hold_time));
+    assert_eq!(hold(false, now - hold_time), None, "an outage restarts the hold time");
+    assert_eq!(hold(true, now - hold_time), Some(hold_time));
     let pool = Pool::start(srv_plan(), deps, Some(&old), 1);
     old.close();
     assert_eq!(pool.snapshot().usable, 1);

@@ -229,6 +229,11 @@ impl Caller for Subrequest<'_> {
         "GET"
     }
 
+    /// Every subrequest goes to the same endpoint of the auth service.
+    fn path(&self) -> &str {
+        ""
+    }
+
     fn io(&mut self) -> CallerIo<'_> {
         CallerIo { timer: self.timer, client: None, body: None }
     }

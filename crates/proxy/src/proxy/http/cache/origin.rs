@@ -140,6 +140,14 @@ impl Caller for FillCaller<'_> {
         "GET"
     }
 
+    fn path(&self) -> &str {
+        &self.request.head.path
+    }
+
+    fn waits_for_restart(&self) -> bool {
+        !self.sink.has_stale_cover()
+    }
+
     fn io(&mut self) -> CallerIo<'_> {
         CallerIo { timer: &mut self.timer, client: None, body: None }
     }

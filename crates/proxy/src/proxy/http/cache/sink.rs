@@ -265,11 +265,15 @@ impl FillSink {
     /// Whether the head should wait for the first byte of its body, so that the stale response can
     /// still cover for a backend that sends none.
     pub(super) fn should_hold_head(&self) -> bool {
-        let is_cover = |stale: &Stored| {
-            stale.entry.usability(time::now(), &Directives::default()) == Usability::OnError
-        };
-        self.plan.stale.as_ref().is_some_and(is_cover)
+        self.has_stale_cover()
             && self.body.as_ref().is_some_and(IncomingBody::is_storable_and_empty)
+    }
+
+    /// Whether the clients get the stale response if the backend fails.
+    pub(super) fn has_stale_cover(&self) -> bool {
+        self.plan.stale.as_ref().is_some_and(|stale| {
+            stale.entry.usability(time::now(), &Directives::default()) == Usability::OnError
+        })
     }
 
     pub(super) fn is_published(&self) -> bool {

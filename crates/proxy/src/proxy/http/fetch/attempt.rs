@@ -18,6 +18,7 @@ use crate::proxy::http::stream::{
     BodyStart, BodyWriter, HandledHead, OutgoingHead, PolledHead, poll_response,
 };
 use crate::proxy::outcome::Reason;
+use crate::upstream::{Sample, is_failure_status};
 
 use super::caller::{Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse};
 use super::report::ResponseTiming;
@@ -45,6 +46,8 @@ struct HeadWait {
     must_close: bool,
     watches_client: bool,
     is_client_gone: bool,
+    /// Set if the attempt is compared with those at other backends.
+    sample: Option<Box<Sample>>,
 }
 
 impl<C: Caller> Fetch<'_, C> {
@@ -93,7 +96,16 @@ impl<C: Caller> Fetch<'_, C> {
         let accepted = accepted.await;
         // This also applies after an error, because a retry may set the connection aside.
         connection.must_close |= wait.must_close;
-        let AcceptedHead { status, received_at, reuse, finishes_upload, body } = accepted?;
+        let sample = wait.sample.take();
+        let AcceptedHead { status, received_at, reuse, finishes_upload, body } = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if let Some(sample) = sample {
+                    self.finish_failed_sample(sample, &error);
+                }
+                return Err(error);
+            }
+        };
 
         let timing = ResponseTiming {
             status,
@@ -101,6 +113,12 @@ impl<C: Caller> Fetch<'_, C> {
             timed_since: connection.measures_latency.then_some(connection.connected_at),
             sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected_at),
         };
+        let is_error = is_failure_status(self.health_status(&timing));
+        attempt.lease.report_to_comparison(
+            sample,
+            is_error,
+            (connection.connected_at, received_at),
+        );
         let report = self.report_head(&attempt, &timing, connection.has_response);
         // No retry follows, so the rest of the request body is not buffered.
         attempt.upload.state.is_replayable = false;
@@ -155,7 +173,14 @@ impl<C: Caller> Fetch<'_, C> {
             connection.connected_at,
             attempt_timeout.unwrap_or(first_byte_timeout),
         ));
+        // A resumed attempt has already had its chance to be a sample.
+        let sample = if connection.upload.has_sent_head {
+            None
+        } else {
+            connection.lease.sample(connection.connected_at, || self.request_hash())
+        };
         HeadWait {
+            sample,
             last_activity: connection.connected_at,
             may_retry: plan.is_some(),
             has_attempt_timeout: attempt_timeout.is_some(),
@@ -222,6 +247,11 @@ impl<C: Caller> Fetch<'_, C> {
             }
             Ok(true) => self.restart_response_timer(wait),
             Ok(false) => {}
+        }
+        if let Some(sample) = &mut wait.sample
+            && attempt.upload.is_complete()
+        {
+            sample.request_sent();
         }
         // Interim responses must not accumulate for a client that does not read.
         while !wait.has_interim

@@ -39,6 +39,9 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
     /// The HTTP method of the request.
     fn method(&self) -> &str;
 
+    /// The path of the request, which tells a broken URL from a broken backend.
+    fn path(&self) -> &str;
+
     /// Borrows the timer, the client's stream and the request body for an attempt.
     fn io(&mut self) -> CallerIo<'_>;
 
@@ -126,7 +129,12 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
         pool.members().len()
     }
 
-    /// The pool to continue with after a reload replaced the one in which the request was queued.
+    /// Whether a late response is better than an immediate error while the backends restart.
+    fn waits_for_restart(&self) -> bool {
+        true
+    }
+
+    /// The pool to continue with after a reload replaced the one for which the request was waiting.
     fn follow_reload(&mut self) -> Option<Arc<Pool>> {
         None
     }

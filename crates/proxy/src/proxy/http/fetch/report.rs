@@ -153,14 +153,16 @@ impl<C: Caller> Fetch<'_, C> {
             && (was_abandoned || matches!(error, AttemptError::Closed))
         {
             if grpc.at_backend().has_reasonable_timeout() {
-                lease.report_request(stamp, Err(&Reason::GrpcTimeout.label()));
+                let reason = Reason::GrpcTimeout.label();
+                self.report_missing_response(lease, connection.started_at, reason, true);
             }
             return;
         }
         let backend = &connection.backend;
         match error {
             AttemptError::Backend(error) => {
-                lease.report_request(stamp, Err(&error.reason.label()));
+                let (reason, is_timeout) = (error.reason.label(), error.status == 504);
+                self.report_missing_response(lease, connection.started_at, reason, is_timeout);
             }
             AttemptError::ClientGone => lease.record_client_abort(stamp),
             // An HTTP/2 backend announces an orderly close, so any other close is a failure.
@@ -171,7 +173,8 @@ impl<C: Caller> Fetch<'_, C> {
                     false => !connection.is_reused,
                 };
                 if is_failure {
-                    lease.report_request(stamp, Err(&"connection closed without a response"));
+                    let reason = "connection closed without a response";
+                    self.report_missing_response(lease, connection.started_at, reason, false);
                 }
             }
             _ => {}
@@ -215,7 +218,9 @@ impl<C: Caller> Fetch<'_, C> {
             plan.is_failure(status) || grpc.is_some_and(|status| plan.grpc.contains(&status))
         });
         let is_failure = match is_retryable {
-            true => attempt.lease.report_failed_response(stamp, status, latency),
+            true => {
+                self.report_retryable_status(attempt.lease, attempt.started_at, (status, latency))
+            }
             false => attempt.lease.report_request(stamp, Ok((status, latency))),
         };
         if self.failures > 0 && !self.is_exhausted {
@@ -227,7 +232,7 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// The HTTP status by which the backend's health is evaluated.
-    fn health_status(&self, timing: &ResponseTiming) -> u16 {
+    pub(super) fn health_status(&self, timing: &ResponseTiming) -> u16 {
         self.caller.request().grpc.map_or(timing.status, |call| call.health_status(timing.status))
     }
 }

@@ -28,10 +28,8 @@ impl<C: Caller> Fetch<'_, C> {
             && let Some(slow_attempt) = self.parked.pop()
         {
             cold_path();
-            slow_attempt.lease.report_request(
-                self.request_stamp(slow_attempt.started_at),
-                Err(&"response timed out"),
-            );
+            let BackendConnection { lease, started_at, .. } = &slow_attempt;
+            self.report_missing_response(lease, *started_at, "response timed out", true);
         }
         let AcquiredConnection {
             stream,

@@ -80,8 +80,8 @@ impl<C: Caller> Fetch<'_, C> {
             HandledHead::Consumed((status, reader, reuse))
         });
         let Poll::Ready(Ok(PolledHead::Head((status, reader, reuse)))) = polled else { return };
-        let stamp = self.request_stamp(connection.started_at);
-        connection.lease.report_failed_response(stamp, status, Duration::ZERO);
+        let response = (status, Duration::ZERO);
+        self.report_retryable_status(&connection.lease, connection.started_at, response);
         if let Some(reuse) = reuse
             && reader.is_none_or(|mut reader| {
                 reader.poll_discard(cx, &mut connection.backend) == Poll::Ready(Ok(()))

@@ -18,6 +18,7 @@ use crate::upstream::{
 };
 
 use super::caller::{BackendPolicy, Caller, FetchEvent};
+use super::restart::Restarting;
 use super::state::{AttemptError, Fetch};
 
 impl<C: Caller> Fetch<'_, C> {
@@ -70,19 +71,36 @@ impl<C: Caller> Fetch<'_, C> {
         self.pool.try_acquire_connection(choice, time::now(), self.connection_finder(self.pool))
     }
 
-    /// Connects to a backend of the pool or, failing that, of one of its fallbacks.
+    /// Connects to a backend of the pool or of its fallbacks, and waits if all may be restarting.
     async fn connect_to_any_pool(
         &mut self,
         seed: Option<PickSeed>,
     ) -> Result<AcquiredConnection, AttemptError> {
-        let first_error = match self.connect_with_deadline(self.pool, seed).await {
+        let (excluded_count, mut restarting) = (self.tried.len(), None);
+        let error = match self.try_all_pools(self.pool, seed, &mut restarting).await {
+            Err(error @ AttemptError::Backend(_)) if self.may_wait_for_restart() => error,
+            result => return result,
+        };
+        let Some(restarting) = restarting else { return Err(error) };
+        // Boxed, so that rare waiting does not enlarge the future of every new connection.
+        Box::pin(self.wait_for_restart(error, restarting, excluded_count)).await
+    }
+
+    /// Runs one round: connects to a backend of `first` or, failing that, of one of its fallbacks.
+    pub(super) async fn try_all_pools(
+        &mut self,
+        first: &Arc<Pool>,
+        seed: Option<PickSeed>,
+        restarting: &mut Restarting,
+    ) -> Result<AcquiredConnection, AttemptError> {
+        let first_error = match self.connect_with_deadline(first, seed, restarting).await {
             Err(error) if may_fall_back(&error) => error,
             result => return result,
         };
-        let mut tried = vec![Arc::clone(self.pool)];
+        let mut tried = vec![Arc::clone(first)];
         while !self.is_past_deadline() {
             let Some(pool) = self.caller.fallback_pool(&tried) else { break };
-            match self.connect_with_deadline(&pool, None).await {
+            match self.connect_with_deadline(&pool, None, restarting).await {
                 Err(error) if may_fall_back(&error) => tried.push(pool),
                 Err(AttemptError::Rejected(_)) => break,
                 result => return result,
@@ -96,11 +114,15 @@ impl<C: Caller> Fetch<'_, C> {
         &mut self,
         pool: &Arc<Pool>,
         seed: Option<PickSeed>,
+        restarting: &mut Restarting,
     ) -> Result<AcquiredConnection, AttemptError> {
         let timeouts = self.caller.request().timeouts;
-        let Some(deadline) = timeouts.deadline() else { return self.connect(pool, seed).await };
+        let Some(deadline) = timeouts.deadline() else {
+            return self.connect(pool, seed, restarting).await;
+        };
         // Boxed, because few requests have a deadline.
-        let connected = Box::pin(timeout_at(deadline.into(), self.connect(pool, seed))).await;
+        let connected =
+            Box::pin(timeout_at(deadline.into(), self.connect(pool, seed, restarting))).await;
         connected.unwrap_or_else(|_| {
             self.caller.observe(FetchEvent::ConnectFailed(&DialError::Deadline));
             let reason = timeouts.timeout_reason(time::now(), Reason::RequestTimeout);
@@ -114,6 +136,7 @@ impl<C: Caller> Fetch<'_, C> {
         &mut self,
         pool: &Arc<Pool>,
         mut seed: Option<PickSeed>,
+        restarting: &mut Restarting,
     ) -> Result<AcquiredConnection, AttemptError> {
         let (mut reloaded_pool, mut queue_entry, mut failed_backends) = (None, None, Vec::new());
         let result = loop {
@@ -152,13 +175,17 @@ impl<C: Caller> Fetch<'_, C> {
                 return Err(AttemptError::Backend(error));
             }
         };
-        if !failed_backends.is_empty() {
+        // The rounds of a waiting request repeat the same failures, which need no further spans.
+        if !failed_backends.is_empty() && !self.has_waited {
             self.trace_unreachable(&failed_backends, &result);
         }
         self.tried.append(&mut failed_backends);
+        if let Err(WaitingDialError::Unreachable(_, round)) = &result {
+            restarting.get_or_insert_with(|| (Arc::clone(pool), *round));
+        }
         match result {
             Ok(acquired) => self.check_connection(reloaded_pool.as_ref().unwrap_or(pool), acquired),
-            Err(WaitingDialError::Failed(error)) => {
+            Err(WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _)) => {
                 self.caller.observe(FetchEvent::ConnectFailed(&error));
                 Err(classify_dial_error(&error, pool))
             }

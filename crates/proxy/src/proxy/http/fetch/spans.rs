@@ -27,7 +27,7 @@ impl<C: Caller> Fetch<'_, C> {
         let Some(recording) = self.recording() else { return };
         let (elapsed, reason) = match result {
             Ok(acquired) => (acquired.connect_time, Reason::ConnectFailed),
-            Err(WaitingDialError::Failed(error)) => {
+            Err(WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _)) => {
                 (error.connect_time(), Outcome::from(error).reason)
             }
             Err(_) => return,

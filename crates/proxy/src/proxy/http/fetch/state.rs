@@ -47,6 +47,8 @@ pub(super) struct Fetch<'f, C> {
     pub(super) needs_http1: bool,
     /// The request was already resent after a stale connection.
     pub(super) has_resent: bool,
+    /// The request has already waited for a backend to restart.
+    pub(super) has_waited: bool,
     /// Part of the request body was not buffered, so the request cannot be retried.
     pub(super) is_body_lost: bool,
     /// No new attempt follows. Only parked responses are left.
@@ -184,6 +186,7 @@ impl<'f, C: Caller> Fetch<'f, C> {
             policy,
             needs_http1: false,
             has_resent: false,
+            has_waited: false,
             is_body_lost: false,
             is_exhausted: false,
             resend_cost: 0,

@@ -166,6 +166,15 @@ impl Caller for MirrorCaller<'_> {
         &self.copy.method
     }
 
+    fn path(&self) -> &str {
+        &self.copy.head.path
+    }
+
+    /// No client waits for a copy, and a waiting copy would hold its memory.
+    fn waits_for_restart(&self) -> bool {
+        false
+    }
+
     fn io(&mut self) -> CallerIo<'_> {
         CallerIo { timer: &mut self.timer, client: None, body: self.body.as_mut() }
     }

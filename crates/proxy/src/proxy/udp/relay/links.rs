@@ -96,7 +96,9 @@ impl Relay {
         let (client, needs_slot) =
             (self.flows[id].record.client(), self.rule_of(id).balances_flows());
         let mut last_error = None;
-        while tried.len() < self.rule_of(id).rule.pool.plan().connect_attempts.max(1) as usize {
+        let plan = self.rule_of(id).rule.pool.plan();
+        let max_tried = plan.failover.max_refusals(plan.connect_attempts) as usize;
+        while tried.len() < max_tried {
             let mut selected =
                 self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot);
             let is_new = self.flows[id].record.attempts == 0;

@@ -1,0 +1,107 @@
+//! When a backend last responded, failed or was reachable. All times are the backend's age in
+//! milliseconds, so that workers can share them through atomics.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use crate::health::failover::FAILURE_MEMORY;
+
+/// The recent events at one address. While nothing fails, a request writes at most once per
+/// millisecond, so the workers keep sharing the cache line.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    last_response: Mark,
+    /// Cleared by the next success.
+    last_failure: Mark,
+    /// The first failed connection attempt since one succeeded.
+    unreachable_since: Mark,
+    next_sample: Mark,
+}
+
+impl Activity {
+    #[inline]
+    pub(super) fn record_response(&self, age: Duration) {
+        self.last_response.set(age);
+    }
+
+    /// Whether the backend has responded to any request after it had the given `age`.
+    pub(super) fn has_responded_since(&self, age: Duration) -> bool {
+        self.last_response.get().is_some_and(|response| response > age)
+    }
+
+    pub(super) fn record_failure(&self, age: Duration) {
+        self.last_failure.set(age);
+    }
+
+    #[inline]
+    pub(super) fn record_success(&self) {
+        self.last_failure.clear();
+    }
+
+    /// Whether the latest result is a recent failure.
+    pub(super) fn is_failing(&self, age: Duration) -> bool {
+        self.last_failure.get().is_some_and(|failure| age < failure + FAILURE_MEMORY)
+    }
+
+    pub(super) fn record_unreachable(&self, age: Duration) {
+        if !self.is_unreachable() {
+            self.unreachable_since.set(age);
+        }
+    }
+
+    /// Records an accepted connection. Returns whether the backend was unreachable until now.
+    pub(super) fn record_reachable(&self) -> bool {
+        self.unreachable_since.clear()
+    }
+
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.unreachable_since.get().is_some()
+    }
+
+    /// For how long no connection attempt has succeeded, counted from the first failure.
+    pub(super) fn downtime(&self, age: Duration) -> Duration {
+        self.unreachable_since.get().map_or(Duration::ZERO, |since| age.saturating_sub(since))
+    }
+
+    #[inline]
+    pub(super) fn is_sample_due(&self, age: Duration) -> bool {
+        self.next_sample.0.load(Relaxed) <= Mark::encode(age)
+    }
+
+    pub(super) fn schedule_sample(&self, age: Duration) {
+        self.next_sample.set(age);
+    }
+}
+
+/// An optional age. It is stored with an offset of 1, so that 0 can mean "none".
+#[derive(Debug, Default)]
+struct Mark(AtomicU64);
+
+impl Mark {
+    #[inline]
+    fn encode(age: Duration) -> u64 {
+        age.as_secs() * 1000 + u64::from(age.subsec_millis()) + 1
+    }
+
+    fn get(&self) -> Option<Duration> {
+        self.0.load(Relaxed).checked_sub(1).map(Duration::from_millis)
+    }
+
+    #[inline]
+    fn set(&self, age: Duration) {
+        let encoded = Mark::encode(age);
+        if self.0.load(Relaxed) != encoded {
+            self.0.store(encoded, Relaxed);
+        }
+    }
+
+    /// Returns whether the mark was set.
+    #[inline]
+    fn clear(&self) -> bool {
+        let was_set = self.0.load(Relaxed) != 0;
+        if was_set {
+            self.0.store(0, Relaxed);
+        }
+        was_set
+    }
+}

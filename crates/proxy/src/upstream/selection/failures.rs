@@ -1,0 +1,106 @@
+//! What follows from the failed connection attempts of one selection: whether another backend is
+//! tried, which error the client gets, and whether waiting is worthwhile.
+
+use std::time::Duration;
+
+use super::{Selection, WaitingDialError};
+use crate::base::{BackendSocket, time};
+use crate::health::failover::{ConnectFailure, Round};
+use crate::upstream::backend::Lease;
+use crate::upstream::connect;
+use crate::upstream::error::DialError;
+use crate::upstream::restart_wait::FailedRound;
+
+/// The failed attempts of a selection.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    round: Round,
+    /// The error to report if no other backend succeeds.
+    last_error: Option<DialError>,
+    refusing: Vec<BackendSocket>,
+    /// A backend has become unreachable so recently that it may be restarting.
+    may_be_restarting: bool,
+    connect_time: Duration,
+}
+
+impl Selection<'_> {
+    /// Like [`Selection::next`], within the limit on connection attempts.
+    ///
+    /// # Errors
+    /// No backend is left to try. The last attempt's error is preferred to "no backend".
+    pub(in crate::upstream) async fn next_attempt(&mut self) -> Result<Lease, WaitingDialError> {
+        let plan = self.pool.plan();
+        if let Some(failures) = &self.failures
+            && !failures.round.may_continue(&plan.failover, plan.connect_attempts)
+        {
+            return Err(self.give_up(DialError::NoBackend));
+        }
+        match self.next().await {
+            Err(WaitingDialError::Failed(error)) => Err(self.give_up(error)),
+            result => result,
+        }
+    }
+
+    /// Excludes the backend of `lease` after `error`. `connect_time` is the total time spent
+    /// connecting so far.
+    ///
+    /// # Errors
+    /// The dial must stop, because its deadline has passed or this node is out of resources.
+    #[cold]
+    pub(in crate::upstream) fn skip_failed_backend(
+        &mut self,
+        lease: Lease,
+        error: DialError,
+        connect_time: Duration,
+    ) -> Result<(), DialError> {
+        if matches!(error, DialError::Deadline) {
+            let last_error = self.failures.take().and_then(|failures| failures.last_error);
+            return Err(last_error.unwrap_or(error));
+        }
+        let error = error.with_totals(self.failure_count() + 1, connect_time);
+        if error.is_local_failure() {
+            return Err(error);
+        }
+        // The failure only confirms the health check, so clients and logs see the same outcome as
+        // without the attempt.
+        let confirms_check =
+            connect::is_backend_failure(&error) && self.with_order(|order, _, _| order.last_resort);
+        let (failure, counters) = (error.connect_failure(), lease.counters());
+        let downtime = counters.activity.downtime(counters.age(time::now()));
+        let failures = self.failures.get_or_insert_default();
+        failures.round.record(failure);
+        failures.connect_time = connect_time;
+        failures.last_error = Some(if confirms_check { DialError::NoBackend } else { error });
+        if failure == ConnectFailure::Refused {
+            failures.refusing.push(lease.address());
+        }
+        failures.may_be_restarting |=
+            failure != ConnectFailure::Other && self.pool.plan().failover.waits_for(downtime);
+        self.mark_failed(lease);
+        Ok(())
+    }
+
+    /// Reports that a backend has accepted the client, unlike any that were skipped.
+    #[inline]
+    pub(in crate::upstream) fn report_connected(&self) {
+        if let Some(failures) = &self.failures {
+            self.pool.inner().eject_refusing(&failures.refusing);
+        }
+    }
+
+    /// The result of a selection that cannot continue because of `error`.
+    #[cold]
+    fn give_up(&mut self, error: DialError) -> WaitingDialError {
+        let Some(failures) = self.failures.take() else { return error.into() };
+        let error = failures.last_error.unwrap_or(error);
+        // Another round must not exceed an explicit limit on the number of backends.
+        let may_repeat = self.pool.plan().failover.refusals_are_free
+            || self.with_order(|order, _, excluded| order.is_exhausted(excluded));
+        if !failures.may_be_restarting || !may_repeat {
+            return error.into();
+        }
+        let elapsed = failures.connect_time + self.queue_time();
+        let elapsed_ms = u32::try_from(elapsed.as_millis()).unwrap_or(u32::MAX);
+        WaitingDialError::Unreachable(error, FailedRound { round: failures.round, elapsed_ms })
+    }
+}

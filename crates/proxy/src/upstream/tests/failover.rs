@@ -1,0 +1,82 @@
+//! Overloaded backends, and the bounds on waiting for a restart.
+
+use super::*;
+use crate::health::failover::{FailoverPlan, MAX_WAITERS};
+
+fn node_plan(addresses: &[SocketAddr]) -> PoolPlan {
+    PoolPlan { failover: FailoverPlan::NODE, outlier: OutlierPlan::default(), ..plan(addresses) }
+}
+
+async fn first_round(pool: &Arc<Pool>) -> WaitingDialError {
+    let dial = pool.dial_waiting(client(), None, Preamble::default(), WaitContext::default());
+    dial.await.unwrap_err()
+}
+
+#[tokio::test]
+async fn backend_that_still_responds_is_not_ejected_for_connect_timeouts() {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    socket.listen(0).unwrap();
+    let (busy, other) = (socket.local_addr().unwrap().as_socket().unwrap(), Server::start().await);
+    let _backlog_filler = std::net::TcpStream::connect(busy).unwrap();
+    let connect_timeout = Duration::from_millis(20);
+    let pool = start_pool(PoolPlan { connect_timeout, ..node_plan(&[busy, other.address]) });
+    let only_busy = |_: &Endpoint, address: &BackendSocket| address.tcp() == Some(busy);
+    let lease = pool.try_lease(client(), Some(&only_busy)).unwrap();
+    for is_responding in [true, false] {
+        for _ in 0..5 {
+            let respond = async {
+                if is_responding {
+                    let later = time::now() + connect_timeout / 2;
+                    lease.report_to_comparison(None, false, (later, later));
+                }
+            };
+            let (dialed, ()) = tokio::join!(biased; pool.dial(client(), Some(&only_busy)), respond);
+            assert!(matches!(dialed, Err(DialError::Timeout { .. })));
+        }
+        assert_eq!(backend_state(&pool, busy) == BackendState::Up, is_responding);
+    }
+}
+
+#[tokio::test]
+async fn shared_refusals_eject_nothing() {
+    let dead = [dead_backend(), dead_backend()];
+    let pool = start_pool(node_plan(&[dead[0].1, dead[1].1]));
+    for _ in 0..10 {
+        first_round(&pool).await;
+    }
+    assert_eq!(pool.snapshot().usable, 2);
+}
+
+#[tokio::test]
+async fn waiting_clients_are_bounded() {
+    let dead = dead_backend();
+    let pool = start_pool(node_plan(&[dead.1]));
+    let WaitingDialError::Unreachable(_, round) = first_round(&pool).await else { panic!() };
+    let mut waiters: Vec<_> = (0..=MAX_WAITERS).map_while(|_| pool.start_waiting(round)).collect();
+    assert_eq!(waiters.len(), MAX_WAITERS as usize);
+    waiters.pop();
+    assert!(pool.start_waiting(round).is_some());
+}
+
+#[tokio::test]
+async fn waiting_clients_share_their_rounds_until_something_changes() {
+    let dead = dead_backend();
+    let failover = FailoverPlan { retry_for: Duration::from_secs(3600), ..FailoverPlan::NODE };
+    let pool = start_pool(PoolPlan { failover, ..node_plan(&[dead.1]) });
+    let WaitingDialError::Unreachable(_, round) = first_round(&pool).await else { panic!() };
+    let mut rounds = tokio::task::JoinSet::new();
+    for _ in 0..MAX_WAITERS {
+        let mut waiter = pool.start_waiting(round).unwrap();
+        rounds.spawn(async move { waiter.next_round(round).await });
+    }
+    for _ in 0..5 {
+        assert!(rounds.join_next().await.unwrap().unwrap());
+    }
+    while rounds.try_join_next().is_some() {}
+    assert!(rounds.len() > MAX_WAITERS as usize / 2, "{} are left", rounds.len());
+    let _listener = dead.0.listen(16).unwrap();
+    pool.dial(client(), None).await.unwrap();
+    let all_due = tokio::time::timeout(Duration::from_secs(30), rounds.join_all());
+    assert!(all_due.await.unwrap().into_iter().all(|is_due| is_due));
+}
