@@ -1,11 +1,11 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
 mod moves;
+mod reports;
 
 use std::fmt;
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -520,140 +520,6 @@ impl Lease {
         self.0.download.as_deref()
     }
 
-    /// Reports the result of the connection, or of one request on it. `Err` describes a failure of
-    /// the backend. Consecutive failures eject it, as failed connects do; those are reported by the
-    /// connect itself. A success normally only reads atomics.
-    pub(crate) fn report(&self, result: Result<(), &dyn fmt::Display>) {
-        let counters = self.counters();
-        if let Some(probe) = &self.0.probe {
-            probe.probe_ended(result.is_ok());
-        }
-        match result {
-            Ok(()) => counters.record_success(),
-            Err(reason) => {
-                let consecutive_failures = counters.record_failure();
-                if let Some(pool) = self.0.pool.upgrade() {
-                    pool.request_failed(counters, reason, consecutive_failures);
-                }
-            }
-        }
-    }
-
-    /// Like [`Lease::report`], for a request that `worker` sent at `started_at`. `response` is the
-    /// status and time to first byte, or the reason why there was none. Returns whether the request
-    /// counts as a failure; with a circuit breaker, a response can be one too.
-    pub(crate) fn report_request(
-        &self,
-        (worker, started_at): (usize, Instant),
-        response: Result<(u16, Duration), &dyn fmt::Display>,
-    ) -> bool {
-        self.record_request_stats((worker, started_at), response.unwrap_or_default());
-        self.evaluate_request(started_at, response)
-    }
-
-    /// Whether a timeout of a request that began at `started_at` only means overload.
-    pub(crate) fn is_merely_busy(&self, started_at: Instant) -> bool {
-        self.0.is_merely_busy(started_at)
-    }
-
-    /// Like [`Lease::report_request`], for a failure that does not count toward an ejection. Status 0
-    /// means no response.
-    pub(crate) fn report_excused_failure(
-        &self,
-        stamp: (usize, Instant),
-        response: (u16, Duration),
-    ) {
-        self.record_request_stats(stamp, response);
-        self.counters().record_balancer_failure();
-    }
-
-    /// Records a request in the statistics. Status 0 means no response, and a zero duration means
-    /// that the time to first byte was not measured.
-    fn record_request_stats(
-        &self,
-        (worker, started_at): (usize, Instant),
-        (status, elapsed): (u16, Duration),
-    ) {
-        let elapsed =
-            if elapsed.is_zero() { time::now().duration_since(started_at) } else { elapsed };
-        self.counters().request_stats.observe(worker, status, elapsed);
-    }
-
-    /// Reports the result to the circuit breaker, or to outlier ejection if there is no breaker.
-    /// Returns whether the request counts as a failure.
-    fn evaluate_request(
-        &self,
-        started_at: Instant,
-        response: Result<(u16, Duration), &dyn fmt::Display>,
-    ) -> bool {
-        let Some(breaker) = &self.0.breaker else {
-            self.report(response.map(drop));
-            return response.is_err();
-        };
-        let counters = self.counters();
-        counters.requests.fetch_add(1, Ordering::Relaxed);
-        let failure = response.map(|(status, elapsed)| breaker.fault(status, elapsed));
-        if let Ok(None) = failure {
-            self.report(Ok(()));
-            return false;
-        }
-        // A request sent before the circuit closed can fail much later, and must not reopen it.
-        if counters.last_circuit_close.reason_since(|| started_at).is_some() {
-            return true;
-        }
-        counters.request_failures.fetch_add(1, Ordering::Relaxed);
-        match failure {
-            Ok(Some(failure)) if breaker.failures > 0 => self.report(Err(&failure)),
-            // The response counts toward the error rate only. Here, only requests without any
-            // response count as consecutive failures.
-            Ok(_) => {
-                self.0.probe_failed();
-                self.report(Ok(()));
-            }
-            Err(reason) => self.report(Err(reason)),
-        }
-        true
-    }
-
-    /// Like [`Lease::report_request`], for a response that the retry policy treats as a failure. A
-    /// circuit breaker applies its own rules instead, under which a 429 is not a failure.
-    pub(crate) fn report_failed_response(
-        &self,
-        (worker, started_at): (usize, Instant),
-        status: u16,
-        elapsed: Duration,
-    ) -> bool {
-        self.record_request_stats((worker, started_at), (status, elapsed));
-        match &self.0.breaker {
-            Some(_) => self.evaluate_request(started_at, Ok((status, elapsed))),
-            None => self.evaluate_request(started_at, Err(&format_args!("status {status}"))),
-        }
-    }
-
-    /// Reports that a response was truncated after its `status` had been reported. The earlier
-    /// success becomes a failure, unless the response was already `counted_as_failure`, or the
-    /// request started before the backend's circuit last closed.
-    pub(crate) fn report_truncated_response(
-        &self,
-        (worker, started_at): (usize, Instant),
-        (status, counted_as_failure): (u16, bool),
-        reason: &dyn fmt::Display,
-    ) {
-        let counters = self.counters();
-        counters.request_stats.observe_truncated(worker, status);
-        if !counted_as_failure && counters.last_circuit_close.reason_since(|| started_at).is_none()
-        {
-            counters.request_failures.fetch_add(1, Ordering::Relaxed);
-            counters.revert_success();
-            self.report(Err(reason));
-        }
-    }
-
-    /// Counts a request whose client disconnected before the response, as status 499.
-    pub(crate) fn record_client_abort(&self, (worker, started_at): (usize, Instant)) {
-        self.record_request_stats((worker, started_at), (499, Duration::ZERO));
-    }
-
     /// Whether this lease is for a circuit breaker probe.
     pub(crate) fn is_probe(&self) -> bool {
         self.0.probe.is_some()
@@ -678,29 +544,6 @@ impl Lease {
             None => session.as_mut().poll(cx).map(Ok),
         })
         .await
-    }
-
-    /// Reports that the backend has sent data on a TCP session. Only the first data of a session
-    /// counts as a success: a backend can keep serving old sessions while it drops all new ones.
-    pub(crate) fn report_data_received(&self, is_first: bool) {
-        let counters = self.counters();
-        counters.silent_closes.clear();
-        if is_first {
-            counters.load.failures.succeeded(|| counters.age(time::now()));
-        }
-    }
-
-    /// Reports that the backend closed a session of `client` immediately, before the client did and
-    /// without sending data. If this happens to several clients while no other gets a response,
-    /// each counts as a failed connect. Load balancing counts every such session, even from a
-    /// single client.
-    pub(crate) fn report_silent_close(&self, client: IpAddr) {
-        let counters = self.counters();
-        counters.record_balancer_failure();
-        let Some(client_count) = counters.silent_closes.add(client) else { return };
-        if let Some(pool) = self.0.pool.upgrade() {
-            pool.sessions_closed_silently(counters, client_count);
-        }
     }
 
     pub(super) fn counters(&self) -> &BackendCounters {
