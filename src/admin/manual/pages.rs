@@ -36,6 +36,7 @@ macro_rules! documents {
 pub(super) static ALL: &[Document] = documents![
     "api-quotas",
     "authentication",
+    "backend-failures",
     "cache",
     "capacity",
     "concepts",
@@ -75,6 +76,7 @@ pub(super) static ALL: &[Document] = documents![
     "reference/configuration",
     "reference/dashboard",
     "reference/equivalents",
+    "reference/failover",
     "reference/floating-ips",
     "reference/glossary",
     "reference/health-checks",
