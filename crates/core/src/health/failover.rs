@@ -23,7 +23,7 @@ mod suspension;
 use std::time::Duration;
 
 pub use check_history::{CheckHistory, CheckResponse, CheckScope};
-pub use comparison::{Anomaly, Cause, Comparison, Grade, Ticket, sample_spacing};
+pub use comparison::{Anomaly, Cause, Comparison, Grade, RequestResult, Ticket, sample_spacing};
 pub use exclusions::{EjectionRuling, Exclusions, FAILURE_MEMORY};
 pub use preference::{Candidate, Preference, PreferenceTier, Standing};
 pub use restart_wait::{MAX_WAITERS, ROUND_SPACING, RestartWait};

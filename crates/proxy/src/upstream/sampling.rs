@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::backend::{Lease, PoolBackend};
 use super::sampler::Sampler;
 use crate::base::time;
-use crate::health::failover::{Comparison, Origin, Ticket, sample_spacing};
+use crate::health::failover::{Comparison, Origin, RequestResult, Ticket, sample_spacing};
 
 /// A request or TCP session whose result is compared with those of other backends. If it is dropped
 /// without a result, it counts only if it was already late.
@@ -45,15 +45,15 @@ impl Lease {
     pub(crate) fn report_to_comparison(
         &self,
         sample: Option<Box<Sample>>,
-        is_error: bool,
+        result: RequestResult,
         (sent_at, now): (Instant, Instant),
     ) {
         let Some(sampler) = &self.backend().sampler else { return };
         let counters = self.counters();
         counters.activity.record_response(counters.age(now));
         if let Some(sample) = sample {
-            sample.finish(is_error, now);
-        } else if !is_error && sampler.has_streaks() {
+            sample.finish(result, now);
+        } else if result != RequestResult::Failed && sampler.has_streaks() {
             sampler.record_other_success(self.backend().id, now.saturating_duration_since(sent_at));
         }
     }
@@ -93,10 +93,10 @@ impl Sample {
 
     /// Records the result of the request.
     #[cold]
-    pub(crate) fn finish(mut self: Box<Self>, is_error: bool, now: Instant) {
+    pub(crate) fn finish(mut self: Box<Self>, result: RequestResult, now: Instant) {
         let ticket = self.ticket.take();
         let grade =
-            self.update(|comparison| comparison.record_result(self.origin, ticket, is_error, now));
+            self.update(|comparison| comparison.record_result(self.origin, ticket, result, now));
         let counters = &self.backend.counters;
         if counters.is_suspended.load(Relaxed)
             && let (Some(grade), Some(pool)) = (grade, self.backend.pool.upgrade())

@@ -57,6 +57,18 @@ pub enum Cause {
     Delays,
 }
 
+/// How a request ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestResult {
+    /// The backend served the request.
+    Served,
+    /// The backend returned a 4xx status. It is alive, but rejecting a request is no evidence that
+    /// it works, and takes less time than serving one.
+    Rejected,
+    /// The backend returned a 5xx status, or no valid response.
+    Failed,
+}
+
 /// The quality of a sample's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grade {
@@ -90,6 +102,7 @@ pub struct Comparison {
     next_ticket: u64,
     latencies: VecDeque<Duration>,
     /// `None` until a request has succeeded.
+    typical_latency: Option<Duration>,
     late_after: Option<Duration>,
     errors: Streaks,
     delays: Streaks,
@@ -106,6 +119,7 @@ impl Comparison {
             pending: VecDeque::new(),
             next_ticket: 0,
             latencies: VecDeque::new(),
+            typical_latency: None,
             late_after: None,
             errors: Streaks::default(),
             delays: Streaks::default(),
@@ -132,16 +146,23 @@ impl Comparison {
         &mut self,
         origin: Origin,
         ticket: Option<Ticket>,
-        is_error: bool,
+        result: RequestResult,
         now: Instant,
     ) -> Grade {
         self.advance(now);
         let is_timely = ticket.is_some_and(|ticket| self.remove_pending(ticket));
-        if is_error {
+        if result == RequestResult::Failed {
             let thresholds = Thresholds { length: self.min_streak, duration: MIN_ERROR_DURATION };
             let significance = self.errors.record_bad(origin, thresholds, now);
             self.report(origin, Cause::Errors, significance);
             return Grade::Failed;
+        }
+        if result == RequestResult::Rejected {
+            self.errors.end(origin.backend);
+            if is_timely {
+                self.delays.end(origin.backend);
+            }
+            return if is_timely || ticket.is_none() { Grade::Prompt } else { Grade::Slow };
         }
         self.errors.record_good(origin);
         if is_timely {
@@ -220,14 +241,23 @@ impl Comparison {
         index.is_ok_and(|index| self.pending.remove(index).is_some())
     }
 
-    /// The typical latency is the lower quartile, which slow backends and long polls hardly affect.
+    /// The typical latency starts as the lower quartile, and then changes only as far as three quarters
+    /// of the samples agree. One backend therefore cannot raise it by being slow, or lower it by
+    /// returning an error page immediately.
     fn record_latency(&mut self, latency: Duration) {
-        if self.latencies.len() == LATENCY_HISTORY {
+        let is_established = self.latencies.len() == LATENCY_HISTORY;
+        if is_established {
             self.latencies.pop_front();
         }
         self.latencies.push_back(latency);
         let mut latencies = Vec::from(self.latencies.clone());
-        let (_, typical, _) = latencies.select_nth_unstable(self.latencies.len() / 4);
+        latencies.sort_unstable();
+        let (lower, upper) = (latencies[latencies.len() / 4], latencies[latencies.len() * 3 / 4]);
+        let typical = match self.typical_latency {
+            Some(previous) if is_established => previous.clamp(lower, upper),
+            _ => lower,
+        };
+        self.typical_latency = Some(typical);
         self.late_after = Some(typical.saturating_mul(LATE_FACTOR).max(MIN_LATE_AFTER));
     }
 
@@ -235,6 +265,47 @@ impl Comparison {
         if let Some(Significance { length, is_outlier }) = significance {
             let backend = origin.backend;
             self.anomalies.push(Anomaly { backend, cause, samples: length, is_outlier });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RequestResult::{Rejected, Served};
+    use super::*;
+    use crate::base::time;
+
+    /// The outliers after 20 rounds in which two backends respond in turn. The closure returns the
+    /// origin, the result and the latency in milliseconds for a round and a backend.
+    fn outliers(respond: impl Fn(u32, u64) -> (Origin, RequestResult, u64)) -> Vec<u64> {
+        let (mut comparison, mut now) = (Comparison::new(&OutlierPlan::default()), time::now());
+        for round in 0..20 {
+            for backend in 0..2 {
+                let (origin, result, latency) = respond(round, backend);
+                let ticket = comparison.request_sent(origin, now);
+                now += Duration::from_millis(latency);
+                comparison.record_result(origin, Some(ticket), result, now);
+            }
+        }
+        let anomalies = comparison.take_anomalies().into_iter();
+        let mut outliers: Vec<_> =
+            anomalies.filter(|anomaly| anomaly.is_outlier).map(|anomaly| anomaly.backend).collect();
+        outliers.dedup();
+        outliers
+    }
+
+    fn origin(backend: u64) -> Origin {
+        Origin { backend, request: 0 }
+    }
+
+    #[test]
+    fn fast_rejections_do_not_make_a_peer_look_slow() {
+        for (result, expected) in [(Served, &[1][..]), (Rejected, &[])] {
+            let respond = |_, backend| match backend {
+                0 => (origin(0), result, 1),
+                _ => (origin(1), Served, 150),
+            };
+            assert_eq!(outliers(respond), expected, "{result:?}");
         }
     }
 }

@@ -31,6 +31,8 @@ struct Incident<'a> {
     seconds: f64,
     /// Requests per second.
     rate: f64,
+    /// The behavior of all backends before the start.
+    normal: Behavior,
     /// The behavior by the seconds since the start, the backend and the URL.
     behavior: &'a dyn Fn(f64, usize, u32) -> Behavior,
     /// The URL by the seconds since the start, the request's number and a random number below 1.
@@ -52,7 +54,14 @@ impl<'a> Incident<'a> {
         seconds: f64,
         behavior: &'a dyn Fn(f64, usize, u32) -> Behavior,
     ) -> Self {
-        Incident { backends, seconds, rate: 40.0, behavior, url: &|_, _, _| PAGE_URL }
+        Incident {
+            backends,
+            seconds,
+            rate: 40.0,
+            normal: NORMAL,
+            behavior,
+            url: &|_, _, _| PAGE_URL,
+        }
     }
 
     /// Asserts `is_acceptable` for one node and for three, with each seed.
@@ -151,6 +160,17 @@ fn recovered_backend_takes_over_when_its_peer_fails() {
         when(is_broken && url != CHECK_URL, Fails)
     };
     Incident::new(2, 9.0, &behavior).assert(|run| run.failed < 60 && run.final_shares[1] == 0);
+}
+
+/// In a TCP rule, an immediate error page looks like a fast success.
+#[test]
+fn backend_that_becomes_suspiciously_fast_does_not_make_its_peer_look_slow() {
+    let behavior = |seconds, backend, _| {
+        let is_instant = backend == 0 && seconds > 6.0;
+        Takes(Duration::from_millis(if is_instant { 1 } else { 150 }))
+    };
+    Incident { normal: Takes(Duration::from_millis(150)), ..Incident::new(2, 16.0, &behavior) }
+        .assert(|run| run.ejections == 0);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::base::time;
+use crate::health::failover::RequestResult;
 use crate::net::{ByteCounter, MaybeTlsStream, RelayEnd};
 use crate::upstream::{CutReason, Lease, Sample};
 
@@ -33,7 +34,7 @@ impl SessionWatch<'_> {
     #[inline(never)]
     fn report_first_data(&self) {
         let times = (self.record.connected_at(), time::now());
-        self.lease.report_to_comparison(self.sample.lock().take(), false, times);
+        self.lease.report_to_comparison(self.sample.lock().take(), RequestResult::Served, times);
     }
 
     /// Reports the session to the pool if the backend closed it without sending data. Health checks

@@ -1,7 +1,7 @@
 //! Overloaded backends, and the bounds on waiting for a restart.
 
 use super::*;
-use crate::health::failover::{FailoverPlan, MAX_WAITERS};
+use crate::health::failover::{FailoverPlan, MAX_WAITERS, RequestResult};
 
 fn node_plan(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan { failover: FailoverPlan::NODE, outlier: OutlierPlan::default(), ..plan(addresses) }
@@ -28,7 +28,7 @@ async fn backend_that_still_responds_is_not_ejected_for_connect_timeouts() {
             let respond = async {
                 if is_responding {
                     let later = time::now() + connect_timeout / 2;
-                    lease.report_to_comparison(None, false, (later, later));
+                    lease.report_to_comparison(None, RequestResult::Served, (later, later));
                 }
             };
             let (dialed, ()) = tokio::join!(biased; pool.dial(client(), Some(&only_busy)), respond);

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::node::{Backends, CONNECT_ATTEMPTS, Exchange, Node, PLAN};
-use super::{Behavior, Incident, NORMAL, Outcome};
+use super::{Behavior, Incident, Outcome};
 use crate::base::time;
 use crate::health::failover::RestartWait;
 
@@ -54,7 +54,7 @@ pub(super) fn play(incident: &Incident<'_>, node_count: usize, seed: u64) -> Out
     let (mut requests, mut next_arrival, mut number) = (Vec::<Request>::new(), seconds, 0);
     while seconds < incident.seconds || !requests.is_empty() {
         let backends = |backend, url| {
-            if seconds < 0.0 { NORMAL } else { (incident.behavior)(seconds, backend, url) }
+            if seconds < 0.0 { incident.normal } else { (incident.behavior)(seconds, backend, url) }
         };
         let has_waiters =
             requests.iter().any(|request| matches!(request.progress, Progress::Connecting(_)));

@@ -114,7 +114,8 @@ impl Node {
         }
         match (sample, is_error) {
             (Some((origin, ticket)), Some(is_error)) => {
-                let grade = self.comparison.record_result(origin, Some(ticket), is_error, now);
+                let result = if is_error { RequestResult::Failed } else { RequestResult::Served };
+                let grade = self.comparison.record_result(origin, Some(ticket), result, now);
                 if health.suspension.record_result(sent_at, grade, now) {
                     health.readmit(now);
                     self.comparison.forget(origin.backend);

@@ -18,10 +18,11 @@ use crate::proxy::http::stream::{
     BodyStart, BodyWriter, HandledHead, OutgoingHead, PolledHead, poll_response,
 };
 use crate::proxy::outcome::Reason;
-use crate::upstream::{Sample, is_failure_status};
+use crate::upstream::Sample;
 
 use super::caller::{Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse};
 use super::report::ResponseTiming;
+use super::samples::result_of_status;
 use super::state::{AttemptError, BackendConnection, CompletedAttempt, Fetch, ReuseInfo};
 use super::upload::{Upload, UploadError};
 
@@ -113,12 +114,8 @@ impl<C: Caller> Fetch<'_, C> {
             timed_since: connection.measures_latency.then_some(connection.connected_at),
             sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected_at),
         };
-        let is_error = is_failure_status(self.health_status(&timing));
-        attempt.lease.report_to_comparison(
-            sample,
-            is_error,
-            (connection.connected_at, received_at),
-        );
+        let result = result_of_status(self.health_status(&timing));
+        attempt.lease.report_to_comparison(sample, result, (connection.connected_at, received_at));
         let report = self.report_head(&attempt, &timing, connection.has_response);
         // No retry follows, so the rest of the request body is not buffered.
         attempt.upload.state.is_replayable = false;

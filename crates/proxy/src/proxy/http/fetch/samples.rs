@@ -4,10 +4,20 @@
 use std::time::{Duration, Instant};
 
 use crate::base::{id, time};
+use crate::health::failover::RequestResult;
 use crate::upstream::{Lease, Sample, is_failure_status};
 
 use super::caller::Caller;
 use super::state::{AttemptError, Fetch};
+
+#[inline]
+pub(super) fn result_of_status(status: u16) -> RequestResult {
+    match status {
+        ..400 => RequestResult::Served,
+        _ if is_failure_status(status) => RequestResult::Failed,
+        _ => RequestResult::Rejected,
+    }
+}
 
 impl<C: Caller> Fetch<'_, C> {
     /// A hash of the method and the path, which identifies requests that take the same work.
@@ -21,11 +31,13 @@ impl<C: Caller> Fetch<'_, C> {
     pub(super) fn finish_failed_sample(&self, sample: Box<Sample>, error: &AttemptError) {
         match error {
             AttemptError::RetryableStatus { status, .. } => {
-                sample.finish(is_failure_status(*status), time::now());
+                sample.finish(result_of_status(*status), time::now());
             }
             // The sample has already counted as late, and slowness is not an error.
             _ if error.is_timeout() => {}
-            AttemptError::Backend(_) | AttemptError::Closed => sample.finish(true, time::now()),
+            AttemptError::Backend(_) | AttemptError::Closed => {
+                sample.finish(RequestResult::Failed, time::now())
+            }
             // The other errors say nothing about the backend's health.
             _ => {}
         }
