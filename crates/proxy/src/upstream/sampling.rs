@@ -21,13 +21,13 @@ pub(crate) struct Sample {
 }
 
 impl Lease {
-    /// Makes the request that starts at `now` a sample, if one is due. `request` returns a hash that
-    /// is equal for requests that take the same work.
+    /// Makes the request that starts at `now` a sample, if one is due. `describe` returns the
+    /// [`Origin::request`] and the [`Origin::tied_client`].
     #[inline]
     pub(crate) fn sample(
         &self,
         now: Instant,
-        request: impl FnOnce() -> u32,
+        describe: impl FnOnce() -> (u32, Option<u32>),
     ) -> Option<Box<Sample>> {
         let (sampler, counters) = (self.backend().sampler.as_ref()?, self.counters());
         // A single backend has no peers.
@@ -37,7 +37,7 @@ impl Lease {
         if !counters.activity.is_sample_due(counters.age(now)) {
             return None;
         }
-        Some(self.start_sample(sampler, request(), now))
+        Some(self.start_sample(sampler, describe(), now))
     }
 
     /// Reports a response that arrived at `now` for a request that was sent at `sent_at`.
@@ -60,13 +60,18 @@ impl Lease {
 
     /// Whether `request` also fails at other backends, so that its failure says nothing about this one.
     pub(crate) fn fails_at_peers(&self, request: u32) -> bool {
-        let origin = Origin { backend: self.backend().id, request };
+        let origin = Origin { backend: self.backend().id, request, tied_client: None };
         let sampler = self.backend().sampler.as_ref();
         sampler.is_some_and(|sampler| sampler.fails_at_peers(origin))
     }
 
     #[cold]
-    fn start_sample(&self, sampler: &Sampler, request: u32, now: Instant) -> Box<Sample> {
+    fn start_sample(
+        &self,
+        sampler: &Sampler,
+        (request, tied_client): (u32, Option<u32>),
+        now: Instant,
+    ) -> Box<Sample> {
         let (backend, counters) = (Arc::clone(self.backend()), self.counters());
         let is_suspended = counters.is_suspended.load(Relaxed);
         // A trial ends with its first sample, so it must not wait for the spacing of a large pool.
@@ -75,7 +80,7 @@ impl Lease {
         if is_suspended && let Some(pool) = backend.pool.upgrade() {
             pool.sampled_while_suspended(counters, now);
         }
-        let origin = Origin { backend: backend.id, request };
+        let origin = Origin { backend: backend.id, request, tied_client };
         Box::new(Sample { backend, origin, started_at: now, ticket: None })
     }
 }

@@ -271,7 +271,7 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use super::RequestResult::{Rejected, Served};
+    use super::RequestResult::{Failed, Rejected, Served};
     use super::*;
     use crate::base::time;
 
@@ -295,7 +295,18 @@ mod tests {
     }
 
     fn origin(backend: u64) -> Origin {
-        Origin { backend, request: 0 }
+        Origin { backend, request: 0, tied_client: None }
+    }
+
+    #[test]
+    fn errors_of_one_tied_client_do_not_blame_its_backend() {
+        for (client_count, expected) in [(1, &[][..]), (2, &[]), (3, &[0])] {
+            let respond = |round, backend| match backend {
+                0 => (Origin { tied_client: Some(round % client_count), ..origin(0) }, Failed, 50),
+                _ => (origin(1), Served, 50),
+            };
+            assert_eq!(outliers(respond), expected, "{client_count} clients");
+        }
     }
 
     #[test]

@@ -11,6 +11,8 @@ const MAX_CHANCE: f64 = 1e-6;
 const MIN_PEER_SUCCESSES: usize = 2;
 /// A streak with this many different requests is not caused by one broken URL.
 const MIN_DISTINCT_REQUESTS: usize = 3;
+/// Maximum number of tied clients that a streak remembers.
+const MAX_TIED_CLIENTS: usize = 64;
 
 /// The backend and the request that a sample is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub struct Origin {
     pub backend: u64,
     /// A hash that is equal for requests that take the same work, such as the method and the path.
     pub request: u32,
+    /// A hash of the client, if a sticky session or consistent hashing ties it to the backend.
+    pub tied_client: Option<u32>,
 }
 
 /// The least evidence that makes a streak significant.
@@ -61,6 +65,7 @@ struct Streak {
     usual_share: f64,
     /// The first few different requests.
     requests: Vec<u32>,
+    tied_clients: Vec<u32>,
     was_reported: bool,
 }
 
@@ -86,9 +91,10 @@ impl Streaks {
             extended_at: now,
             usual_share: bad_share(self.history.iter()),
             requests: Vec::new(),
+            tied_clients: Vec::new(),
             was_reported: false,
         });
-        streak.extend(origin.request, now);
+        streak.extend(origin, now);
         self.push(origin, true);
         let significance = self.evaluate(&mut streak, origin.backend, thresholds);
         self.by_backend.insert(origin.backend, streak);
@@ -175,9 +181,19 @@ impl Streaks {
 }
 
 impl Streak {
-    fn extend(&mut self, request: u32, now: Instant) {
-        self.length = self.length.saturating_add(1);
+    fn extend(&mut self, Origin { request, tied_client, .. }: Origin, now: Instant) {
         self.extended_at = now;
+        // A tied client counts once, because its requests would fail at any backend if its own data
+        // causes the failure.
+        if let Some(client) = tied_client {
+            if self.tied_clients.contains(&client) {
+                return;
+            }
+            if self.tied_clients.len() < MAX_TIED_CLIENTS {
+                self.tied_clients.push(client);
+            }
+        }
+        self.length = self.length.saturating_add(1);
         if self.requests.len() < MIN_DISTINCT_REQUESTS && !self.requests.contains(&request) {
             self.requests.push(request);
         }

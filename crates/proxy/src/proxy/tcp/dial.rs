@@ -97,7 +97,7 @@ impl Authenticated {
         }
         // Each TLS route can lead to another service, whose backends are not comparable.
         let route = || self.route(record).map_or(0, |route| ptr::from_ref(route).addr() as u32);
-        let mut sample = lease.sample(record.connected_at(), route)?;
+        let mut sample = lease.sample(record.connected_at(), || (route(), None))?;
         sample.request_sent();
         Some(sample)
     }

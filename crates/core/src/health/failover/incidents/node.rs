@@ -152,7 +152,7 @@ impl Node {
         }
         health.next_sample = Some(now + spacing);
         health.suspension.start_trial(&self.outlier, now);
-        let origin = Origin { backend: backend as u64, request: url };
+        let origin = Origin { backend: backend as u64, request: url, tied_client: None };
         let ticket = self.comparison.request_sent(origin, now);
         self.apply_anomalies(now);
         Exchange { backend, sent_at: now, sample: Some((origin, ticket)) }

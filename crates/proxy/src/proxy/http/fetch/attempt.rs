@@ -174,7 +174,9 @@ impl<C: Caller> Fetch<'_, C> {
         let sample = if connection.upload.has_sent_head {
             None
         } else {
-            connection.lease.sample(connection.connected_at, || self.request_hash())
+            connection
+                .lease
+                .sample(connection.connected_at, || (self.request_hash(), self.tied_client()))
         };
         HeadWait {
             sample,

@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::{id, time};
+use crate::balance::Policy;
+use crate::base::{ClientAddr, id, time};
 use crate::health::failover::RequestResult;
-use crate::upstream::{Lease, Sample, is_failure_status};
+use crate::upstream::{Lease, Sample, SelectionParams, is_failure_status};
 
 use super::caller::Caller;
 use super::state::{AttemptError, Fetch};
@@ -24,6 +25,16 @@ impl<C: Caller> Fetch<'_, C> {
     pub(super) fn request_hash(&self) -> u32 {
         let method = id::stable_hash(0, self.caller.method().as_bytes());
         id::stable_hash(method, self.caller.path().as_bytes()) as u32
+    }
+
+    /// A hash of the client, if its requests always go to the same backend.
+    pub(super) fn tied_client(&self) -> Option<u32> {
+        let params = self.caller.selection_params(self.pool);
+        if params.sticky.is_some() {
+            let client = ClientAddr((self.caller.request().connections.owner.client, 0).into());
+            return Some(SelectionParams::for_client(client).hash_key as u32);
+        }
+        (self.pool.plan().policy == Policy::ConsistentHash).then_some(params.hash_key as u32)
     }
 
     /// Ends the sample of an attempt that produced no response for the caller.
