@@ -40,8 +40,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) enum CheckOutcome {
     Healthy(String),
     Unhealthy(String),
-    /// The check failed without a response: the connection attempt failed, or the time ran out.
-    Unresponsive(String),
+    /// The connection attempt failed.
+    Refused(String),
+    TimedOut(String),
     /// The previous state still applies: this node lacked the resources to run the check, or the
     /// backend is at its own connection limit.
     Inconclusive(String),
@@ -75,7 +76,7 @@ impl From<io::Error> for CheckOutcome {
         if net::is_resource_exhaustion(&error) {
             CheckOutcome::Inconclusive(message)
         } else {
-            CheckOutcome::Unresponsive(message)
+            CheckOutcome::Refused(message)
         }
     }
 }
@@ -150,7 +151,7 @@ pub(super) async fn run_check(
     // A result stays valid even if the timeout expires while the session is closing.
     let _ = tokio::time::timeout(plan.timeout, attempt).await;
     outcome.unwrap_or_else(|| {
-        CheckOutcome::Unresponsive(format!("timed out after {}", Millis(plan.timeout)))
+        CheckOutcome::TimedOut(format!("timed out after {}", Millis(plan.timeout)))
     })
 }
 
@@ -386,9 +387,9 @@ mod tests {
     fn check_is_inconclusive_without_descriptors_or_ports() {
         let outcome_for = |code| CheckOutcome::from(io::Error::from_raw_os_error(code));
         assert!(matches!(outcome_for(libc::EMFILE), CheckOutcome::Inconclusive(_)));
-        assert!(matches!(outcome_for(libc::ECONNREFUSED), CheckOutcome::Unresponsive(_)));
+        assert!(matches!(outcome_for(libc::ECONNREFUSED), CheckOutcome::Refused(_)));
         assert!(matches!(outcome_for(libc::EADDRNOTAVAIL), CheckOutcome::Inconclusive(_)));
         // An IPv6 backend on a host without IPv6 is unusable and must be reported as down.
-        assert!(matches!(outcome_for(libc::ENETUNREACH), CheckOutcome::Unresponsive(_)));
+        assert!(matches!(outcome_for(libc::ENETUNREACH), CheckOutcome::Refused(_)));
     }
 }

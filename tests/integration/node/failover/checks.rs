@@ -14,7 +14,8 @@ async fn pool_with_slow_checks_keeps_serving_only_in_an_http_rule() {
         ("protocol: tcp", 0),
     ] {
         let app = App::running().await;
-        let node = start_node(&[&app], &format!("{keys}, {HTTP_CHECK}")).await;
+        let node =
+            start_node(&[&app], &format!("{keys}, {HTTP_CHECK}, connect_retry_for: 0")).await;
         wait_for_state(&node, &app, "up").await;
         app.set_checks(Mode::Frozen);
         wait_for_state(&node, &app, "down").await;
@@ -29,7 +30,7 @@ async fn upstream_that_a_tcp_rule_shares_does_not_fail_open() {
         "upstreams: [{{ name: app, {} }}]\nrules:\n  \
          - {{ name: web, listen: '{host}:8001', protocol: http, upstream: app }}\n  \
          - {{ name: raw, listen: '{host}:8002', upstream: app }}\n",
-        rule_keys(&[&app], HTTP_CHECK)
+        rule_keys(&[&app], &format!("{HTTP_CHECK}, connect_retry_for: 0"))
     );
     let node = TestNode::start(host, &config).await;
     wait_for_state(&node, &app, "up").await;
@@ -53,6 +54,31 @@ async fn replica_gets_no_requests_while_the_primary_is_missing() {
     assert_ne!(get(&node).await, 200);
     wait_for_state(&node, &primary, "down").await;
     assert_eq!((get(&node).await, replica.page_count()), (503, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_backend_gets_waiting_requests_only_after_it_passes_its_check() {
+    for protocol in ["protocol: http", "protocol: tcp"] {
+        let mut app = App::running().await;
+        let keys = format!("{protocol}, {HTTP_CHECK}, connect_retry_for: 1m");
+        let node = start_node(&[&app], &keys).await;
+        app.stop().await;
+        wait_until("the check is refused", || async {
+            backend_of(&node, &app).await.last_check.contains("refused")
+        })
+        .await;
+        let restart = async {
+            app.set_checks(Mode::Frozen);
+            app.start().await;
+            wait_until("the check times out", || async {
+                backend_of(&node, &app).await.last_check.contains("timed out")
+            })
+            .await;
+            assert_eq!(app.page_count(), 0, "it may have become a replica");
+            app.set_checks(WORKING);
+        };
+        assert_eq!(tokio::join!(get(&node), restart).0, 200, "{protocol}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,9 @@ pub enum CheckResponse {
     Positive,
     /// The backend responded, and the check failed.
     Negative,
-    /// The connection attempt failed, or the check timed out.
+    /// The connection attempt failed. The process that next accepts one may have another role.
+    Refused,
+    /// The check timed out.
     Missing,
 }
 
@@ -49,7 +51,7 @@ impl CheckScope {
 /// The latest check results of one backend.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckHistory {
-    /// The last response that arrived was positive. Missing responses do not change this.
+    /// The last check that did not time out passed.
     was_positive: bool,
     /// The last check passed.
     has_passed: bool,
@@ -100,7 +102,7 @@ impl CheckHistory {
 
 #[cfg(test)]
 mod tests {
-    use super::CheckResponse::{Missing, Negative, Positive};
+    use super::CheckResponse::{Missing, Negative, Positive, Refused};
     use super::*;
     use crate::base::time;
 
@@ -119,6 +121,7 @@ mod tests {
         };
         assert!(allows(&[Positive, Missing, Missing]) && allows(&[Negative, Positive]));
         assert!(!allows(&[Positive, Negative, Missing]) && !allows(&[Missing]));
+        assert!(!allows(&[Positive, Refused]), "a primary may restart as a replica");
     }
 
     #[test]

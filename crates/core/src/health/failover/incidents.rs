@@ -107,11 +107,11 @@ fn short_restart_of_all_backends_fails_no_request() {
     }
 }
 
-/// The requests of the last 3 s are served, and the backend is used before its checks pass.
+/// The requests of the last 3 s before the first successful check are served.
 #[test]
 fn long_restart_fails_only_the_requests_that_cannot_wait() {
     Incident::new(1, 14.0, &|seconds, _, _| when(seconds < 10.0, Refuses))
-        .assert(|run| (230..330).contains(&run.failed));
+        .assert(|run| (230..370).contains(&run.failed));
 }
 
 #[test]

@@ -44,6 +44,8 @@ impl Authenticated {
                 Err(WaitingDialError::Unreachable(latest, round)) => {
                     (error, failed) = (latest, round)
                 }
+                // The backend may be back, and only need to pass its health checks.
+                Err(WaitingDialError::Failed(DialError::NoBackend)) => {}
                 Err(error) => return Err(error),
             }
         }

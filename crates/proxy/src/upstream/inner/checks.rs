@@ -56,7 +56,8 @@ impl CheckedPool for PoolInner {
         let (response, message) = match outcome {
             CheckOutcome::Healthy(message) => (CheckResponse::Positive, message),
             CheckOutcome::Unhealthy(message) => (CheckResponse::Negative, message),
-            CheckOutcome::Unresponsive(message) => (CheckResponse::Missing, message),
+            CheckOutcome::Refused(message) => (CheckResponse::Refused, message),
+            CheckOutcome::TimedOut(message) => (CheckResponse::Missing, message),
             // Neither a success nor a failure: a node that runs out of file descriptors must not
             // mark its backends down or report them as down to its peers.
             CheckOutcome::Inconclusive(message) => {
@@ -113,7 +114,9 @@ impl PoolInner {
         // Checks keep the downtime current while a backend has no traffic.
         if scope != CheckScope::OtherPort {
             match response {
-                CheckResponse::Missing => counters.activity.record_unreachable(counters.age(now)),
+                CheckResponse::Refused | CheckResponse::Missing => {
+                    counters.activity.record_unreachable(counters.age(now))
+                }
                 CheckResponse::Positive | CheckResponse::Negative => {
                     self.record_reachable(counters)
                 }

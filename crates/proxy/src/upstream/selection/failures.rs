@@ -88,10 +88,34 @@ impl Selection<'_> {
         }
     }
 
+    /// Whether an allowed backend may be restarting. This matters if it may not be tried until it
+    /// passes a health check.
+    fn has_restarting_backend(&self) -> bool {
+        let (plan, now) = (&self.pool.plan().failover, time::now());
+        if plan.retry_for.is_zero() || self.tried_count > 0 {
+            return false;
+        }
+        let set = self.pool.view().load();
+        let mut backends = set.inputs().backends.iter().zip(&set.inputs().eligibility);
+        backends.any(|(backend, eligibility)| {
+            let counters = &backend.counters;
+            eligibility.weight > 0
+                && counters.activity.is_unreachable()
+                && plan.waits_for(counters.activity.downtime(counters.age(now)))
+                && self.filter.is_none_or(|filter| filter(&backend.name, &counters.address))
+        })
+    }
+
     /// The result of a selection that cannot continue because of `error`.
     #[cold]
     fn give_up(&mut self, error: DialError) -> WaitingDialError {
-        let Some(failures) = self.failures.take() else { return error.into() };
+        let Some(failures) = self.failures.take() else {
+            if matches!(error, DialError::NoBackend) && self.has_restarting_backend() {
+                let round = FailedRound { round: Round::default(), elapsed_ms: 0 };
+                return WaitingDialError::Unreachable(error, round);
+            }
+            return error.into();
+        };
         let error = failures.last_error.unwrap_or(error);
         // Another round must not exceed an explicit limit on the number of backends.
         let may_repeat = self.pool.plan().failover.refusals_are_free

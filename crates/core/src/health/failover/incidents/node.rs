@@ -102,6 +102,10 @@ impl Node {
             self.backends[backend].troubled_at = Some(now);
             refusing.push(backend);
         }
+        let is_restarting = |index| backends(index, url) == Behavior::Refuses;
+        if refusing.is_empty() && (0..self.backends.len()).any(is_restarting) {
+            round.record(ConnectFailure::Refused);
+        }
         Err(round)
     }
 
@@ -251,7 +255,7 @@ impl Health {
 
 fn run_check(behavior: Behavior, timeout: Duration) -> (CheckResponse, Duration) {
     match behavior {
-        Behavior::Refuses => (CheckResponse::Missing, Duration::ZERO),
+        Behavior::Refuses => (CheckResponse::Refused, Duration::ZERO),
         Behavior::Fails => (CheckResponse::Negative, Duration::ZERO),
         Behavior::Takes(latency) if latency > timeout => (CheckResponse::Missing, timeout),
         Behavior::Takes(latency) => (CheckResponse::Positive, latency),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::time::timeout_at;
 
 use crate::net::MessageStream;
+use crate::proxy::outcome::Reason;
 use crate::upstream::{AcquiredConnection, FailedRound, Pool};
 
 use super::caller::Caller;
@@ -39,6 +40,9 @@ impl<C: Caller> Fetch<'_, C> {
                 (Err(latest @ AttemptError::Backend(_)), Some((_, round))) => {
                     (error, failed) = (latest, round);
                 }
+                // The backend may be back, and only need to pass its health checks.
+                (Err(AttemptError::Backend(latest)), None)
+                    if latest.has_reason(Reason::NoBackend) => {}
                 (result, _) => return result,
             }
         }
