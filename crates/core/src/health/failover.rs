@@ -7,12 +7,13 @@
 //! | Does a client try another backend? | [`Round`] |
 //! | Does a client wait after all backends have refused? | [`RestartWait`] |
 //! | Does a backend do far worse than its peers? | [`Comparison`] |
-//! | May a failing backend leave the rotation? | [`Exclusions`] |
+//! | May a failing backend leave the rotation? | [`Exclusions`] and [`EjectionSlot`] |
 //! | When does an outlier get its share back? | [`Suspension`] |
 //! | When is a down backend checked again, and may it be tried meanwhile? | [`CheckHistory`] |
 
 mod check_history;
 mod comparison;
+mod ejection_slot;
 mod exclusions;
 mod preference;
 mod restart_wait;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 pub use check_history::{CheckHistory, CheckResponse, CheckScope};
 pub use comparison::{Anomaly, Cause, Comparison, Grade, RequestResult, Ticket, sample_spacing};
+pub use ejection_slot::EjectionSlot;
 pub use exclusions::{EjectionRuling, Exclusions, FAILURE_MEMORY};
 pub use preference::{Candidate, Preference, PreferenceTier, Standing};
 pub use restart_wait::{MAX_WAITERS, ROUND_SPACING, RestartWait};

@@ -18,7 +18,7 @@ use super::source::{Aliases, Sources};
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendSocket, Endpoint};
-use crate::health::failover::{CheckHistory, CheckScope, Exclusions, Suspension};
+use crate::health::failover::{CheckHistory, CheckScope, EjectionSlot, Exclusions, Suspension};
 use crate::health::{
     BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
     HealthTracker, RequestTotals, SlowStart,
@@ -94,6 +94,7 @@ pub(super) struct BackendHealth {
     pub(super) checks: CheckHistory,
     pub(super) ejection: Ejection,
     pub(super) suspension: Suspension,
+    pub(super) slot: EjectionSlot,
     /// When the comparison last found the backend's samples to be unusually bad.
     pub(super) anomaly_at: Option<Instant>,
     pub(super) slow_start: SlowStart,

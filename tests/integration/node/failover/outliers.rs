@@ -55,6 +55,18 @@ async fn failing_backend_gets_requests_again_once_its_peer_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_outlier_takes_the_only_ejection_slot() {
+    let apps = [App::running().await, App::running().await, App::running().await];
+    let node = start_node(&apps.each_ref(), "protocol: http, outlier: { eject_for: 1h }").await;
+    for app in &apps[..2] {
+        app.set_pages(Mode::Status(503));
+        load_until(&node, app, "ejected").await;
+        app.set_pages(WORKING);
+    }
+    assert_eq!(backend_of(&node, &apps[0]).await.state, "up");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_backend_keeps_its_sticky_clients() {
     let apps = [App::running().await, App::running().await];
     let keys = "protocol: http, sticky: cookie, outlier: { eject_for: 1h }";

@@ -152,6 +152,17 @@ fn two_bad_backends_of_six_both_lose_their_share() {
     Incident::new(6, 10.0, &behavior).assert(|run| run.final_shares[..2] == [0, 0]);
 }
 
+/// Only one of three backends may be ejected at a time.
+#[test]
+fn backends_that_fail_in_turn_take_over_the_ejection() {
+    let in_turn = |seconds: f64, backend, url| {
+        when((seconds / 4.0) as usize == backend && url != CHECK_URL, Fails)
+    };
+    Incident::new(3, 12.0, &in_turn).assert(|run| run.failed <= 45);
+    Incident::new(3, 8.0, &|_, backend, url| when(backend < 2 && url != CHECK_URL, Fails))
+        .assert(|run| run.ejections <= 9);
+}
+
 /// The first backend is still suspended when the second one starts to fail.
 #[test]
 fn recovered_backend_takes_over_when_its_peer_fails() {

@@ -67,6 +67,7 @@ impl PoolInner {
         let Some(entry) = state.find(address) else { return };
         entry.end_suspension(now);
         let duration = entry.health.ejection.eject(&self.plan.outlier, now);
+        entry.health.slot.take(now);
         entry.backend.counters.consecutive_failures.store(0, Ordering::Relaxed);
         entry.backend.counters.silent_closes.clear();
         self.forget_samples(entry);
@@ -150,9 +151,30 @@ impl PoolInner {
         }
         let keeps_share =
             anomaly.cause == Cause::Delays && self.plan.policy == Policy::ConsistentHash;
-        if !keeps_share && self.reserve_ejection(state, &address, now) {
+        if keeps_share {
+            return;
+        }
+        if state.lacks_ejection_slot(&address, &self.plan, now) {
+            self.make_room(state, anomaly.cause, now);
+        }
+        if self.reserve_ejection(state, &address, now) {
             self.suspend(state, &address, anomaly, now);
         }
+    }
+
+    /// Readmits the backend that has been out longest, so that an outlier with `cause` can leave.
+    fn make_room(&self, state: &mut PoolState, cause: Cause, now: Instant) {
+        let offers = state.backends_mut().filter(|entry| entry.is_ejected()).filter_map(|entry| {
+            let held_for = entry.health.suspension.cause();
+            Some((entry.health.slot.offer(held_for, cause, &self.plan.outlier, now)?, entry))
+        });
+        let Some((_, entry)) = offers.min_by_key(|(since, _)| *since) else { return };
+        entry.health.slot.give_up(now);
+        entry.health.ejection.cancel(now);
+        entry.end_suspension(now);
+        self.announce_readmission(entry, "because another backend is failing now", now);
+        state.exclusions = None;
+        self.backend_changed(state, now);
     }
 
     fn suspend(

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::{BackendEntry, PoolState};
 use crate::base::BackendSocket;
 use crate::health::failover::{Cause, EjectionRuling, Exclusions, FAILURE_MEMORY, Standing};
-use crate::health::{CombinedVerdict, Condition, Eligibility, most_out};
+use crate::health::{CombinedVerdict, Condition, Eligibility, may_eject, most_out};
 use crate::upstream::plan::PoolPlan;
 use crate::upstream::status::BackendState;
 
@@ -18,6 +18,7 @@ impl BackendEntry {
         now: Instant,
     ) {
         self.health.suspension.begin(cause, &plan.outlier, now);
+        self.health.slot.take(now);
         let counters = &self.backend.counters;
         counters.is_suspended.store(true, Ordering::Relaxed);
         counters.activity.schedule_sample(counters.age(now));
@@ -30,7 +31,7 @@ impl BackendEntry {
     }
 
     /// Whether the backend is ejected or suspended.
-    pub(super) fn is_ejected(&self) -> bool {
+    pub(in crate::upstream) fn is_ejected(&self) -> bool {
         self.health.ejection.until().is_some() || self.health.suspension.cause().is_some()
     }
 
@@ -147,6 +148,18 @@ impl PoolState {
         }
         self.count_exclusions(address, plan, now)
             .map_or(EjectionRuling::Keep, |(pool, backend)| pool.try_eject(backend, &plan.outlier))
+    }
+
+    /// Whether `max_ejected` keeps the backend at `address` in the rotation.
+    pub(in crate::upstream) fn lacks_ejection_slot(
+        &mut self,
+        address: &BackendSocket,
+        plan: &PoolPlan,
+        now: Instant,
+    ) -> bool {
+        self.count_exclusions(address, plan, now).is_some_and(|(pool, backend)| {
+            backend.in_use > 0 && !may_eject(&plan.outlier, pool.ejected, pool.undrained)
+        })
     }
 
     /// Whether no backend in use works, apart from the one at `address`.

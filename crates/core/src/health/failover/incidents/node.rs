@@ -25,6 +25,7 @@ struct Health {
     running_check: Option<(CheckResponse, Instant)>,
     ejection: Ejection,
     suspension: Suspension,
+    slot: EjectionSlot,
     troubled_at: Option<Instant>,
     next_sample: Option<Instant>,
 }
@@ -169,9 +170,13 @@ impl Node {
                 continue;
             }
             self.backends[index].troubled_at = Some(now);
+            if is_outlier && self.rule_on(index, now) == EjectionRuling::Keep {
+                self.make_room(cause, now);
+            }
             match self.rule_on(index, now) {
                 EjectionRuling::Eject if is_outlier => {
                     self.backends[index].suspension.begin(cause, &self.outlier, now);
+                    self.backends[index].slot.take(now);
                     self.comparison.forget(backend);
                     self.ejections += 1;
                 }
@@ -188,10 +193,22 @@ impl Node {
         match self.rule_on(index, now) {
             EjectionRuling::Eject => {
                 self.backends[index].ejection.eject(&self.outlier, now);
+                self.backends[index].slot.take(now);
                 self.ejections += 1;
             }
             EjectionRuling::ReadmitAll => self.readmit_all(now),
             EjectionRuling::Keep => {}
+        }
+    }
+
+    fn make_room(&mut self, cause: Cause, now: Instant) {
+        let ejected = self.backends.iter_mut().filter(|health| health.is_ejected());
+        let offers = ejected.filter_map(|health| {
+            Some((health.slot.offer(health.suspension.cause(), cause, &self.outlier, now)?, health))
+        });
+        if let Some((_, health)) = offers.min_by_key(|(since, _)| *since) {
+            health.slot.give_up(now);
+            health.readmit(now);
         }
     }
 
