@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::{LOG_TARGET, PoolInner};
-use crate::balance::Policy;
 use crate::base::events::EventKind;
 use crate::base::{BackendSocket, time};
 use crate::health::failover::{Anomaly, Cause, EjectionRuling, Grade};
@@ -149,9 +148,7 @@ impl PoolInner {
             }
             return;
         }
-        let keeps_share =
-            anomaly.cause == Cause::Delays && self.plan.policy == Policy::ConsistentHash;
-        if keeps_share {
+        if anomaly.cause == Cause::Delays && state.keeps_share_if_slow(&address, &self.plan, now) {
             return;
         }
         if state.lacks_ejection_slot(&address, &self.plan, now) {

@@ -1,14 +1,19 @@
 //! Which backends are in the rotation, which are held in reserve, and whether another may leave.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{BackendEntry, PoolState};
+use crate::balance::Policy;
 use crate::base::BackendSocket;
 use crate::health::failover::{Cause, EjectionRuling, Exclusions, FAILURE_MEMORY, Standing};
 use crate::health::{CombinedVerdict, Condition, Eligibility, may_eject, most_out};
 use crate::upstream::plan::PoolPlan;
 use crate::upstream::status::BackendState;
+
+/// A backend with late requests counts as frozen rather than slow after this time without a response.
+const FROZEN_AFTER: Duration = Duration::from_secs(1);
 
 impl BackendEntry {
     pub(in crate::upstream) fn begin_suspension(
@@ -148,6 +153,29 @@ impl PoolState {
         }
         self.count_exclusions(address, plan, now)
             .map_or(EjectionRuling::Keep, |(pool, backend)| pool.try_eject(backend, &plan.outlier))
+    }
+
+    /// Whether the backend at `address` stays in the rotation although it is slow. That applies if a
+    /// hash ties clients to it, or if it still responds and has too much weight for its peers to
+    /// replace it.
+    pub(in crate::upstream) fn keeps_share_if_slow(
+        &mut self,
+        address: &BackendSocket,
+        plan: &PoolPlan,
+        now: Instant,
+    ) -> bool {
+        if plan.policy == Policy::ConsistentHash {
+            return true;
+        }
+        let Some(backend) = self.find(address).map(|entry| Arc::clone(&entry.backend)) else {
+            return true;
+        };
+        let peers = self.eligibility.iter().filter(|peer| peer.backup == backend.is_backup());
+        let total_weight: u64 = peers.map(|peer| u64::from(peer.weight)).sum();
+        let max_weight = total_weight as f32 * plan.outlier.max_ejected.fraction();
+        let recently = backend.counters.age(now).saturating_sub(FROZEN_AFTER);
+        backend.weight as f32 > max_weight
+            && backend.counters.activity.has_responded_since(recently)
     }
 
     /// Whether `max_ejected` keeps the backend at `address` in the rotation.

@@ -1,7 +1,8 @@
 //! Overloaded backends, and the bounds on waiting for a restart.
 
 use super::*;
-use crate::health::failover::{FailoverPlan, MAX_WAITERS, RequestResult};
+use crate::health::failover::{Anomaly, Cause, FailoverPlan, MAX_WAITERS, RequestResult};
+use crate::upstream::backend::FailureObserver as _;
 
 fn node_plan(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan { failover: FailoverPlan::NODE, outlier: OutlierPlan::default(), ..plan(addresses) }
@@ -79,4 +80,22 @@ async fn waiting_clients_share_their_rounds_until_something_changes() {
     pool.dial(client(), None).await.unwrap();
     let all_due = tokio::time::timeout(Duration::from_secs(30), rounds.join_all());
     assert!(all_due.await.unwrap().into_iter().all(|is_due| is_due));
+}
+
+#[tokio::test]
+async fn slow_backend_with_most_of_the_weight_leaves_only_if_it_is_frozen() {
+    let servers = [Server::start().await, Server::start().await];
+    let [large, small] = servers.each_ref().map(|server| server.address);
+    let mut plan = node_plan(&[large, small]);
+    plan.backends[0].weight = 4;
+    let pool = start_pool(plan);
+    let lease = pool.try_lease(client(), Some(&|_, address| address.tcp() == Some(large))).unwrap();
+    let responded_at = time::now() + Duration::from_secs(5);
+    lease.report_to_comparison(None, RequestResult::Served, (responded_at, responded_at));
+    let backend = lease.backend().id;
+    let anomaly = Anomaly { backend, cause: Cause::Delays, samples: 3, is_outlier: true };
+    for (silence, state) in [(0, BackendState::Up), (2, BackendState::Ejected)] {
+        pool.inner().anomalies_found(&[anomaly], responded_at + Duration::from_secs(silence));
+        assert_eq!(backend_state(&pool, large), state);
+    }
 }
