@@ -41,6 +41,9 @@ impl SavedHealth {
                 CombinedVerdict::Unknown => continue,
             };
             self.0.insert(key(plan, &entry.backend), is_healthy);
+            if !is_healthy && entry.health.checks.was_positive() {
+                self.0.insert(slow_check_key(plan, &entry.backend), true);
+            }
         }
     }
 
@@ -48,6 +51,18 @@ impl SavedHealth {
     pub(super) fn get(&self, plan: &PoolPlan, backend: &PoolBackend) -> Option<bool> {
         self.0.get(&key(plan, backend)).copied()
     }
+
+    /// Whether `backend` was healthy, or was down only because its checks timed out.
+    pub(super) fn was_positive(&self, plan: &PoolPlan, backend: &PoolBackend) -> bool {
+        self.get(plan, backend).is_some_and(|is_healthy| {
+            is_healthy || self.0.contains_key(&slow_check_key(plan, backend))
+        })
+    }
+}
+
+/// Marks a backend whose checks time out. Versions that do not know this key never look it up.
+fn slow_check_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
+    key(plan, backend) + " slow"
 }
 
 /// Identifies a backend and its check. If another version describes the check differently, it counts

@@ -73,6 +73,11 @@ impl CheckHistory {
         self.finished_at = Some(now);
     }
 
+    /// Whether the last check that did not time out has passed.
+    pub fn was_positive(&self) -> bool {
+        self.was_positive
+    }
+
     /// Records that peers or the previous process found the backend healthy.
     pub fn adopt_positive(&mut self) {
         self.was_positive = true;

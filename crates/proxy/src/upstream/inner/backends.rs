@@ -314,7 +314,7 @@ impl PoolInner {
                 let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
                 let mut health =
                     BackendHealth { added_at_runtime, was_healthy, ..BackendHealth::default() };
-                if was_healthy == Some(true) {
+                if self.carryover.lock().health.was_positive(&self.plan, &backend) {
                     health.checks.adopt_positive();
                 }
                 if added_at_runtime && checks_disabled {

@@ -99,3 +99,22 @@ async fn slow_backend_with_most_of_the_weight_leaves_only_if_it_is_frozen() {
         assert_eq!(backend_state(&pool, large), state);
     }
 }
+
+#[tokio::test]
+async fn backend_with_slow_checks_stays_a_last_resort_across_an_upgrade() {
+    let silent = Server::start().await;
+    let (path, expect_status) = ("/".to_owned(), vec![(200, 200)]);
+    let kind = CheckKind::Http { path, host: None, expect_status, expect_body: None };
+    let mut plan = node_plan(&[silent.address]);
+    plan.check = CheckPlan { timeout: Duration::from_millis(20), ..fast_check(kind) };
+    plan.failover.serves_only_http = true;
+    let is_down = |pool: &Pool| backend_state(pool, silent.address) == BackendState::Down;
+    let old = start_pool(plan.clone());
+    wait_until("the check has timed out", || is_down(&old)).await;
+    old.inner().state.lock().backends_mut().for_each(|entry| entry.health.checks.adopt_positive());
+    let carryover = SharedCarryover::default();
+    old.export_health(&mut carryover.lock().health);
+    let new = Pool::start_in_node(plan, carryover, Checker::default(), deps(), None, 1);
+    wait_until("the check has timed out again", || is_down(&new)).await;
+    assert!(new.is_last_resort());
+}
