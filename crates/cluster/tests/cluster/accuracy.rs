@@ -17,6 +17,7 @@ use tidegate_core::traffic::{Algorithm, Sharing};
 use crate::fabric::{LAN, LOSSY, Links};
 use crate::many_keys;
 use crate::scenarios::{Pattern, Topology};
+use crate::size::cases;
 use crate::world::{BURST, RATE};
 
 /// A 50 ms round trip with 2% loss.
@@ -47,7 +48,7 @@ fn assert_at_most(label: &str, actual: f64, max: f64) {
 #[test]
 fn steady_overload_admits_the_limit() {
     for (topology, max) in
-        [(lan(3), 0.01), (lan(10), 0.01), (lossy_lan(3), 0.02), (lossy_lan(10), 0.02)]
+        cases([(lan(3), 0.01), (lan(10), 0.01), (lossy_lan(3), 0.02), (lossy_lan(10), 0.02)])
     {
         let (share, counts) = topology.steady_overload();
         assert_at_most(&format!("{} nodes steady", topology.nodes), (share - 1.0).abs(), max);
@@ -56,6 +57,7 @@ fn steady_overload_admits_the_limit() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn overshoot_is_bounded_for_every_demand_pattern() {
     for topology in [lan(3), lan(10)] {
         for pattern in Pattern::ALL {
@@ -77,8 +79,8 @@ fn overshoot_is_bounded_for_every_demand_pattern() {
 
 #[test]
 fn flash_crowd_overshoot_is_bounded() {
-    for topology in [lan(3), lan(10)] {
-        for (multiplier, max) in [(10.0, 0.10), (100.0, 0.20)] {
+    for topology in cases([lan(3), lan(10)]) {
+        for (multiplier, max) in cases([(10.0, 0.10), (100.0, 0.20)]) {
             let (worst_1s, worst_10s) = topology.flash_crowd(multiplier);
             let label = format!("{} nodes, {multiplier} times at once", topology.nodes);
             assert_at_most(&format!("{label}, worst second"), worst_1s, max);
@@ -89,8 +91,8 @@ fn flash_crowd_overshoot_is_bounded() {
 
 #[test]
 fn demand_below_limit_is_never_rejected() {
-    for topology in [lan(3), lan(10)] {
-        for pattern in Pattern::ALL {
+    for topology in cases([lan(3), lan(10)]) {
+        for pattern in cases(Pattern::ALL) {
             let counts = topology.below_limit(pattern);
             assert!(counts.arrived > 4000);
             assert_eq!(counts.rejected, 0, "{} nodes, {}", topology.nodes, pattern.name());
@@ -107,6 +109,7 @@ fn demand_below_limit_is_never_rejected() {
 
 /// The accuracy targets also apply if nodes report their usage every 100, 500 or 1000 ms.
 #[test]
+#[ignore = "slow without optimization"]
 fn targets_are_met_for_every_report_interval() {
     for interval in [100, 500, 1000].map(Duration::from_millis) {
         let topology = Topology { interval, ..lan(10) };
@@ -122,6 +125,7 @@ fn targets_are_met_for_every_report_interval() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn healed_partition_converges_without_false_rejections() {
     for topology in [lan(3), lan(10)] {
         let (partitioned, healed, _) = topology.partition(0.8, Sharing::default());
@@ -136,6 +140,7 @@ fn healed_partition_converges_without_false_rejections() {
 /// By default, each side of a partition admits the full limit. With `on_partition: proportional`,
 /// both sides together exceed the limit by at most 35%.
 #[test]
+#[ignore = "slow without optimization"]
 fn each_partition_enforces_full_or_proportional_limit() {
     for topology in [lan(4), lan(10)] {
         let (partitioned, healed, _) = topology.partition(3.0, Sharing::default());
@@ -151,6 +156,7 @@ fn each_partition_enforces_full_or_proportional_limit() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn limit_stays_accurate_when_owner_is_killed() {
     for topology in [lan(3), lan(10)] {
         let ((worst_1s, worst_10s), _) = topology.owner_killed(2.0);
@@ -173,6 +179,7 @@ fn limit_stays_accurate_when_owner_is_killed() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 pub(crate) fn limit_stays_accurate_when_owner_leaves() {
     for topology in [lan(3), lan(10)] {
         let ((worst_1s, worst_10s), _) = topology.owner_left(2.0);
@@ -193,7 +200,7 @@ pub(crate) fn limit_stays_accurate_when_owner_leaves() {
 
 #[test]
 fn limit_stays_accurate_when_node_joins() {
-    for topology in [lan(3), lan(10)] {
+    for topology in cases([lan(3), lan(10)]) {
         assert_at_most(
             &format!("{} nodes and one more", topology.nodes),
             topology.late_join(),
@@ -203,6 +210,7 @@ fn limit_stays_accurate_when_node_joins() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 pub(crate) fn fixed_window_is_shared_by_all_nodes() {
     let limit = NonZeroU32::new(1000).expect("not zero");
     let algorithm = Algorithm::FixedWindow { limit, window: Duration::from_secs(1) };
@@ -216,6 +224,7 @@ pub(crate) fn fixed_window_is_shared_by_all_nodes() {
 /// Small limits are strict: each admission waits for the node that owns the key. The decisions
 /// must nearly match a single central bucket, and the mean wait must be about one round trip.
 #[test]
+#[ignore = "slow without optimization"]
 fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
     for topology in [lan(3), lan(10), lan(30)] {
         for (rate, burst) in [(5.0, 5.0), (1.0, 1.0), (100.0, 10.0)] {
@@ -238,8 +247,8 @@ fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
 /// Three times the burst size arrives at the same instant, spread over all nodes.
 #[test]
 fn small_limit_is_enforced_under_simultaneous_burst() {
-    for nodes in [2, 3, 10] {
-        for burst in [1.0, 8.0, 20.0, 40.0] {
+    for nodes in cases([2, 3, 10]) {
+        for burst in cases([1.0, 8.0, 20.0, 40.0]) {
             for rate in [burst / 86_400.0, 20.0, 100.0] {
                 let excess = lan(nodes).simultaneous_burst(rate, burst);
                 let label =
@@ -253,6 +262,7 @@ fn small_limit_is_enforced_under_simultaneous_burst() {
 
 /// One client at three times its limit causes at most 150 gossip rows per node and second.
 #[test]
+#[ignore = "slow without optimization"]
 fn saturated_key_sends_few_rows() {
     let rows = lan(10).row_rate();
     println!("{rows:.0} rows per node and second");
@@ -260,6 +270,7 @@ fn saturated_key_sends_few_rows() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn thousand_saturated_keys_stay_under_traffic_cap() {
     let result = many_keys::run_saturated_keys(1000, 10, 3 << 20);
     println!("{result:?}");
@@ -270,6 +281,7 @@ fn thousand_saturated_keys_stay_under_traffic_cap() {
 /// 30,000 new clients per second each need a decision from their key's owner. Gossip must stay
 /// within 25% of its 1 MiB/s cap. `run_strict_flood` checks membership and rejections.
 #[test]
+#[ignore = "slow without optimization"]
 fn strict_limit_flood_disrupts_neither_membership_nor_new_clients() {
     let bytes = many_keys::run_strict_flood(30_000, 3, 1 << 20);
     println!("{:.2} MB/s", bytes / 1e6);
@@ -277,6 +289,7 @@ fn strict_limit_flood_disrupts_neither_membership_nor_new_clients() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn keys_far_below_limit_cause_little_gossip() {
     let bytes = many_keys::run_quiet_keys(100_000, 10);
     println!("{bytes:.0} B/s per node");
@@ -284,7 +297,7 @@ fn keys_far_below_limit_cause_little_gossip() {
 }
 
 #[test]
-#[ignore = "writes docs/internals/limits.md in some minutes; run it by name"]
+#[ignore = "generator: writes docs/internals/limits.md in a few minutes"]
 fn generate_accuracy_table() {
     let (table, missed) = build_table();
     println!("{table}");

@@ -11,6 +11,7 @@ use tidegate_core::base::{KeyHash, LimitId};
 use tidegate_core::traffic::{CapKey, Pacer};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -103,7 +104,7 @@ fn single_active_node_gets_nearly_full_rate_within_a_second() {
 
 #[test]
 fn saturated_nodes_share_the_rate_equally() {
-    for (nodes, links) in [(3, LAN), (3, LOSSY), (10, LAN), (10, LOSSY)] {
+    for (nodes, links) in cases([(3, LAN), (3, LOSSY), (10, LAN), (10, LOSSY)]) {
         let mut sim = Simulation::new(81, links, nodes);
         sim.demand.fill(EXCESS_DEMAND);
         sim.run(SECOND);

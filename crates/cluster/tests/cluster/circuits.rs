@@ -13,6 +13,7 @@ use tidegate_core::health::SharedCircuit;
 use tidegate_core::traffic::{CapKey, OwnerReply, SharedCap};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 use crate::versions::{ALL_VERSIONS, NodeVersion};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -235,7 +236,7 @@ fn simulation(seed: u64, links: Links, nodes: usize) -> Simulation {
 
 #[test]
 fn cluster_sends_one_probe_at_a_time_and_closes_on_recovery() {
-    for (nodes, links) in [(3, LAN), (3, LOSSY), (10, LOSSY)] {
+    for (nodes, links) in cases([(3, LAN), (3, LOSSY), (10, LOSSY)]) {
         let mut sim = simulation(210, links, nodes);
         assert!(sim.open_states().iter().all(|open| !open) && sim.regular_requests > 0);
         sim.backend_healthy = false;
@@ -320,6 +321,7 @@ fn broken_route_on_one_node_opens_only_its_circuit() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn partitions_probe_independently_until_healed() {
     let mut sim = simulation(214, LOSSY, 4);
     sim.backend_healthy = false;

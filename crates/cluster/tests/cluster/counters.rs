@@ -9,6 +9,7 @@ use tidegate_core::base::KeyHash;
 use tidegate_core::traffic::limiter::meter::Meter;
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 use crate::support::{ALGORITHM, BURST, LIMIT};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ pub(crate) fn usage_at_owner(fabric: &Fabric, key: u64) -> Option<u64> {
 
 #[test]
 fn owner_totals_are_exact_after_idle_second() {
-    for (nodes, links) in [(3, LAN), (10, LAN), (3, Links { duplication: 0.2, ..LAN })] {
+    for (nodes, links) in cases([(3, LAN), (10, LAN), (3, Links { duplication: 0.2, ..LAN })]) {
         let mut fabric = Fabric::cluster(21, links, nodes);
         let spent = spend_randomly(&mut fabric, 5);
         fabric.run(SECOND);
@@ -61,6 +62,7 @@ fn owner_totals_are_exact_after_idle_second() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn owner_totals_are_exact_despite_loss() {
     let mut fabric = Fabric::cluster(22, LOSSY, 5);
     let spent = spend_randomly(&mut fabric, 20);
@@ -98,6 +100,7 @@ fn counting_error_after_restart_is_bounded() {
 /// Usage reports for 5,000 keys exceed a gossip cap of 40 kB/s. The reports are delayed but none
 /// is lost, and failure detection is unaffected.
 #[test]
+#[ignore = "slow without optimization"]
 fn traffic_cap_throttles_only_counters() {
     let mut fabric = Fabric::new(24, LAN);
     for _ in 0..5 {

@@ -15,6 +15,7 @@ use tidegate_core::base::{Actor, BootId, NodeId};
 use crate::counters::usage_at_owner;
 use crate::fabric::{CapturedDatagram, Disk, EPOCH_MS, Fabric, LAN, LOSSY};
 use crate::malformed::{self, counter_payload};
+use crate::size::cases;
 use crate::support::test_keyring;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -179,7 +180,7 @@ fn restart_with_clock_set_back_rejoins_and_allows_no_replay() {
 /// restart also reuses the ID, but must not be reported.
 #[test]
 fn reports_duplicate_node_id_but_not_restart() {
-    for links in [LAN, LOSSY] {
+    for links in cases([LAN, LOSSY]) {
         let mut fabric = Fabric::new(105, links);
         for host in 0..4 {
             fabric.add_host();
@@ -311,6 +312,7 @@ fn new_node_joins_during_flood_of_forgeries() {
 /// Host 1 sends 11,000 valid datagrams per second. Host 0 drops the excess, and still sees host 2
 /// as alive.
 #[test]
+#[ignore = "slow without optimization"]
 fn throttles_only_the_flooding_peer() {
     let mut fabric = Fabric::cluster(108, LAN, 3);
     let keys = fabric.keys.clone().unwrap();
@@ -438,6 +440,7 @@ fn key_rotation_drops_no_datagrams() {
 /// The nodes of a plaintext cluster restart with keys one by one, and accept plaintext until the
 /// ten-minute migration period ends.
 #[test]
+#[ignore = "slow without optimization"]
 fn migrates_from_plaintext_without_partition() {
     let mut fabric = Fabric::plaintext(111, LAN, 4);
     fabric.keys = Some(test_keyring(&[1]));
@@ -499,7 +502,7 @@ fn nodes_with_missing_or_different_keys_cannot_join() {
 ///
 /// `cargo test --release --test cluster -- --ignored --nocapture forgeries_cost`
 #[test]
-#[ignore = "measures time; run it by name, in release, on a quiet machine"]
+#[ignore = "release: measures time, so it needs an optimized build and an idle host"]
 fn forgeries_cost_under_5_percent_of_a_core() {
     let mut fabric = Fabric::cluster(113, LAN, 3);
     let wrong_keys = Keyring::new([7; 16], Key::new(KeyId::MIN, [0xbb; 32]));

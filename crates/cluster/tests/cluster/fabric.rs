@@ -1,6 +1,6 @@
 //! A simulated network that runs real gossip machines in virtual time. Events are kept in a heap
 //! ordered by (time, priority, sequence), and all randomness comes from one seed, so
-//! `SIM_SEED=… cargo test` replays a run.
+//! `SIM_SEED=… cargo test` replays a run. `size.rs` selects the cases that run.
 //!
 //! Gossip is encrypted unless a test or `SIM_PLAINTEXT=1` disables it. All nodes run the same
 //! version unless a test or `SIM_VERSIONS=1` mixes versions.

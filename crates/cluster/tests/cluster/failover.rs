@@ -15,6 +15,7 @@ use tidegate_core::base::{KeyHash, LimitId};
 use tidegate_core::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 
 use crate::fabric::{Disk, Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -297,6 +298,7 @@ fn inject_failures(sim: &mut Simulation, rounds: u32) -> [Counts; 2] {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn no_rejections_far_below_cap_when_nodes_die_or_freeze() {
     for (seed, links, nodes) in [(90, LAN, 3), (91, LOSSY, 3), (92, LAN, 6)] {
         let mut sim = Simulation::new(seed, links, nodes, 8000);
@@ -308,6 +310,7 @@ fn no_rejections_far_below_cap_when_nodes_die_or_freeze() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn no_rejections_far_below_cap_when_owner_and_backup_die() {
     let mut sim = Simulation::new(94, LAN, 5, 8000);
     let actor = |host: &usize| sim.fabric.machine(*host).identity().actor;
@@ -330,7 +333,7 @@ fn no_rejections_far_below_cap_when_owner_and_backup_die() {
 fn reached_cap_is_enforced_when_nodes_die_or_freeze() {
     // The later seeds cover an owner that freezes while lending to itself, and an owner that
     // returns while others use permits from its backup.
-    for seed in [93, 104, 140] {
+    for seed in cases([93, 104, 140]) {
         assert_cap_enforced_during_failures(Simulation::new(seed, LAN, 3, 12));
     }
 }
@@ -338,7 +341,8 @@ fn reached_cap_is_enforced_when_nodes_die_or_freeze() {
 /// Kills and then freezes each of three nodes in turn. Asserts that the nodes never hold more than
 /// the cap of 12 permits, apart from connections admitted without the owner's confirmation.
 fn assert_cap_enforced_during_failures(mut sim: Simulation) {
-    for (host, kill) in [(0, true), (1, true), (2, true), (0, false), (1, false), (2, false)] {
+    for (host, kill) in cases([(0, true), (1, true), (2, true), (0, false), (1, false), (2, false)])
+    {
         match kill {
             true => sim.kill(host),
             false => sim.freeze(host, SECOND),

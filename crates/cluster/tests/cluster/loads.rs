@@ -19,6 +19,7 @@ use tidegate_core::balance::{
 use tidegate_core::base::{BackendKey, RuleName};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(1);
@@ -219,7 +220,7 @@ const SKEWED: Traffic = Traffic {
 
 /// Prints a table of the backend imbalance under each load view, for the documentation.
 #[test]
-#[ignore = "measures for minutes; run it by name"]
+#[ignore = "release: measures for minutes"]
 fn measure_load_view_gain() {
     println!(
         "| nodes | clients | policy | own counts | cluster view | gain | all counts in full | the truth |"
@@ -252,6 +253,7 @@ fn measure_load_view_gain() {
 /// With 90% of the clients on one node, balancing on cluster-wide connection counts at least halves
 /// the imbalance between backends, compared with balancing on local counts.
 #[test]
+#[ignore = "slow without optimization"]
 fn cluster_load_view_halves_imbalance_under_skew() {
     for nodes in [3, 10] {
         let local = simulate_imbalance(nodes, LAN, SKEWED, LoadView::Node);
@@ -264,6 +266,7 @@ fn cluster_load_view_halves_imbalance_under_skew() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn cluster_load_view_halves_imbalance_for_power_of_two() {
     let traffic = Traffic { policy: Policy::PowerOfTwo, ..SKEWED };
     let local = simulate_imbalance(10, LAN, traffic, LoadView::Node);
@@ -274,6 +277,7 @@ fn cluster_load_view_halves_imbalance_for_power_of_two() {
 
 /// Delayed load reports must not make all nodes pick the same backend, as the naive view does.
 #[test]
+#[ignore = "slow without optimization"]
 fn evenly_loaded_nodes_do_not_herd() {
     // So many connections arrive between reports that a backend which looks idle to all nodes would
     // be flooded.
@@ -293,7 +297,7 @@ fn load_bytes(sim: &Simulation) -> u64 {
 
 #[test]
 fn load_gossip_is_zero_when_idle_and_small_when_busy() {
-    for nodes in [3, 10, 30] {
+    for nodes in cases([3, 10, 30]) {
         let traffic = Traffic { rate: 1000.0, ..SKEWED };
         let mut sim = Simulation::new(72, LAN, nodes, traffic, LoadView::Cluster);
         sim.fabric.run(10 * SECOND);

@@ -7,6 +7,7 @@ use tidegate_cluster::cluster::machine::Input;
 use tidegate_core::traffic::{Consistency, LimitPlan, Sharing};
 
 use crate::fabric::{Fabric, LAN, Links};
+use crate::size::cases;
 use crate::world::{World, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -54,6 +55,7 @@ fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
 
 /// A client uses its limit of 10 per day on three nodes in turn, with three idle minutes between.
 #[test]
+#[ignore = "slow without optimization"]
 fn usage_before_idle_period_is_counted_once() {
     for consistency in [Consistency::Auto, Consistency::Optimistic] {
         let sharing = Sharing { consistency, ..Sharing::default() };
@@ -75,7 +77,7 @@ fn usage_before_idle_period_is_counted_once() {
 
 #[test]
 fn rolling_restart_preserves_usage() {
-    for nodes in [2, 3, 5] {
+    for nodes in cases([2, 3, 5]) {
         let mut world = world(62, nodes, &daily_limit(10));
         assert_eq!((world.connect_repeatedly(0, 3), world.connect_repeatedly(1, 2)), (3, 2));
         for node in 0..nodes {
@@ -117,7 +119,7 @@ fn limit_is_enforced_during_rolling_restart() {
 
 #[test]
 fn backup_preserves_usage_when_owner_fails() {
-    for nodes in [3, 5] {
+    for nodes in cases([3, 5]) {
         let mut world = world(64, nodes, &daily_limit(10));
         assert_eq!((world.connect_repeatedly(0, 3), world.connect_repeatedly(1, 3)), (3, 3));
         for _ in 0..nodes {
@@ -135,8 +137,8 @@ fn backup_preserves_usage_when_owner_fails() {
 fn concurrent_burst_admits_exactly_the_available_tokens() {
     // Jitter reorders responses and the owner's unsolicited levels.
     let links = Links { jitter: Duration::from_millis(4), ..LAN };
-    for nodes in [2, 3, 5] {
-        for seed in 70..76 {
+    for nodes in cases([2, 3, 5]) {
+        for seed in cases(70..76) {
             let mut world = World::new(seed, links, nodes, &daily_limit(10), |_| {});
             (0..24).for_each(|client| {
                 world.connect(client % nodes);

@@ -31,6 +31,7 @@ mod released;
 mod replication;
 mod scenarios;
 mod shared_checks;
+mod size;
 mod support;
 mod tickets;
 mod translator;

@@ -158,6 +158,7 @@ fn rejects_forged_join() {
 /// Host 1 sends 11,000 valid datagrams per second. Host 0 drops the excess, and still sees host 2
 /// as alive.
 #[test]
+#[ignore = "slow without optimization"]
 fn throttles_only_the_flooding_member() {
     let mut fabric = Fabric::plaintext(43, LAN, 3);
     let to = Some(member_actor(&fabric, 0).node);
@@ -247,6 +248,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow without optimization"]
     fn random_payloads_never_panic(
         datagrams in vec((any::<bool>(), 0..Kind::ALL.len(), vec(any::<u8>(), 0..200)), 1..40)
     ) {
@@ -265,6 +267,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow without optimization"]
     fn mutated_traffic_never_panics(seed in any::<u64>()) {
         let mut fabric = Fabric::new(seed, LAN);
         for _ in 0..3 {

@@ -91,7 +91,7 @@ fn propagation_times(profile: Profile, nodes: usize, links: Links, events: usize
 
 /// Prints a table of failure detection times, propagation times and idle gossip traffic.
 #[test]
-#[ignore = "measures for minutes; run it by name"]
+#[ignore = "release: measures for minutes"]
 fn measure_membership() {
     println!(
         "| profile | nodes | death known to all, median | p95 | at loss, median | p95 | event to 99 %, median | p95 | idle, B/s/node |"
@@ -122,6 +122,7 @@ fn measure_membership() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn idle_node_sends_under_1_kb_per_second() {
     for nodes in [3, 10, 30] {
         let rate = idle_traffic(Profile::Lan, nodes, LAN);
@@ -131,6 +132,7 @@ fn idle_node_sends_under_1_kb_per_second() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn event_reaches_10_nodes_within_300_ms() {
     let mut durations = propagation_times(Profile::Lan, 10, LAN, 40);
     let p99 = percentile(&mut durations, 0.99);

@@ -7,6 +7,7 @@ use tidegate_cluster::cluster::MemberState::{self, Alive, Failed, Left};
 use tidegate_cluster::cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, LOSSY};
+use crate::size::{cases, scaled};
 use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,7 +19,7 @@ fn median(mut durations: Vec<Duration>) -> Duration {
 
 #[test]
 fn views_converge_after_startup() {
-    for (nodes, max_seconds) in [(3, 2), (10, 2), (100, 5)] {
+    for (nodes, max_seconds) in cases([(3, 2), (10, 2), (100, 5)]) {
         let fabric = Fabric::cluster(1, LAN, nodes);
         let elapsed = fabric.now - fabric.started_at;
         println!("{nodes} nodes: one view after {elapsed:?}");
@@ -29,7 +30,7 @@ fn views_converge_after_startup() {
 
 #[test]
 fn views_converge_with_5_percent_loss() {
-    for (nodes, max_seconds) in [(3, 3), (10, 5), (100, 10)] {
+    for (nodes, max_seconds) in cases([(3, 3), (10, 5), (100, 10)]) {
         let fabric = Fabric::cluster(2, LOSSY, nodes);
         let elapsed = fabric.now - fabric.started_at;
         println!("{nodes} nodes at 5 % loss: one view after {elapsed:?}");
@@ -39,7 +40,7 @@ fn views_converge_with_5_percent_loss() {
 
 #[test]
 fn no_false_failures_with_5_percent_loss() {
-    for (nodes, minutes) in [(3, 20), (10, 10), (100, 1)] {
+    for (nodes, minutes) in cases([(3, scaled(1, 20)), (10, 10), (100, 1)]) {
         let mut fabric = Fabric::cluster(3, LOSSY, nodes);
         let before = fabric.generations();
         fabric.run(minutes * 60 * SECOND);
@@ -55,7 +56,7 @@ fn no_false_failures_with_5_percent_loss() {
 #[test]
 fn killed_node_is_detected_within_3_seconds() {
     let mut all_detection_times = Vec::new();
-    for (nodes, kills) in [(3, 9), (10, 7), (100, 5)] {
+    for (nodes, kills) in cases([(3, 9), (10, 7), (100, 5)]) {
         let mut fabric = Fabric::cluster(5, LAN, nodes);
         let mut detection_times = Vec::new();
         for kill in 0..kills {
@@ -181,6 +182,7 @@ fn failed_state_survives_restart_of_all_other_nodes() {
 /// Node 2 stops while node 3 is listed as failed. Node 3 then rejoins and leaves. When node 2
 /// restarts from its saved state, it must not restore the outdated failed entry.
 #[test]
+#[ignore = "slow without optimization"]
 fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
     let mut fabric = Fabric::new(32, LAN);
     fabric.with_disks = true;
@@ -210,7 +212,7 @@ fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
 /// suspected forever.
 #[test]
 fn suspicion_clears_after_partition_of_any_length() {
-    for step in 0..60 {
+    for step in cases(0..60) {
         let mut fabric = Fabric::cluster(100 + step, LAN, 3);
         fabric.run(Duration::from_millis(37 * step));
         fabric.partition(&[0], &[1, 2]);
@@ -227,7 +229,9 @@ fn suspicion_clears_after_partition_of_any_length() {
 
 #[test]
 fn partitioned_halves_merge_after_heal() {
-    for (nodes, seconds, max_seconds) in [(3, 20, 5), (10, 60, 5), (10, 700, 5), (100, 20, 10)] {
+    for (nodes, seconds, max_seconds) in
+        cases([(3, 20, 5), (10, 60, 5), (10, 700, 5), (100, 20, 10)])
+    {
         let mut fabric = Fabric::cluster(9, LAN, nodes);
         let hosts: Vec<usize> = (0..nodes).collect();
         let (side_a, side_b) = hosts.split_at(nodes / 2);
@@ -246,6 +250,7 @@ fn partitioned_halves_merge_after_heal() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn joins_seed_that_starts_late() {
     let mut fabric = Fabric::new(10, LAN);
     for _ in 0..3 {
@@ -263,7 +268,7 @@ fn joins_seed_that_starts_late() {
 
 #[test]
 fn stalled_node_rejoins_without_failing_its_peers() {
-    for nodes in [3, 10] {
+    for nodes in cases([3, 10]) {
         let mut fabric = Fabric::cluster(11, LAN, nodes);
         for (stall, expect_failed) in [(800, false), (10_000, true), (60_000, true)] {
             fabric.run(3 * SECOND);
@@ -290,6 +295,7 @@ fn stalled_node_rejoins_without_failing_its_peers() {
 /// All datagrams to node 0 are dropped. It must suspect its own network, which raises its health
 /// score and its timeouts, instead of declaring all peers failed.
 #[test]
+#[ignore = "slow without optimization"]
 fn node_that_receives_nothing_is_slow_to_fail_its_peers() {
     let mut fabric = Fabric::cluster(12, LAN, 10);
     for other in 1..10 {
@@ -309,7 +315,7 @@ fn node_that_receives_nothing_is_slow_to_fail_its_peers() {
 
 #[test]
 fn graceful_leave_is_not_reported_as_failure() {
-    for links in [LAN, LOSSY] {
+    for links in cases([LAN, LOSSY]) {
         let mut fabric = Fabric::cluster(13, links, 10);
         fabric.input(3, Input::Leaving);
         fabric.run(SECOND);
@@ -335,6 +341,7 @@ fn graceful_leave_is_not_reported_as_failure() {
 /// After ten minutes, a node that left is no longer listed. A failed node stays listed, but no
 /// longer counts toward the cluster size that limits use.
 #[test]
+#[ignore = "slow without optimization"]
 fn left_node_is_removed_and_failed_node_uncounted_after_10_minutes() {
     let mut fabric = Fabric::cluster(14, LAN, 4);
     fabric.input(3, Input::Leave);
@@ -448,7 +455,7 @@ fn restarted_node_rejoins_without_its_seed() {
 /// Stale gossip about previous boots, with higher incarnations, must not override the new boots.
 #[test]
 fn cluster_converges_after_all_nodes_restart() {
-    for (seed, nodes) in [(20, 3), (21, 10)] {
+    for (seed, nodes) in cases([(20, 3), (21, 10)]) {
         let mut fabric = Fabric::cluster(seed, LOSSY, nodes);
         for other in 1..nodes {
             fabric.cut(other, 0);
@@ -494,6 +501,7 @@ fn node_with_new_address_is_listed_once() {
 /// A node's outgoing datagrams are lost for a while, but it still receives. Its peers declare it
 /// dead and it takes new generations, so some suspicion always spans two generations.
 #[test]
+#[ignore = "slow without optimization"]
 fn suspicion_clears_after_one_way_partition() {
     for (nodes, step) in [(2, 1), (3, 1), (10, 6)] {
         let mut slowest = Duration::ZERO;

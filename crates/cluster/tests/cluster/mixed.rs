@@ -12,6 +12,7 @@ use crate::counters::usage_at_owner;
 use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::malformed::dropped;
 use crate::overrides::{BAN, client, is_active_everywhere, is_active_on, issue, overrides_in_sync};
+use crate::size::cases;
 use crate::support::{check_result, test_keyring};
 use crate::versions::{ALL_VERSIONS, NodeVersion, with_mixed_versions};
 use crate::{accuracy, bandwidth, permits, tickets};
@@ -129,7 +130,7 @@ fn new_node_of_any_version_syncs_by_push_pull() {
 
 #[test]
 fn rolling_upgrade_preserves_overrides() {
-    for mut fabric in mixed_clusters(192) {
+    for mut fabric in cases(mixed_clusters(192)) {
         fabric.hosts.iter_mut().for_each(|host| host.version = NodeVersion::Released);
         issue(&mut fabric, 0, &client(1), BAN, None);
         for host in 0..5 {
@@ -149,6 +150,7 @@ fn rolling_upgrade_preserves_overrides() {
 
 /// Nodes must not mistake differences in record encoding for differences in state.
 #[test]
+#[ignore = "slow without optimization"]
 fn mixed_versions_in_sync_cause_no_extra_gossip() {
     let datagrams_per_minute = |versions: &'static [NodeVersion]| {
         let mut fabric = Fabric::new(193, LAN);
@@ -175,6 +177,7 @@ fn mixed_versions_in_sync_cause_no_extra_gossip() {
 
 /// Runs single-version tests on mixed clusters. `SIM_VERSIONS=1` does this for the whole suite.
 #[test]
+#[ignore = "slow without optimization"]
 fn limits_permits_bandwidth_and_tickets_are_shared_by_all_versions() {
     let tests = [
         accuracy::fixed_window_is_shared_by_all_nodes,

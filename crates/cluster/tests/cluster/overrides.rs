@@ -11,6 +11,7 @@ use tidegate_cluster::cluster::wire::Kind;
 use tidegate_core::base::RuleName;
 
 use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN, LOSSY};
+use crate::size::cases;
 
 const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const BAN: OverrideValue = OverrideValue::Ban { close_connections: false };
@@ -57,8 +58,8 @@ pub(crate) fn overrides_in_sync(fabric: &Fabric) -> bool {
 
 #[test]
 fn override_reaches_all_nodes_within_a_second() {
-    for (links, name) in [(LAN, "no loss"), (LOSSY, "5 % loss")] {
-        for nodes in [3, 10, 100] {
+    for (links, name) in cases([(LAN, "no loss"), (LOSSY, "5 % loss")]) {
+        for nodes in cases([3, 10, 100]) {
             let mut fabric = Fabric::cluster(30, links, nodes);
             let mut worst = Duration::ZERO;
             for round in 0..(if nodes == 100 { 4 } else { 50 }) {
@@ -90,7 +91,7 @@ fn ban_expires_on_all_nodes() {
 
 #[test]
 fn overrides_from_both_partitions_merge_after_heal() {
-    for nodes in [3, 10, 100] {
+    for nodes in cases([3, 10, 100]) {
         let mut fabric = Fabric::cluster(32, LOSSY, nodes);
         issue(&mut fabric, 0, &client(1), BAN, None);
         fabric.run_until("it is everywhere", SECOND, |f| is_active_everywhere(f, &client(1)));
@@ -167,6 +168,7 @@ fn overrides_persist_across_full_cluster_restart() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn large_ban_table_syncs_to_new_node_and_is_cheap_when_idle() {
     let mut fabric = Fabric::cluster(35, LAN, 2);
     const BAN_COUNT: u32 = 20_000;
@@ -200,6 +202,7 @@ fn override_bytes_sent(fabric: &Fabric) -> u64 {
 /// A node that cannot store a peer's overrides, because it is full or older, must not keep
 /// requesting them.
 #[test]
+#[ignore = "slow without optimization"]
 fn nodes_that_cannot_converge_do_not_flood_each_other() {
     let mut fabric = Fabric::cluster(36, LAN, 2);
     fabric.partition(&[0], &[1]);

@@ -14,6 +14,7 @@ use tidegate_core::base::{Actor, BootId, KeyHash, LimitId, NodeId};
 use tidegate_core::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -241,7 +242,7 @@ impl Simulation {
 
 #[test]
 fn held_permits_never_exceed_cap_on_lossy_links() {
-    for (nodes, cap, links) in [
+    for (nodes, cap, links) in cases([
         (3, 1, LAN),
         (3, 5, LOSSY),
         (3, 40, LOSSY),
@@ -249,7 +250,7 @@ fn held_permits_never_exceed_cap_on_lossy_links() {
         (10, 5, LAN),
         (10, 30, Links { duplication: 0.2, ..LOSSY }),
         (10, 500, LOSSY),
-    ] {
+    ]) {
         let mut sim = Simulation::new(1, links, nodes, cap);
         sim.take_counts();
         for _ in 0..6_000 {
@@ -274,7 +275,7 @@ fn held_permits_never_exceed_cap_on_lossy_links() {
 
 #[test]
 fn small_cap_is_fully_usable_from_any_node() {
-    for (nodes, cap) in [(3, 1), (10, 1), (10, 2), (10, 5), (100, 1), (100, 5)] {
+    for (nodes, cap) in cases([(3, 1), (10, 1), (10, 2), (10, 5), (100, 1), (100, 5)]) {
         let mut sim = Simulation::new(62, LAN, nodes, cap);
         sim.take_counts();
         for _ in 0..200 {
@@ -396,7 +397,7 @@ pub(crate) fn owner_failover_is_fast_and_keeps_connections() {
 #[test]
 pub(crate) fn joining_owner_takes_over_without_rejections() {
     let mut sim = Simulation::new(68, LAN, 3, 6);
-    for round in 0..8u64 {
+    for round in cases(0..8u64) {
         let host = sim.fabric.add_host();
         let existing_nodes = host;
         let actor = Actor { node: NodeId(round + 1), boot: BootId::new(round + 1) };
@@ -465,6 +466,7 @@ pub(crate) fn joining_owner_takes_over_without_rejections() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn each_partition_gets_full_cap_and_excess_drains_after_heal() {
     let mut sim = Simulation::new(69, LAN, 6, 12);
     let (side_a, side_b) = ([0, 1, 2], [3, 4, 5]);
@@ -608,18 +610,20 @@ fn run_one_time_client_flood(keys: u64, per_ms: u64) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn flood_of_one_time_clients_leaves_no_state() {
     run_one_time_client_flood(20_000, 10);
 }
 
 /// Produces the figures quoted in `docs/internals/limits.md`.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "release: only measures"]
 fn measure_million_one_time_clients() {
     run_one_time_client_flood(1_000_000, 20);
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn cap_recovers_from_corrupted_datagrams() {
     let mut sim = Simulation::new(73, LAN, 4, 10);
     // Nodes trust their peers and may accept corrupted data, so the cap is not checked here.

@@ -8,6 +8,7 @@ use tidegate_core::base::Endpoint;
 
 use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN};
 use crate::loopback::{member_states, no_dns, plan, start};
+use crate::size::cases;
 use tidegate_test_support::wait::block_until;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -52,9 +53,12 @@ fn node_joins_despite_saved_generation_far_in_future() {
 /// Peers reject a generation that is more than a day in the future.
 #[test]
 fn node_with_skewed_clock_joins_once_clock_is_corrected() {
-    for (seed, offset_ms, peer_count) in
-        [(30, 3 * DAY_MS, 2), (31, -3 * DAY_MS, 2), (34, 3 * DAY_MS, 1), (35, -3 * DAY_MS, 1)]
-    {
+    for (seed, offset_ms, peer_count) in cases([
+        (30, 3 * DAY_MS, 2),
+        (31, -3 * DAY_MS, 2),
+        (34, 3 * DAY_MS, 1),
+        (35, -3 * DAY_MS, 1),
+    ]) {
         let mut fabric = Fabric::cluster(seed, LAN, peer_count);
         let new_node = fabric.add_host();
         fabric.hosts[new_node].clock_offset_ms = offset_ms;

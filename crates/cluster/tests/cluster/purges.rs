@@ -13,6 +13,7 @@ use tidegate_core::cache::{Purge, UrlPattern, resource_url};
 use self::support::*;
 use crate::fabric::{Fabric, LAN, LOSSY, Links, WAN};
 use crate::loopback::no_dns;
+use crate::size::cases;
 use crate::versions::NodeVersion;
 use tidegate_test_support::wait::block_until;
 
@@ -102,6 +103,7 @@ fn frozen_node_catches_up_within_a_second() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn node_that_missed_nearly_a_full_log_catches_up_within_a_second() {
     let mut fabric = cluster(14, LAN, 3);
     fabric.partition(&[0, 1], &[2]);
@@ -136,6 +138,7 @@ fn purge_that_died_with_its_issuer_flushes_each_node_once() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn node_that_missed_more_than_the_log_holds_flushes_once() {
     let mut fabric = cluster(7, LAN, 3);
     let stores = fill_caches(&fabric, &["/first", "/kept"]);
@@ -173,7 +176,7 @@ fn restarted_node_records_earlier_purges_with_their_age() {
 
 #[test]
 fn burst_of_ten_thousand_purges_needs_no_flush() {
-    for (links, nodes) in [(LAN, 3), (LOSSY, 10), (LAN, 30)] {
+    for (links, nodes) in cases([(LAN, 3), (LOSSY, 10), (LAN, 30)]) {
         let mut fabric = cluster(9, links, nodes);
         issue(&mut fabric, 1, articles(10_000));
         expect_applied(&mut fabric, 10_000, 3 * SECOND);
@@ -191,6 +194,7 @@ fn burst_crosses_a_wan_without_a_flush() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn fifty_nodes_purge_concurrently_and_then_fall_silent() {
     let mut fabric = cluster(11, LAN, 50);
     fabric.run(5 * SECOND);
@@ -204,6 +208,7 @@ fn fifty_nodes_purge_concurrently_and_then_fall_silent() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn origins_of_dead_processes_are_retired_without_flushing_the_other_nodes() {
     let limits = LogLimits { origins: 8, ..LogLimits::default() };
     let mut fabric = cluster_with_limits(12, LAN, 3, limits);

@@ -83,6 +83,7 @@ fn isolated_node_syncs_as_soon_as_it_has_a_peer() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn periodic_push_pull_repairs_lost_gossip() {
     let mut fabric = Fabric::cluster(142, LAN, 10);
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
@@ -93,6 +94,7 @@ fn periodic_push_pull_repairs_lost_gossip() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn stalled_peer_does_not_block_push_pull() {
     let mut fabric = Fabric::cluster(143, LAN, 3);
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
@@ -111,6 +113,7 @@ fn stalled_peer_does_not_block_push_pull() {
 
 /// Nodes with equal state exchange only digests, at under 25 bytes per node and second.
 #[test]
+#[ignore = "slow without optimization"]
 fn push_pull_is_cheap_when_states_are_equal() {
     for (nodes, max_rate) in [(3, 25.0), (10, 15.0)] {
         let mut fabric = Fabric::cluster(144, LAN, nodes);

@@ -361,7 +361,7 @@ fn released_key_file_round_trips() {
 
 /// Adds new samples before a release. Existing samples are never changed.
 #[test]
-#[ignore = "adds to tests/cluster/released"]
+#[ignore = "generator: adds to tests/cluster/released"]
 fn record_new_samples() {
     let known = released_samples();
     let mut text = read(WIRE_FILE);

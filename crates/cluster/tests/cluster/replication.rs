@@ -10,6 +10,7 @@ use rand::RngExt as _;
 use tidegate_cluster::cluster::replication::{Failure, LEASE, Phase, RevisionId};
 
 use self::simulation::Simulation;
+use crate::size::{is_full_size, scaled};
 
 /// Long enough for every change to end, every lease to expire and every revision to spread.
 const SETTLE: Duration = Duration::from_secs(90);
@@ -58,6 +59,7 @@ fn cluster(seed: u64, size: usize) -> (Simulation, Option<RevisionId>) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn killing_or_isolating_any_node_at_any_step_converges() {
     const SIZE: usize = 3;
     let (mut kept_old, mut took_new) = (0, 0);
@@ -109,7 +111,7 @@ fn survivors_roll_back_while_the_coordinator_stays_down() {
 
 #[test]
 fn exactly_one_of_simultaneous_changes_commits() {
-    for seed in seeds(100) {
+    for seed in seeds(scaled(10, 100)) {
         let (mut simulation, _) = cluster(seed, 5);
         let changes = [0, 2, 4].map(|node| simulation.apply(node, false).unwrap());
         let winner = settle(&mut simulation, &format!("SIM_SEED={seed}")).unwrap();
@@ -153,7 +155,7 @@ fn failed_probation_on_any_node_restores_the_previous_revision() {
 #[test]
 fn random_failures_converge_and_only_forced_changes_race() {
     let (mut commits, mut races) = (0, 0);
-    for seed in seeds(600) {
+    for seed in seeds(scaled(12, 600)) {
         let (size, allows_force) = (2 + seed as usize % 6, seed / 6 % 2 == 0);
         let (mut simulation, _) = cluster(seed, size);
         simulation.loss = 0.02;
@@ -175,7 +177,7 @@ fn random_failures_converge_and_only_forced_changes_race() {
         commits += simulation.committed.len() - 1;
         races += simulation.discarded.len();
     }
-    if std::env::var_os("SIM_SEED").is_none() {
+    if is_full_size() && std::env::var_os("SIM_SEED").is_none() {
         assert!(commits > 500 && races > 10, "{commits} commits, {races} races");
     }
 }

@@ -250,7 +250,7 @@ fn measure_cost_and_detection(
 }
 
 #[test]
-#[ignore = "measures for a minute; run it by name, in release"]
+#[ignore = "release: measures for a minute"]
 fn measure_shared_checks() {
     println!(
         "| nodes | | checks of a backend per interval | half know of a death, median | all know, median |"
@@ -267,6 +267,7 @@ fn measure_shared_checks() {
 /// If nodes divide the health checks, a backend gets about `CHECKERS` checks per interval at any
 /// cluster size, and its failure is detected less than a second later.
 #[test]
+#[ignore = "slow without optimization"]
 fn sharing_bounds_check_rate_without_slowing_detection() {
     let (unshared_rate, _, unshared_detection) = measure_cost_and_detection(10, 4096, 10);
     let (shared_rate, _, shared_detection) = measure_cost_and_detection(10, ALL_BELOW, 10);
@@ -283,6 +284,7 @@ fn sharing_bounds_check_rate_without_slowing_detection() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn detects_backend_that_fails_together_with_its_checkers() {
     let mut sim = Simulation::new(63, LAN, 12, 4, ALL_BELOW);
     let checkers = sim.checkers(0);
@@ -306,6 +308,7 @@ fn detects_backend_that_fails_together_with_its_checkers() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn node_churn_changes_no_verdict_and_leaves_no_backend_unchecked() {
     let mut sim = Simulation::new(64, LOSSY, 10, 6, ALL_BELOW);
     for round in 0..12 {
@@ -332,6 +335,7 @@ fn node_churn_changes_no_verdict_and_leaves_no_backend_unchecked() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn isolated_node_checks_all_backends_itself() {
     let mut sim = Simulation::new(65, LAN, 10, 6, ALL_BELOW);
     let others: Vec<usize> = (1..10).collect();
@@ -352,6 +356,7 @@ fn isolated_node_checks_all_backends_itself() {
 /// A node whose checks all fail while its peers' checks pass reports itself as impaired. Its
 /// verdicts must not take the backends out of service on other nodes.
 #[test]
+#[ignore = "slow without optimization"]
 fn node_that_cannot_reach_any_backend_becomes_impaired() {
     let mut sim = Simulation::new(66, LAN, 10, 8, ALL_BELOW);
     let impaired_node =
@@ -379,6 +384,7 @@ fn node_that_cannot_reach_any_backend_becomes_impaired() {
 /// Two nodes cannot reach one backend. Only they stop using it, and neither concludes that its own
 /// network is impaired.
 #[test]
+#[ignore = "slow without optimization"]
 fn one_broken_route_impairs_no_node() {
     let mut sim = Simulation::new(67, LAN, 10, 8, ALL_BELOW);
     let checker = sim.checkers(0)[0];

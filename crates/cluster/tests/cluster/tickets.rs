@@ -15,6 +15,7 @@ use tidegate_core::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 use crate::fabric::{EPOCH_MS, Fabric, LAN, LOSSY, Links};
 use crate::loopback::{Node, no_dns, plan, start};
 use crate::malformed;
+use crate::size::cases;
 use crate::support::test_keyring;
 use tidegate_test_support::wait::block_until;
 
@@ -111,7 +112,7 @@ fn assert_keys_distributed_before_use(
 #[test]
 fn cluster_converges_on_one_key() {
     for (links, name) in [(LAN, "no loss"), (LOSSY, "5 % loss")] {
-        for nodes in [1, 3, 10, 30] {
+        for nodes in cases([3, 1, 10, 30]) {
             let mut fabric = cluster(170, links, nodes);
             let elapsed =
                 fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
@@ -126,7 +127,7 @@ fn cluster_converges_on_one_key() {
 
 #[test]
 fn one_key_per_epoch_is_distributed_before_use() {
-    for (links, nodes) in [(LAN, 3), (LOSSY, 3), (LOSSY, 5)] {
+    for (links, nodes) in cases([(LAN, 3), (LOSSY, 3), (LOSSY, 5)]) {
         let mut fabric = cluster(171, links, nodes);
         fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
         fabric.run(20 * SECOND);
@@ -161,6 +162,7 @@ pub(crate) fn key_survives_failure_of_its_generator() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn next_key_is_regenerated_if_its_generator_dies() {
     let mut fabric = cluster(173, LAN, 3);
     fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
@@ -181,6 +183,7 @@ fn next_key_is_regenerated_if_its_generator_dies() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn new_node_learns_all_keys_without_generating_one() {
     for dropped_kinds in [vec![], vec![Kind::PushPull], vec![Kind::Tickets]] {
         let mut fabric = cluster(174, LAN, 3);
@@ -203,6 +206,7 @@ fn new_node_learns_all_keys_without_generating_one() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn partitions_rotate_independently_and_converge_after_heal() {
     for nodes in [3, 10] {
         let mut fabric = cluster(175, LOSSY, nodes);
@@ -232,6 +236,7 @@ fn partitions_rotate_independently_and_converge_after_heal() {
 /// Three nodes whose clocks are 2 minutes apart pass the middle or the end of a key rotation
 /// period (an epoch). They must generate only two keys, and agree on them.
 #[test]
+#[ignore = "slow without optimization"]
 fn tolerates_2_minutes_of_clock_skew() {
     // The middle or the end of an epoch falls 400 s after the start, by the first node's clock.
     let epoch_ms = TICKET_LIFETIME.as_millis() as u64;
@@ -255,6 +260,7 @@ fn tolerates_2_minutes_of_clock_skew() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn keys_are_not_shared_over_plaintext_gossip() {
     let mut fabric = Fabric::new(177, LAN);
     fabric.keys = None;
@@ -460,6 +466,7 @@ fn ticket_decrypts_on_other_node_and_keys_stay_off_disk() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn idle_key_gossip_is_cheap() {
     for nodes in [3, 10] {
         let mut fabric = cluster(180, LAN, nodes);

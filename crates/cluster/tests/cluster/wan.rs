@@ -6,6 +6,7 @@ use tidegate_cluster::cluster::MemberState::Failed;
 use tidegate_cluster::cluster::Profile;
 
 use crate::fabric::{Fabric, WAN};
+use crate::size::{cases, scaled};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -26,7 +27,7 @@ fn assert_stable(nodes: usize, duration: Duration) {
 
 #[test]
 fn views_converge_after_startup() {
-    for (nodes, max_seconds) in [(3, 3), (10, 5), (50, 8)] {
+    for (nodes, max_seconds) in cases([(3, 3), (10, 5), (50, 8)]) {
         let fabric = cluster(62, nodes);
         let elapsed = fabric.now - fabric.started_at;
         println!("{nodes} nodes far apart: one view after {elapsed:?}");
@@ -36,7 +37,7 @@ fn views_converge_after_startup() {
 
 #[test]
 fn nodes_measure_round_trip_time_to_peers() {
-    for nodes in [2, 3, 10] {
+    for nodes in cases([2, 3, 10]) {
         let mut fabric = cluster(67, nodes);
         fabric.run(60 * SECOND);
         for observer in fabric.running_hosts() {
@@ -52,13 +53,13 @@ fn nodes_measure_round_trip_time_to_peers() {
 
 #[test]
 fn no_false_failures() {
-    for (nodes, minutes) in [(3, 30), (10, 10), (30, 2)] {
+    for (nodes, minutes) in cases([(3, scaled(2, 30)), (10, 10), (30, 2)]) {
         assert_stable(nodes, minutes * 60 * SECOND);
     }
 }
 
 #[test]
-#[ignore = "hours of virtual time: run it by name"]
+#[ignore = "release: simulates hours"]
 fn no_false_failures_for_hours() {
     for (nodes, hours) in [(3, 24), (10, 12), (100, 1)] {
         assert_stable(nodes, hours * 3600 * SECOND);
@@ -68,7 +69,7 @@ fn no_false_failures_for_hours() {
 
 #[test]
 fn killed_node_is_detected_within_12_seconds() {
-    for nodes in [3, 10] {
+    for nodes in cases([3, 10]) {
         let mut fabric = cluster(71, nodes);
         let mut detection_times = Vec::new();
         for kill in 0..7 {
@@ -102,7 +103,7 @@ fn killed_node_is_detected_within_12_seconds() {
 fn five_second_partition_causes_no_failures() {
     let mut fabric = cluster(64, 3);
     let before = fabric.generations();
-    for round in 0..20 {
+    for round in cases(0..20) {
         fabric.run(Duration::from_millis(20_000 + 613 * round));
         fabric.partition(&[0, 1], &[2]);
         fabric.run(5 * SECOND);
@@ -123,6 +124,7 @@ fn five_second_partition_causes_no_failures() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn partitioned_halves_merge_after_heal() {
     let mut fabric = cluster(65, 10);
     let (side_a, side_b) = ([0, 1, 2, 3, 4], [5, 6, 7, 8, 9]);
@@ -136,6 +138,7 @@ fn partitioned_halves_merge_after_heal() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn lan_and_wan_profiles_interoperate() {
     let mut fabric = Fabric::cluster(66, crate::fabric::LAN, 2);
     fabric.profile = Profile::Wan;

@@ -7,6 +7,7 @@ use tidegate_cluster::cluster::machine::Input;
 
 use super::support::{MS, SECOND, send_rate};
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::size::cases;
 use crate::versions::NodeVersion;
 
 /// Starts `nodes` hosts. The first `sharing` of them listen for cache fetches on all interfaces.
@@ -41,6 +42,7 @@ fn expect_owners(fabric: &mut Fabric, expected: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn thirty_nodes_agree_on_owners_despite_loss() {
     let mut fabric = cluster(1, LOSSY, 30, 25);
     expect_owners(&mut fabric, &Vec::from_iter(0..25));
@@ -86,7 +88,9 @@ fn leaving_node_and_node_restarted_without_an_address_are_dropped() {
 
 #[test]
 fn idle_cost_is_small_with_addresses_and_zero_without() {
-    for (sharing, has_released_peer, max_rate) in [(0, false, 0), (3, false, 40), (2, true, 40)] {
+    for (sharing, has_released_peer, max_rate) in
+        cases([(0, false, 0), (3, false, 40), (2, true, 40)])
+    {
         let mut fabric = cluster(4, LAN, 3, sharing);
         if has_released_peer {
             fabric.kill(2);

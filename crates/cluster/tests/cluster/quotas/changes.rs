@@ -5,6 +5,7 @@ use tidegate_core::traffic::LimitScope;
 use super::metered::meter;
 use super::plans::configure_plans;
 use super::*;
+use crate::size::{cases, scaled};
 
 /// Sends `count` requests for each of six clients to the nodes in turn, and checks that each client
 /// had `expected` admissions on average.
@@ -29,14 +30,14 @@ fn window(quota: u32, seconds: u32) -> LimitPlan {
 
 #[test]
 fn setting_that_is_changed_back_keeps_its_usage() {
-    for (original, changed) in [
+    for (original, changed) in cases([
         (daily_window(50), daily_window(2)),
         (daily_window(50), window(50, 1)),
         (daily_window(50), window(50, 30 * 86_400)),
         (daily_window(50), bucket(5.0, DAY)),
         (bucket(50.0, DAY), bucket(5.0, DAY)),
         (bucket(50.0, DAY), bucket(50.0, 1.0)),
-    ] {
+    ]) {
         println!("{:?} to {:?}", original.algorithm, changed.algorithm);
         let mut harness = Harness::new(1, LAN, 4, vec![vec![original.clone()]]);
         assert_admits(&mut harness, 30, 30);
@@ -73,7 +74,9 @@ fn nodes_with_different_overrides_share_the_usage() {
 /// also change the window.
 #[test]
 fn random_changes_of_overrides_keep_the_usage() {
-    for seed in 1..=std::env::var("QUOTA_SEEDS").map_or(3, |seeds| seeds.parse().unwrap()) {
+    for seed in
+        1..=std::env::var("QUOTA_SEEDS").map_or(scaled(1, 3), |seeds| seeds.parse().unwrap())
+    {
         let nodes: Vec<usize> = (0..3 + seed as usize % 2).collect();
         let mut harness = Harness::new(seed, LAN, nodes.len(), vec![vec![daily_window(100)]]);
         let (mut used, mut quota, mut seconds) = (0, 100, 86_400);

@@ -1,6 +1,7 @@
 //! Daily windows on a node with a wrong clock. The simulation starts at 08:00 UTC.
 
 use super::*;
+use crate::size::cases;
 
 const HOUR_MS: i64 = 3_600_000;
 const CLIENTS: u32 = 30;
@@ -35,7 +36,7 @@ fn admitted(harness: &mut Harness) -> u64 {
 
 #[test]
 fn corrected_node_recovers_the_usage_of_its_keys() {
-    for hours in [-9, 3, 15, 17] {
+    for hours in cases([-9, 3, 15, 17]) {
         let mut harness = exhausted_cluster();
         restart_with_clock(&mut harness, hours * HOUR_MS);
         harness.fabric.set_clock(2, 0);

@@ -11,11 +11,13 @@ fn mixed_costs(seed: u64, links: Links, nodes: usize) -> Workload {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn failures_with_packet_loss_keep_both_invariants() {
     run_workloads(&FAILURES, |seed, nodes| mixed_costs(seed, LOSSY, nodes));
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn graceful_changes_are_exact() {
     for totals in run_workloads(&GRACEFUL, |seed, nodes| mixed_costs(seed, LAN, nodes)) {
         assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));

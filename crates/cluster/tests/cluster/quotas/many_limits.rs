@@ -52,6 +52,7 @@ fn cluster_after_edit(clients: u32, [old, new]: [fn(u32) -> u32; 2]) -> Harness 
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn full_restart_keeps_the_usage_of_every_limit() {
     let mut harness = exhausted_cluster();
     stop(&mut harness, &NODES);
@@ -61,6 +62,7 @@ fn full_restart_keeps_the_usage_of_every_limit() {
 
 /// A node pauses after each step, so a step per limit would delay every save by many seconds.
 #[test]
+#[ignore = "slow without optimization"]
 fn small_tables_share_a_step_of_the_save() {
     let harness = exhausted_cluster();
     let (now, mut snapshot) = (harness.fabric.now, Snapshot::default());
@@ -70,6 +72,7 @@ fn small_tables_share_a_step_of_the_save() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
     const CLIENTS: u32 = 1000;
     let harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
@@ -79,6 +82,7 @@ fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
 
 /// Each pair of an old and a new quota gives the reporting node another name in the owner tables.
 #[test]
+#[ignore = "slow without optimization"]
 fn new_node_is_counted_after_moves_between_many_quotas() {
     const CLIENTS: u32 = 200 * 200;
     let mut harness =
@@ -95,6 +99,7 @@ fn new_node_is_counted_after_moves_between_many_quotas() {
 
 /// Owners keep the tables of former quotas, like those of quotas that only their peers have.
 #[test]
+#[ignore = "slow without optimization"]
 fn rollout_is_exact_after_many_edits() {
     const CLIENTS: u32 = 1000;
     let mut harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
@@ -114,6 +119,7 @@ fn rollout_is_exact_after_many_edits() {
 
 /// One long step would block gossip, and peers would mark the node as failed.
 #[test]
+#[ignore = "slow without optimization"]
 fn large_edit_is_applied_in_steps_and_stays_exact() {
     const CLIENTS: u32 = 10_000;
     let mut harness = cluster_after_edit(CLIENTS, [|_| 10, |_| 20]);
@@ -154,6 +160,7 @@ fn time_to_add_overrides(plan_count: u32) -> Duration {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn work_for_unused_keys_does_not_grow_with_the_plans() {
     let (one_plan, many_plans) = (time_to_add_overrides(1), time_to_add_overrides(32));
     assert!(many_plans < 2 * one_plan, "{many_plans:?} against {one_plan:?}");

@@ -37,6 +37,7 @@ fn assert_exact_sums(harness: &mut Harness) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn usage_is_the_sum_of_the_costs_despite_loss_stalls_and_restarts() {
     for seed in 0..std::env::var("QUOTA_SEEDS").map_or(2, |seeds| seeds.parse().unwrap()) {
         let mut optimistic = daily_window(1_000_000);
@@ -126,6 +127,7 @@ fn cost_counts_in_the_window_in_which_the_request_ends() {
 
 /// Such an owner also stands for an older release, which cannot load the limit.
 #[test]
+#[ignore = "slow without optimization"]
 fn an_owner_without_the_limit_sums_the_costs() {
     let mut workload = Workload::with_routes(5, LOSSY, 3, vec![vec![daily_window(1_000_000)]]);
     meter(&mut workload.harness, &[0, 7, 1234], 300 * STEP);

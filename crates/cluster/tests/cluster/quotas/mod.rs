@@ -25,6 +25,7 @@ use tidegate_core::traffic::{Algorithm, LimitPlan, OnPartition};
 
 use self::harness::{Client, Harness, STEP};
 use crate::fabric::{LAN, LOSSY, Links};
+use crate::size::{cases, scaled};
 use crate::world::plan;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -184,7 +185,7 @@ fn run_workloads(
     events: &[Event],
     create: impl Fn(u64, usize) -> Workload,
 ) -> Vec<harness::Totals> {
-    let seeds = std::env::var("QUOTA_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("QUOTA_SEEDS").map_or(scaled(1, 3), |seeds| seeds.parse().unwrap());
     let run = |seed: u64| {
         let mut workload = create(seed, 3 + seed as usize % 3);
         workload.run(2 * SECOND);
@@ -212,12 +213,14 @@ fn failures_keep_both_invariants() {
 /// With packet loss, failures and restarts, clients with quota left are not rejected, and used
 /// quota is not granted again. `run_schedules` asserts both.
 #[test]
+#[ignore = "slow without optimization"]
 fn failures_and_graceful_changes_with_packet_loss_keep_both_invariants() {
     run_schedules(LOSSY, &[&FAILURES[..], &GRACEFUL].concat());
 }
 
 /// Restarts, reloads and node replacements cause no excess admission and no false rejection.
 #[test]
+#[ignore = "slow without optimization"]
 fn graceful_changes_are_exact() {
     for totals in run_schedules(LAN, &GRACEFUL) {
         assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));
@@ -248,6 +251,7 @@ fn stop(harness: &mut Harness, nodes: &[usize]) {
 /// As many clients as the limit can track use their only request of the day. No kind of restart
 /// may grant any of them a second request.
 #[test]
+#[ignore = "slow without optimization"]
 fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
     let limit = daily_window(1);
     let keys = limit.max_keys;
@@ -276,7 +280,7 @@ fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
 /// other side admits all 40 requests, and 26 remain after the partition heals.
 #[test]
 fn proportional_limit_is_divided_in_partition_and_summed_after() {
-    for mut limit in [bucket(99.0, DAY), daily_window(99)] {
+    for mut limit in cases([bucket(99.0, DAY), daily_window(99)]) {
         limit.sharing.on_partition = OnPartition::Proportional;
         let mut harness = Harness::new(8, LAN, 3, vec![vec![limit]]);
         let send = |harness: &mut Harness, node, count| {
@@ -304,6 +308,7 @@ fn request_on(harness: &mut Harness, node: usize) -> u64 {
 /// Bursts of 200 requests are mostly rejected by a limit of 5/s. The daily quota of 100 must still
 /// be fully available to the admitted requests.
 #[test]
+#[ignore = "slow without optimization"]
 fn burst_rejected_by_one_limit_consumes_nothing_from_another() {
     let mut harness = Harness::new(9, LAN, 3, vec![vec![daily_window(100), bucket(5.0, 1.0)]]);
     for _ in 0..25 {

@@ -16,6 +16,7 @@ fn round(harness: &mut Harness) {
 /// Nodes reload one after another, so both quotas of a key count requests for a while. The keys
 /// then return to an earlier quota. In the end, each must have received exactly that quota.
 #[test]
+#[ignore = "slow without optimization"]
 fn usage_is_neither_lost_nor_doubled_when_an_override_changes() {
     for (seed, links) in [(1, LAN), (2, LOSSY)] {
         let mut harness = Harness::new(seed, links, 4, vec![vec![daily_window(50)]]);

@@ -56,6 +56,7 @@ fn run_schedule(seed: u64, size: usize, limit: LimitPlan) -> Vec<i64> {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn claims_that_overtake_the_copies_lose_no_usage() {
     // In the last schedule, a claim reaches both owners before the minority's copy of the key.
     for seed in (0..4).chain([31]) {
@@ -66,6 +67,7 @@ fn claims_that_overtake_the_copies_lose_no_usage() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn upgrade_of_an_isolated_node_keeps_its_latest_admissions() {
     let mut harness = Harness::new(1, LAN, 3, vec![vec![daily_window(QUOTA)]]);
     harness.fabric.partition(&[0], &[1, 2]);

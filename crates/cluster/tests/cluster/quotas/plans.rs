@@ -7,6 +7,7 @@ use tidegate_core::traffic::request_limits::{OverrideQuota, PlanSource, Plans, P
 use tidegate_core::traffic::{Consistency, LimitScope};
 
 use super::*;
+use crate::size::cases;
 
 pub(super) struct OnPlan(pub(super) &'static str);
 
@@ -50,11 +51,13 @@ fn run_three_plans(links: Links, events: &[Event]) -> harness::Totals {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn failures_with_packet_loss_keep_both_invariants() {
     assert_eq!(run_three_plans(LOSSY, &FAILURES).violations, [""; 0]);
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn graceful_changes_are_exact() {
     let totals = run_three_plans(LAN, &GRACEFUL);
     assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));
@@ -81,7 +84,7 @@ fn admitted(
 fn usage_follows_a_key_through_upgrades_downgrades_and_edited_plans() {
     let algorithms: [fn(u32) -> LimitPlan; 2] =
         [daily_window, |quota| bucket(quota.into(), 30.0 * DAY)];
-    for quota in algorithms {
+    for quota in cases(algorithms) {
         for (scope, consistency, nodes, tolerance) in [
             (LimitScope::Node, Consistency::Auto, 1, 0),
             (LimitScope::Cluster, Consistency::Auto, 3, 0),

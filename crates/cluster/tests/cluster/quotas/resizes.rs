@@ -77,6 +77,7 @@ fn raised_base_quota_keeps_the_usage_of_removed_plans() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn new_override_or_edited_plan_keeps_the_usage_of_the_largest_plan() {
     let setup = |harness: &mut Harness| introduce_plans(harness, 5, 40);
     assert_remaining(setup, |harness| harness.set_overrides(6, monthly(50).algorithm), 20);

@@ -6,6 +6,7 @@ use super::changes::{assert_admits, start};
 use super::metered::meter;
 use super::plans::set_plans;
 use super::*;
+use crate::size::cases;
 
 const NODES: [usize; 4] = [0, 1, 2, 3];
 
@@ -35,6 +36,7 @@ fn add_neighbor(harness: &mut Harness) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn adding_or_removing_a_neighbor_keeps_the_usage() {
     assert_keeps_usage(|_| {}, add_neighbor);
     assert_keeps_usage(add_neighbor, |harness| harness.routes[0].truncate(1));
@@ -58,6 +60,7 @@ fn changing_the_type_of_a_metered_limit_keeps_the_usage() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn overrides_of_a_renamed_limit_keep_their_usage() {
     for quota in [50, 60] {
         let setup = |harness: &mut Harness| {
@@ -72,6 +75,7 @@ fn overrides_of_a_renamed_limit_keep_their_usage() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn plans_of_a_renamed_limit_keep_their_usage() {
     let setup = |harness: &mut Harness| {
         harness.routes[0][0] = daily_window(5);
@@ -84,7 +88,7 @@ fn plans_of_a_renamed_limit_keep_their_usage() {
 #[test]
 fn change_to_cluster_scope_counts_each_admission_once() {
     for (group_size, has_plans, earlier) in
-        [(1, false, 0_u64), (4, false, 0), (1, true, 0), (4, false, 8)]
+        cases([(1, false, 0_u64), (4, false, 0), (1, true, 0), (4, false, 8)])
     {
         println!("groups of {group_size}, plans: {has_plans}, earlier cluster usage: {earlier}");
         let mut harness = Harness::new(1, LAN, NODES.len(), vec![vec![daily_window(50)]]);

@@ -8,6 +8,7 @@ use tidegate_core::traffic::request_limits::charge::{ChargePlan, CostSource};
 use super::changes::{reload_in_turn, start};
 use super::plans::configure_plans;
 use super::*;
+use crate::size::cases;
 
 const NODES: [usize; 3] = [0, 1, 2];
 /// The limit's own quota if a plan or an override applies. Each node admits more than this.
@@ -103,10 +104,11 @@ fn assert_keeps_usage(
     use Setting::*;
     let nodes = if new_scope == LimitScope::Node { &NODES[..1] } else { &NODES };
     let mut failures = Vec::new();
-    for (algorithm, quota) in QUOTAS {
-        for old in [Limit(30), Plan(30), Override(30)] {
-            for new in [Limit(40), Plan(30), Plan(40), Plan(25), Override(30), Override(40)] {
-                for rollout in ROLLOUTS {
+    for (algorithm, quota) in cases(QUOTAS) {
+        for old in cases([Limit(30), Plan(30), Override(30)]) {
+            for new in cases([Limit(40), Plan(30), Plan(40), Plan(25), Override(30), Override(40)])
+            {
+                for rollout in cases(ROLLOUTS) {
                     let mut harness = new_harness(quota);
                     setup(&mut harness);
                     old.configure(&mut harness, quota, old_scope);
@@ -153,9 +155,9 @@ fn edits_keep_the_usage_of_a_limit_whose_id_changes() {
 /// Runs `scenario` with each algorithm, kind of tier and rollout. Clients must get 40 admissions in
 /// total, of which `scenario` returns the number that they have used.
 fn assert_sequence(scenario: fn(&mut Harness, Quota, Setting, Rollout) -> u64) {
-    for (algorithm, quota) in QUOTAS {
-        for tier in [Setting::Plan(40), Setting::Override(40)] {
-            for rollout in ROLLOUTS {
+    for (algorithm, quota) in cases(QUOTAS) {
+        for tier in cases([Setting::Plan(40), Setting::Override(40)]) {
+            for rollout in cases(ROLLOUTS) {
                 let mut harness = new_harness(quota);
                 let before = scenario(&mut harness, quota, tier, rollout);
                 let total = before + admitted(&mut harness, &NODES, 45);
@@ -249,8 +251,8 @@ fn usage_above_a_lowered_quota_reaches_any_later_quota() {
     let (quota, mut failures) = (QUOTAS[1].1, Vec::new());
     let kinds: [fn(u32) -> Setting; 3] = [Limit, Plan, Override];
     let scopes = [[Cluster; 3], [Node; 3], [Node, Node, Cluster], [Node, Cluster, Cluster]];
-    for [first, second, third] in scopes {
-        for index in 0..27 {
+    for [first, second, third] in cases(scopes) {
+        for index in cases(0..27) {
             let [old, lowered, new] = [1, 3, 9].map(|step| kinds[index / step % 3]);
             let mut edits = vec![(old(30), first), (lowered(5), second)];
             edits.extend((second != third).then_some((lowered(5), third)));
@@ -273,7 +275,7 @@ fn usage_above_a_lowered_quota_reaches_any_later_quota() {
 
 #[test]
 fn reset_clears_the_usage_above_a_lowered_quota() {
-    for scope in [LimitScope::Cluster, LimitScope::Node] {
+    for scope in cases([LimitScope::Cluster, LimitScope::Node]) {
         let quota = QUOTAS[1].1;
         let mut harness = new_harness(quota);
         roll_out(&mut harness, (Setting::Limit(30), quota, scope), Rollout::Reload, 18);
