@@ -114,6 +114,7 @@ impl Simulation {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn uneven_zones_stay_within_capacity_with_little_cross_zone_traffic() {
     for (backends, percentages) in [
         ([2, 2, 2], [34, 33, 33]),
