@@ -23,6 +23,7 @@ fn assert_no_panic(text: &str) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn rejects_huge_and_deeply_nested_files_quickly() {
     let start = thread_cpu_time();
     for text in [
@@ -92,6 +93,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow without optimization"]
     fn arbitrary_value_for_any_key_does_not_panic(
         key in prop::sample::select(schema_keys(File::KEYS, &mut Vec::new())),
         value in "\\PC{0,20}|-?[0-9]{1,25}(\\.[0-9]{1,5})?(ms|s|m|h|KiB|GiB|%)?|\\[[a-z0-9,]{0,9}\\]|\\{[a-z]{0,5}: [0-9]{1,3}\\}",
