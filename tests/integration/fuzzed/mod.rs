@@ -86,7 +86,7 @@ fn every_target_has_seeds_that_pass() {
 }
 
 #[test]
-#[ignore = "writes into fuzz/corpus: run it after a wire format or configuration change"]
+#[ignore = "generator: writes to fuzz/corpus; run it after a wire format or configuration change"]
 fn write_seeds_to_corpus() {
     for (name, _) in targets::ALL {
         fs::create_dir_all(corpus_dir(name)).unwrap();

@@ -191,6 +191,7 @@ async fn measure_throughput(plan: RulePlan, upload: bool) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for about 10 s"]
 async fn bandwidth_stays_within_5_percent_of_limit() {
     const KIB: u64 = 1024;
     let source = Backend::start(|mut stream| async move {

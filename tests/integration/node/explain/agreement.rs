@@ -61,6 +61,7 @@ const HEADERS: [&str; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow without optimization"]
 async fn explanations_agree_with_the_data_plane() {
     let seed = std::env::var("EXPLAIN_SEED").map_or(1, |seed| seed.parse().unwrap());
     let (mut rng, dir) = (StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());

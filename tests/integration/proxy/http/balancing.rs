@@ -116,7 +116,7 @@ async fn load_aware_policies_avoid_fast_failing_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing-sensitive: run it by name on an idle host"]
+#[ignore = "release: needs an idle host"]
 async fn peak_ewma_prefers_faster_backend_until_it_saturates() {
     let (fast, slow) = (
         BoundedBackend::start(200, 5 * MS, 4).await,
@@ -157,7 +157,7 @@ async fn long_polls_do_not_exhaust_adaptive_limit() {
 /// With 64 clients on a backend that handles four requests at a time, the adaptive concurrency
 /// limit must queue most requests, even while long polls and streams stay open.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing-sensitive: run it by name on an idle host"]
+#[ignore = "release: needs an idle host"]
 async fn adaptive_limit_tracks_capacity_despite_polls_and_streams() {
     // 10 ms per request, four requests concurrently.
     let backend = BoundedBackend::start(200, 10 * MS, 4).await;

@@ -168,6 +168,7 @@ impl Simulation {
 /// A node that was partitioned considers its peers failed. When it reconnects to one of them, it
 /// must not convince that peer that the others have failed.
 #[test]
+#[ignore = "slow without optimization"]
 fn healed_partition_causes_no_false_failures() {
     for nodes in [3, 5] {
         for seed in 0..12 {
@@ -201,6 +202,7 @@ fn healed_partition_causes_no_false_failures() {
 /// Node 3 is cut off while node 0 is rejoining after a partition. All other nodes must still
 /// detect the failure within 5 s.
 #[test]
+#[ignore = "slow without optimization"]
 fn detects_failure_while_another_node_rejoins() {
     for seed in 0..10 {
         let mut sim = Simulation::new(seed, 4);

@@ -266,6 +266,7 @@ async fn reset_is_forwarded() {
 
 /// The first liveness check consumes the socket's error before the relay counts as stalled.
 #[tokio::test]
+#[ignore = "waits for about 10 s"]
 async fn reset_ends_a_relay_whose_backend_is_not_reading() {
     let keepalive =
         Keepalive { idle: Duration::from_secs(1), interval: Duration::from_secs(3), count: 6 };

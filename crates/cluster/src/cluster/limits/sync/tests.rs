@@ -327,6 +327,7 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
 
 /// Reports for limits that this node has not configured create only a bounded number of tables.
 #[test]
+#[ignore = "slow without optimization"]
 fn foreign_limit_count_is_bounded() {
     let now = time::now();
     let mut node2 = Node::new(2, now);

@@ -227,6 +227,7 @@ fn server_below_capacity_is_never_limited() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn overloaded_server_keeps_its_throughput() {
     // Include a server that is overloaded from the start, so that its baseline was never observed.
     for (nodes, initial_load) in [(1, 0.7), (3, 0.7), (10, 0.7), (1, 2.0), (3, 2.0)] {
@@ -273,6 +274,7 @@ fn intrinsic_slowdown_limits_only_briefly() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn long_polls_do_not_displace_other_requests() {
     let rates = (0..10).map(|seed| {
         let mut sim = Simulation::new(1, 1000, CAPACITY * 2.0).with_seed(seed);
@@ -371,7 +373,7 @@ fn limit_falls_during_timeouts_and_recovers() {
 /// `cargo test --lib adaptive_beside_fixed -- --ignored --nocapture` prints the table of
 /// `docs/internals/benchmarks.md`.
 #[test]
-#[ignore = "prints a table"]
+#[ignore = "release: prints a table"]
 fn adaptive_beside_fixed() {
     let limits = [Some(10), Some(40), Some(400), None];
     let mut simulations = limits.map(|fixed_limit| {

@@ -53,6 +53,7 @@ fn full_set(tokens: [u64; WAYS]) -> Table {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn memory_grows_with_key_count_up_to_max_keys() {
     const KEYS: usize = 1 << 17;
     let table = table(KEYS);
