@@ -191,9 +191,19 @@ async fn measure_throughput(plan: RulePlan, upload: bool) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits for about 10 s"]
+#[ignore = "waits for about 8 s"]
 async fn bandwidth_stays_within_5_percent_of_limit() {
-    const KIB: u64 = 1024;
+    assert_bandwidth_within_5_percent(64 * 1024).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: only an idle host can reach the rate"]
+async fn high_bandwidth_stays_within_5_percent_of_limit() {
+    assert_bandwidth_within_5_percent(100 * 1024 * 1024).await;
+}
+
+/// Measures an upload and a download that are limited to `rate` bytes per second.
+async fn assert_bandwidth_within_5_percent(rate: u64) {
     let source = Backend::start(|mut stream| async move {
         let chunk = random_bytes(256 * 1024, 1);
         while stream.write_all(&chunk).await.is_ok() {}
@@ -201,25 +211,23 @@ async fn bandwidth_stays_within_5_percent_of_limit() {
     .await;
     let sink = Backend::sink().await;
     let mut failures = Vec::new();
-    for rate in [64 * KIB, 100 * KIB * KIB] {
-        let limit = NonZeroU64::new(rate);
-        for upload in [true, false] {
-            let rates = if upload {
-                Rates { upload: limit, download: None }
-            } else {
-                Rates { upload: None, download: limit }
-            };
-            let mut plan = plan(&[if upload { sink.address } else { source.address }]);
-            if upload {
-                plan.bandwidth = BandwidthPlan { client: rates, ..BandwidthPlan::default() };
-            } else {
-                plan.pool.bandwidth = rates;
-            }
-            let ratio = measure_throughput(plan, upload).await / rate as f64;
-            println!("{rate} B/s, upload {upload}: {ratio:.3}");
-            if !(0.95..=1.05).contains(&ratio) {
-                failures.push((rate, upload, ratio));
-            }
+    let limit = NonZeroU64::new(rate);
+    for upload in [true, false] {
+        let rates = if upload {
+            Rates { upload: limit, download: None }
+        } else {
+            Rates { upload: None, download: limit }
+        };
+        let mut plan = plan(&[if upload { sink.address } else { source.address }]);
+        if upload {
+            plan.bandwidth = BandwidthPlan { client: rates, ..BandwidthPlan::default() };
+        } else {
+            plan.pool.bandwidth = rates;
+        }
+        let ratio = measure_throughput(plan, upload).await / rate as f64;
+        println!("{rate} B/s, upload {upload}: {ratio:.3}");
+        if !(0.95..=1.05).contains(&ratio) {
+            failures.push((rate, upload, ratio));
         }
     }
     assert!(failures.is_empty(), "(rate, upload, measured ratio): {failures:?}");
