@@ -13,7 +13,7 @@ use scenarios::{Pattern, WEB};
 use testbed::{REQUIREMENTS, Testbed};
 
 use crate::harness::host::Host;
-use crate::harness::load::Load;
+use crate::harness::load::{Load, send_request};
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{Requirement, acquire_permit, report, wait_until};
@@ -75,27 +75,22 @@ fn cluster_limit_caps_total_admissions_of_three_nodes() {
 }
 
 #[test]
-#[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
+#[ignore = "starts processes"]
 fn node_scoped_limit_applies_to_each_node_separately() {
-    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    // The bucket gains no token during the test.
     let cluster =
-        TestCluster::start(&["rate_limit: { requests_per_second: 50, burst: 10, scope: node }"]);
-    let targets: Vec<_> = cluster.web.iter().map(|web| (Host::local(), *web)).collect();
-    let start = Instant::now();
-    let load = Load::start(&targets, 4, Duration::from_millis(20));
-    std::thread::sleep(Duration::from_secs(4));
-    let records = load.stop();
-    let expected = 50.0 * start.elapsed().as_secs_f64() + 10.0;
-    for target in 0..3 {
-        let admitted = records.success_count_for(target) as f64;
-        assert!((admitted / expected - 1.0).abs() <= 0.10, "{admitted}, not {expected:.0}");
+        TestCluster::start(&["rate_limit: { requests_per_second: 0.001, burst: 10, scope: node }"]);
+    for web in &cluster.web {
+        let admitted = (0..30).filter(|_| send_request(*web, "/").is_ok()).count();
+        assert_eq!(admitted, 10, "{web}");
     }
 }
 
 /// Accuracy bounds for three real nodes: ±2% in steady state, at most 15% over the limit in any
 /// second, and no rejections at 80% of the limit.
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
 fn three_nodes_meet_accuracy_bounds() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut testbed = Testbed::start(3, &[WEB]);
@@ -134,7 +129,7 @@ fn three_nodes_meet_accuracy_bounds() {
 /// Bounds while nodes are killed, including the key's owner: at most 5% over the limit in 10 s at
 /// twice the limit, and at most 1% rejected below the limit.
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
 fn limit_stays_accurate_while_each_node_is_killed() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut testbed = Testbed::start(3, &[WEB]);
