@@ -5,10 +5,13 @@
 //! saturates the CPUs runs alone, after all other waiting tests have finished.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use std::{env, thread};
 
 /// The number of tests in [`Lane::Shared`] that run in parallel.
-const MAX_SHARED: usize = 3;
+const MAX_SHARED: usize = 8;
 
 /// A class of tests with its own concurrency limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +25,10 @@ pub(super) enum Lane {
 }
 
 /// Permission to run a test. Dropping it lets the next test start.
-pub(crate) struct TestPermit(Lane);
+pub(crate) struct TestPermit {
+    lane: Lane,
+    started_at: Instant,
+}
 
 impl TestPermit {
     /// Blocks until a test in `lane` may start.
@@ -32,14 +38,20 @@ impl TestPermit {
         while !schedule.try_start(lane) {
             schedule = CHANGED.wait(schedule).unwrap_or_else(PoisonError::into_inner);
         }
-        TestPermit(lane)
+        TestPermit { lane, started_at: Instant::now() }
     }
 }
 
 impl Drop for TestPermit {
     fn drop(&mut self) {
-        lock().finish(self.0);
+        lock().finish(self.lane);
         CHANGED.notify_all();
+        // `.ci/run-tests.py` records these lines. The test runner's own figure includes the wait.
+        if env::var_os("TIDEGATE_E2E_DURATIONS").is_some() {
+            let (thread, seconds) = (thread::current(), self.started_at.elapsed().as_secs_f64());
+            let _ =
+                writeln!(io::stdout(), "DURATION {} {seconds:.2}", thread.name().unwrap_or("test"));
+        }
     }
 }
 
