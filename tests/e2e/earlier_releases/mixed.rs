@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidegate::cli::keys;
 
-use super::{RELEASES, cli, is_admitted, release_binary, wait_for_value};
+use super::{cli, is_admitted, release_binary, releases, wait_for_value};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::server::{free_loopback_addr, temp_dir};
@@ -25,13 +25,12 @@ struct Member {
 }
 
 #[test]
-#[ignore = "needs earlier binaries in TIDEGATE_RELEASES"]
+#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
 fn all_releases_share_membership_bans_and_a_rate_limit() {
-    let programs: Option<Vec<_>> =
-        RELEASES.into_iter().map(|name| Some((name, release_binary(name)?))).collect();
-    let Some(mut programs) = programs else { return };
+    let requirements = [Requirement::EarlierReleases, Requirement::IdleHost];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let mut programs: Vec<_> = releases().map(|name| (name, release_binary(name))).collect();
     programs.push(("current", binary()));
-    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let (backend, dir) = (Backend::http("b"), temp_dir());
     let keys_file = dir.path().join("cluster.keys");
     keys::generate(&keys_file).unwrap();

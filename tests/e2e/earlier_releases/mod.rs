@@ -1,37 +1,33 @@
 //! Compatibility with the binaries of earlier releases, from the directory in `TIDEGATE_RELEASES`.
-//! `docs/internals/releasing.md` shows how to build them.
+//! `.ci/run earlier_releases` builds them.
 
 mod cluster;
 mod mixed;
 mod round_trip;
 mod state;
 
+use std::env;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
-use std::{env, thread};
 
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
 use crate::acme::TIMEOUT;
-use crate::harness::{paced, report, run, wait_until_with_message};
+use crate::harness::{paced, run, wait_until_with_message};
 use crate::upgrade::UpgradableNode;
 
-/// The file names of the binaries, newest first.
-const RELEASES: [&str; 3] = ["2e5edc43", "ab06381", "c80ac89"];
+/// The commits of the releases, newest first. They are also the file names of the binaries.
+fn releases() -> impl Iterator<Item = &'static str> {
+    include_str!("releases.txt").lines()
+}
 
-/// The binary of a release. Without `TIDEGATE_RELEASES`, reports the test as skipped. This is not a
-/// `Requirement`, because CI enforces those and does not build earlier releases.
-fn release_binary(release: &str) -> Option<PathBuf> {
-    let Some(directory) = env::var_os("TIDEGATE_RELEASES") else {
-        let name = thread::current().name().unwrap_or("test").to_owned();
-        report(&format!("SKIPPED {name}: needs earlier binaries in TIDEGATE_RELEASES"));
-        return None;
-    };
-    let path = PathBuf::from(directory).join(release);
-    Some(path.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", path.display())))
+/// The binary of a release. The test must declare `Requirement::EarlierReleases`.
+fn release_binary(release: &str) -> PathBuf {
+    let path = PathBuf::from(env::var_os("TIDEGATE_RELEASES").unwrap()).join(release);
+    path.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// Runs a command with the node's installed binary, in the node's directory.

@@ -65,6 +65,8 @@ pub(crate) enum Requirement {
     Docker,
     /// A [`static_binary`] that runs in an image without a loader.
     StaticBinary,
+    /// The binaries of earlier releases, in the directory that `TIDEGATE_RELEASES` names.
+    EarlierReleases,
     /// Exclusive use of a named resource, such as a fixed namespace name. A test names at most one.
     Exclusive(&'static str),
     /// No other test running, because this one measures rates or CPU time.
@@ -103,6 +105,9 @@ impl Requirement {
             Requirement::StaticBinary => (!is_static(&static_binary())).then(|| {
                 "a static binary in TIDEGATE_STATIC_BIN (`BUILD_PROFILE=ci deploy/build-static` builds one)"
                     .into()
+            }),
+            Requirement::EarlierReleases => std::env::var_os("TIDEGATE_RELEASES").is_none().then(|| {
+                "earlier binaries in TIDEGATE_RELEASES (`.ci/run earlier_releases` builds them)".into()
             }),
             Requirement::Exclusive(_) | Requirement::IdleHost => None,
         }
