@@ -208,7 +208,7 @@ fn wait_converged(containers: &[Container]) -> Duration {
 }
 
 #[test]
-#[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, docker-compose, root and a static binary"]
 fn cluster_survives_node_kill_and_pause() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let cluster = ComposeCluster::up(&[
@@ -275,7 +275,7 @@ fn cluster_survives_node_kill_and_pause() {
 }
 
 #[test]
-#[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, docker-compose, root and a static binary"]
 fn cluster_heals_partition_and_avoids_stopped_backend() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let cluster = ComposeCluster::up(&[]);
@@ -351,7 +351,7 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
 }
 
 #[test]
-#[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, docker-compose, root and a static binary"]
 fn single_node_compose_file_serves_requests() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let cluster = ComposeCluster::up(&["deploy/docker-compose.single.yml"]);

@@ -167,7 +167,7 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn long_and_rtl_names_do_not_break_the_layout() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");

@@ -23,7 +23,7 @@ use crate::namespace::isolated;
 pub(crate) const NGTCP2: Requirement = Requirement::Tool("gtlsclient", "ngtcp2-client");
 pub(crate) const IP: Requirement = Requirement::Tool("ip", "iproute2");
 /// A Python interpreter that can import aioquic.
-const AIOQUIC: Requirement = Requirement::Tool("aioquic-python", "python3-pip; see .ci/run");
+const AIOQUIC: Requirement = Requirement::Tool("aioquic-python", "python3-pip; see .ci/install.sh");
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]

@@ -37,7 +37,7 @@ fn docker(arguments: &[&str], timeout_secs: u64) -> String {
 }
 
 #[test]
-#[ignore = "needs docker, root, debootstrap, ngtcp2 and the registry; takes minutes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, root, debootstrap, ngtcp2 and the registry; takes minutes"]
 fn dockerfile_builds_small_healthy_non_root_image() {
     let requirements = [
         Requirement::Root,

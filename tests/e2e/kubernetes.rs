@@ -159,7 +159,7 @@ fn pod_config() -> String {
 }
 
 #[test]
-#[ignore = "needs docker, root and a static binary: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, root and a static binary"]
 fn pods_discover_each_other_by_dns_after_address_changes() {
     let Some(_permit) =
         acquire_permit(&[Requirement::Root, Requirement::Docker, Requirement::StaticBinary])

@@ -1,8 +1,12 @@
 //! End-to-end tests with real processes on loopback, in containers and in network namespaces.
 //!
 //! ```text
-//! cargo test --test e2e -- --include-ignored --test-threads 256
+//! .ci/run e2e
+//! cargo --config .cargo/optimized.toml test --test e2e -- --include-ignored --test-threads 256 FILTER
 //! ```
+//!
+//! `.ci/run` omits the tests whose `#[ignore]` reason starts with `release:`. `.ci/run release` runs
+//! them too.
 //!
 //! The harness limits how many tests run in parallel (`harness/schedule.rs`). The large thread
 //! count only ensures that a test waiting for a permit does not block the others.

@@ -18,7 +18,7 @@ use crate::harness::{
 const PROMETHEUS: Requirement = Requirement::Tool("prometheus", "prometheus");
 
 #[test]
-#[ignore = "needs prometheus: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs prometheus, and simulates days"]
 fn alert_rules_pass_promtool_checks_and_tests() {
     let Some(_permit) = acquire_permit(&[PROMETHEUS]) else { return };
     let rules = repo_root().join("deploy/prometheus");

@@ -14,7 +14,8 @@ use crate::harness::{Requirement, acquire_permit, binary, repo_root, run, wait_u
 use crate::http3::{NGTCP2, download, site_config};
 
 /// A Python interpreter that can import opentelemetry-proto and grpcio.
-pub(crate) const OTLP: Requirement = Requirement::Tool("otlp-python", "python3-pip; see .ci/run");
+pub(crate) const OTLP: Requirement =
+    Requirement::Tool("otlp-python", "python3-pip; see .ci/install.sh");
 const CURL: Requirement = Requirement::Tool("curl", "curl");
 const TRACE: &str = "0123456789abcdeffedcba9876543210";
 const PARENT: &str = "1a2b3c4d5e6f7089";

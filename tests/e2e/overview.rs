@@ -172,7 +172,7 @@ fn node_config(
 /// Measures the CPU cost of viewing a large cluster, in percent of a core, for the queried node,
 /// each other node and `top`.
 #[test]
-#[ignore = "only measures: set OVERVIEW_COST=1, and TIDEGATE_BIN to a release binary"]
+#[ignore = "release: only measures; set OVERVIEW_COST=1, and TIDEGATE_BIN to a release binary"]
 fn measure_overview_cpu_cost() {
     if std::env::var_os("OVERVIEW_COST").is_none() {
         report("SKIPPED measure_overview_cpu_cost: set OVERVIEW_COST=1 to measure");

@@ -14,7 +14,7 @@ const IMAGE: &str = "tidegate:e2e-release";
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
-#[ignore = "needs docker and cargo-deb"]
+#[ignore = "release: needs docker and cargo-deb"]
 fn every_artifact_contains_the_same_binary_and_licenses() {
     // Tests with Docker run one at a time, so no other test is using target/package.
     let requirements = [Requirement::Docker, Requirement::StaticBinary];

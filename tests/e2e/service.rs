@@ -109,7 +109,7 @@ fn build_package(kind: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs docker, root, debootstrap and ngtcp2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs docker, root, debootstrap and ngtcp2"]
 fn packages_work_from_install_to_purge() {
     let requirements = [
         Requirement::Root,

@@ -46,7 +46,7 @@ pub(crate) fn scenario(extra: &[Requirement], test: impl FnOnce() + Send) {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: needs root and Pebble"]
 fn benchmark_runs_with_a_few_names() {
     scenario(&[Requirement::IdleHost], || measurements::run(2));
 }

@@ -136,7 +136,7 @@ fn operator_can_drain_last_backend_ban_and_reload() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn drain_dialog_names_all_rules_that_use_the_backend() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");

@@ -54,7 +54,7 @@ fn browser_memory(browser: &Browser) -> [i64; 2] {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn open_page_leaks_no_memory_in_browser_or_node() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let any_ip = [0, 0, 0, 0].into();

@@ -9,7 +9,7 @@ use crate::harness::node::Node;
 use crate::harness::server::free_loopback_addr;
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn page_recovers_from_a_failed_script_load() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let web = free_loopback_addr();

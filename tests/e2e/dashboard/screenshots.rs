@@ -50,7 +50,7 @@ pub(super) fn take_screenshot(browser: &Browser, name: &str, size: [u32; 2], sch
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn screenshot_small_cluster_with_failures() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let any_ip = IpAddr::from([0, 0, 0, 0]);
@@ -134,7 +134,7 @@ fn screenshot_small_cluster_with_failures() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn screenshot_ten_nodes_with_200_backends() {
     let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], Requirement::IdleHost]) else {
         return;

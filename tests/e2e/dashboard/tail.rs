@@ -83,7 +83,7 @@ const SHOW_AFTER_BATCHES: &str = r#"
 "#;
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn shows_entries_and_gaps_from_while_the_tab_was_hidden() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let port = free_port([0, 0, 0, 0].into());

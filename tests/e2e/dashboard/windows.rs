@@ -44,7 +44,7 @@ fn ban_from_window(browser: &Browser, window: &Page, client: &str, observers: &[
 /// Dashboard windows share one event stream. A new ban must still reach every window after the
 /// window that holds the stream closes, and after other windows hang.
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn windows_stay_live_when_others_close_or_hang() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (_backend, node) = start_node();
@@ -75,7 +75,7 @@ fn windows_stay_live_when_others_close_or_hang() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn dialog_stays_open_after_the_previous_one_was_dismissed() {
     // A dialog closes 1.2 s after its action succeeds. Timers fire in order, even on a slow host.
     const REOPEN: &str = "
@@ -161,7 +161,7 @@ fn forward(to: &mut TcpStream, data: &[u8], delay: Duration) -> std::io::Result<
 
 /// The first update is the largest. Windows must not keep restarting the stream before it arrives.
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn windows_load_when_the_first_update_is_slow() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (_backend, node) = start_node();

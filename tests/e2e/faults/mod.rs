@@ -38,7 +38,7 @@ fn cluster_keeps_its_invariants() {
         Requirement::Tool("iptables", "iptables"),
         Requirement::Tool("pebble", "pebble"),
         Requirement::Tool("faketime", "faketime"),
-        // Ten unoptimized nodes need more than one CPU.
+        // Ten nodes need more than one CPU.
         Requirement::IdleHost,
     ];
     if features::is_enabled() {

@@ -174,7 +174,7 @@ fn format_rejections(rejections: Rejections) -> String {
 /// Measures rate limit accuracy for each scenario and cluster size, and writes the results to
 /// docs/internals/limits.md.
 #[test]
-#[ignore = "writes docs/internals/limits.md in some twenty minutes: run it by name"]
+#[ignore = "generator: writes docs/internals/limits.md in about 20 minutes"]
 fn generate_accuracy_table() {
     if std::env::var_os("LIMITS_TABLE").is_none() {
         report(

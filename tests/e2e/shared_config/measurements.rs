@@ -26,7 +26,7 @@ fn timed_apply(node: &Member, file: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: needs root"]
 fn apply_under_load() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let size = size_from_env("APPLY_NODES", 2);
@@ -46,7 +46,7 @@ fn apply_under_load() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: needs root"]
 fn bundle_with_many_certificates() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let count = size_from_env("APPLY_CERTIFICATES", 50);

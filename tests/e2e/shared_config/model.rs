@@ -26,7 +26,7 @@ fn verify(options: &str, optimization: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs SPIN"]
+#[ignore = "release: needs SPIN"]
 fn no_schedule_reverts_an_acknowledged_apply() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     for bounds in ["-DROUNDS=4 -DWIPES=0", "-DROUNDS=3 -DWIPES=2"] {
@@ -37,7 +37,7 @@ fn no_schedule_reverts_an_acknowledged_apply() {
 }
 
 #[test]
-#[ignore = "needs SPIN"]
+#[ignore = "release: needs SPIN"]
 fn each_unsafe_rule_is_detected() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     for rule in ["MAJORITY_OF_RUNNING", "FORGET_ALONE", "KEEP_ID_AFTER_WIPE", "IGNORE_VOTES"] {

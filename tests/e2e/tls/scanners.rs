@@ -67,7 +67,7 @@ fn dual_cert_setting(certs: &Certs) -> String {
 }
 
 #[test]
-#[ignore = "needs testssl.sh: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs testssl.sh"]
 fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
     let Some(_permit) = acquire_permit(&[TESTSSL, OPENSSL]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
@@ -123,7 +123,7 @@ fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
 }
 
 #[test]
-#[ignore = "needs sslscan: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs sslscan"]
 fn sslscan_finds_only_tls_1_2_and_1_3_with_strong_ciphers() {
     let Some(_permit) = acquire_permit(&[SSLSCAN, OPENSSL, HAPROXY]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
