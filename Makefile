@@ -1,7 +1,7 @@
 # Common development tasks. Run `make` to list them.
 
 .DEFAULT_GOAL := help
-.PHONY: help build test check demo up down kill lint bench fuzz package release install
+.PHONY: help build test ci check demo up down kill lint bench fuzz package release install
 
 compose := $(shell command -v docker-compose || echo docker compose)
 
@@ -9,10 +9,13 @@ help: ## List the targets
 	@sed -n 's/^\([a-z]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '  make %-9s %s\n' "$$name" "$$what"; done
 
 build: ## Build target/release/tidegate
-	cargo build --release --locked
+	cargo build --release --locked --package tidegate
 
-test: ## Run all tests that need only the Rust toolchain
+test: ## Run the quick tests, which need only the Rust toolchain
 	cargo test
+
+ci: ## Run every check that a change must pass
+	.ci/run
 
 check: ## Validate a configuration: make check FILE=lb.yaml
 	cargo run --locked -- check $(or $(FILE),cluster-configs/single.yaml)

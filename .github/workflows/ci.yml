@@ -15,7 +15,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,12 +24,11 @@ jobs:
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none
-      # The script needs root on Debian. It creates network namespaces and starts its own Docker daemon, whose
-      # storage cannot be on the container's overlay file system.
+      # The script needs root on Debian. It creates network namespaces.
       - name: Run .ci/run
         run: |
           toolchain=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
-          docker run --rm --init --privileged --shm-size 2g --volume /var/lib/docker \
+          docker run --rm --init --privileged --shm-size 2g \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
             --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
             sh -ec 'git config --global safe.directory /src; rustup toolchain install; .ci/run'

@@ -1,0 +1,84 @@
+# The stages that install tools, and their helpers. .ci/run sources this file.
+
+stage_compiler() { install_missing gcc:gcc python3:python3; }
+
+# Tools for the cost check and the end-to-end tests.
+stage_packages() {
+    install_missing make:make setpriv:util-linux curl:curl ip:iproute2 iptables:iptables sysctl:procps openssl:openssl \
+        redis-server:redis-server redis-benchmark:redis-tools '/usr/lib/postgresql/*/bin/initdb:postgresql' \
+        gunicorn:gunicorn dnsmasq:dnsmasq-base rsyslogd:rsyslog gtlsserver:ngtcp2-server gtlsclient:ngtcp2-client \
+        mariadb-install-db:mariadb-server-core mariadb:mariadb-client-core \
+        nginx:nginx-light /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream haproxy:haproxy \
+        varnishtest:varnish htpasswd:apache2-utils promtool:prometheus goaccess:goaccess \
+        iperf3:iperf3 wrk:wrk h2load:nghttp2-client slowhttptest:slowhttptest \
+        pebble:pebble knotd:knot kdig:knot-dnsutils named:bind9 caddy:caddy faketime:faketime \
+        chromium:chromium chromedriver:chromium-driver strace:strace valgrind:valgrind systemd-analyze:systemd \
+        /usr/lib/python3/dist-packages/jwt:python3-jwt /usr/lib/python3/dist-packages/cryptography:python3-cryptography \
+        /usr/lib/python3/dist-packages/jsonschema:python3-jsonschema /usr/lib/python3/dist-packages/yaml:python3-yaml
+    # An OIDC issuer. Debian has no package for it.
+    command -v vault || micromamba create --yes --quiet --prefix "$tools/vault" --channel conda-forge vault ||
+        { echo 'install Vault, or micromamba to download it'; return 1; }
+    install_python_packages aioquic aioquic==1.10.0
+    install_python_packages otlp opentelemetry-proto==1.46.2 grpcio==1.86.1
+    # Service discovery APIs. Debian has packages for only some of them.
+    hash consul etcd kube-apiserver kubectl 2>/dev/null ||
+        micromamba create --yes --quiet --prefix "$tools/discovery" --channel conda-forge \
+            consul=1.7 etcd=3.4 kubernetes-server=1.34 kubernetes-client=1.34 ||
+        { echo 'install Consul, etcd, kube-apiserver and kubectl, or micromamba to download them'; return 1; }
+}
+
+# The additional tools of the release tier.
+stage_release_packages() {
+    install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
+        testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables
+    docker info >/dev/null 2>&1 || start_docker
+    # For deploy/package. It runs for a second, so it is not worth optimizing.
+    cargo deb --version 2>/dev/null || cargo install --locked --debug --no-default-features cargo-deb
+}
+
+# Takes PROGRAM:PACKAGE or /FILE_GLOB:PACKAGE pairs, and installs the packages whose program or file is missing.
+install_missing() {
+    local missing=() pair
+    for pair; do
+        case $pair in
+        /*) compgen -G "${pair%:*}" ;;
+        *) command -v "${pair%:*}" ;;
+        esac >/dev/null || missing+=("${pair##*:}")
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    [ "$(id -u)" = 0 ] || { echo "install these packages as root: ${missing[*]}"; return 1; }
+    (
+        # Keep the packages from starting their services.
+        policy=/usr/sbin/policy-rc.d
+        if [ ! -e $policy ]; then
+            printf '#!/bin/sh\nexit 101\n' >$policy
+            chmod +x $policy
+            trap 'rm -f $policy' EXIT
+        fi
+        apt-get update -q
+        # Without the option, dpkg waits for the disk after every package.
+        apt-get install -q -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "${missing[@]}"
+    )
+}
+
+# Takes a NAME and packages that Debian 12 lacks. Only the interpreter NAME-python can import them.
+install_python_packages() {
+    local directory=$tools/$1 interpreter=$tools/$1/bin/$1-python
+    [ ! -x "$interpreter" ] || return 0
+    install_missing /usr/lib/python3/dist-packages/pip:python3-pip
+    /usr/bin/python3 -m pip install --quiet --upgrade --only-binary :all: --target "$directory/lib" "${@:2}"
+    mkdir -p "$directory/bin"
+    printf '#!/bin/sh\nPYTHONPATH="${0%%/*}/../lib" exec /usr/bin/python3 "$@"\n' >"$interpreter"
+    chmod +x "$interpreter"
+}
+
+start_docker() {
+    echo 'starting the Docker daemon'
+    service docker start || setsid dockerd >/var/log/dockerd.log 2>&1 </dev/null &
+    for _ in $(seq 30); do
+        docker info >/dev/null 2>&1 && return
+        sleep 1
+    done
+    echo 'the Docker daemon did not start within 30 s'
+    return 1
+}

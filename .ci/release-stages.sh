@@ -1,0 +1,73 @@
+# The stages that `.ci/run release` adds. .ci/run sources this file.
+
+# Validates the software bill of materials against the schema in CycloneDX's own library. The binary supplies only a checksum.
+stage_sbom() {
+    install_missing /usr/lib/python3/dist-packages/pip:python3-pip
+    [ -d "$tools/cyclonedx" ] || /usr/bin/python3 -m pip install --quiet --only-binary :all: --target "$tools/cyclonedx" \
+        cyclonedx-python-lib==11.14.0 jsonschema
+    deploy/sbom.py /dev/null | PYTHONPATH=$tools/cyclonedx /usr/bin/python3 -c '
+import sys
+from cyclonedx.schema import SchemaVersion
+from cyclonedx.validation.json import JsonStrictValidator
+sys.exit(JsonStrictValidator(SchemaVersion.V1_6).validate_str(sys.stdin.read()))'
+}
+
+# Builds the unmodified deploy/Dockerfile. The binary has only the features that the product needs.
+stage_image() {
+    tests/e2e/base-images
+    docker build --build-arg "BUILD_PROFILE=$BUILD_PROFILE" --file deploy/Dockerfile --tag tidegate:ci .
+    local container
+    container=$(docker create tidegate:ci)
+    docker cp "$container:/tidegate" "$image_binary"
+    docker rm "$container" >/dev/null
+}
+
+# Builds the releases that tests/e2e/earlier_releases/releases.txt lists, unless their binaries exist. The tests check
+# compatibility and not speed, so the builds are unoptimized.
+stage_earlier_releases() {
+    local release source=$target/earlier-releases
+    # With the same settings, the releases share most of their dependencies.
+    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_LTO=off
+    mkdir -p "$earlier_binaries"
+    for release in $(<tests/e2e/earlier_releases/releases.txt); do
+        [ ! -x "$earlier_binaries/$release" ] || continue
+        [ -d "$source" ] || git clone --quiet --shared --no-checkout . "$source"
+        git -C "$source" checkout --quiet --force "$release"
+        (cd "$source" && cargo build --locked --bin tidegate --target-dir target)
+        cp "$source/target/debug/tidegate" "$earlier_binaries/$release"
+    done
+}
+
+# The unit and integration tests that only measure, or that need an idle host.
+stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target cluster --threads 1; }
+
+stage_long_simulations() { run_simulations --tier release; }
+
+# Repeats the simulations with several versions in each cluster.
+stage_mixed_versions() { SIM_VERSIONS=1 run_simulations --tier default --tier slow; }
+
+# Packages, containers, screenshots, earlier releases and measurements.
+stage_release_e2e() {
+    local tiers=(--tier release)
+    # The ci profile is unoptimized, so only containers and packages use that binary. Any other build repeats all tests.
+    if [ "$BUILD_PROFILE" != ci ]; then
+        export TIDEGATE_BIN=${TIDEGATE_BIN:-$image_binary}
+        tiers+=(--tier slow)
+    fi
+    TIDEGATE_STATIC_BIN=$image_binary TIDEGATE_RELEASES=$earlier_binaries OVERVIEW_COST=1 run_e2e "${tiers[@]}"
+}
+
+# The default schedules contain every kind of fault. The second run adds the remaining features.
+stage_faults() {
+    local test='^faults::cluster_keeps_its_invariants$'
+    TEST_FILTER=$test run_e2e --tier slow
+    TEST_FILTER=$test FAULT_ALL_FEATURES=1 FAULT_NODES=3 FAULT_SECONDS=${FAULT_SECONDS:-600} run_e2e --tier slow
+}
+
+# Compares tidegate with HAProxy and nginx. The stage fails if a measurement fails, whatever the results are.
+stage_peers() {
+    [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
+    local binary=${TIDEGATE_BIN:-$target/release/tidegate}
+    cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary"
+    benches/udp.py "$binary" --rounds 3 --seconds 1
+}

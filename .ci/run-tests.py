@@ -1,0 +1,142 @@
+#!/usr/bin/env python3
+"""Runs the tests of one tier from binaries that Cargo has built, and records the duration of each test.
+
+The `#[ignore]` attribute of a test selects its tier, so that every test belongs to exactly one:
+
+    no attribute                    default
+    #[ignore = "release: REASON"]   release
+    #[ignore = "generator: REASON"] generator, which rewrites tracked files and runs only by name
+    any other reason                slow
+"""
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal, get_args
+
+Tier = Literal["default", "slow", "release", "generator"]
+
+IGNORED = re.compile(r"^test (\S+)(?: - should panic)? \.\.\. ignored(?:, (.*))?$", re.MULTILINE)
+RUNNER_DURATION = re.compile(r"^test (\S+) .* <([\d.]+)s>$")
+# The runner's figure for an end-to-end test includes the wait for a permit, so the harness reports its own.
+PERMIT_DURATION = re.compile(r"DURATION (\S+) ([\d.]+)$")
+
+
+@dataclass(frozen=True)
+class Binary:
+    """A test executable, the name of its Cargo target, and the directory of its package."""
+
+    path: Path
+    target: str
+    directory: Path
+
+    def output(self, *arguments: str) -> str:
+        return subprocess.check_output([self.path, *arguments], cwd=self.directory, text=True)
+
+    def list_tests(self, *arguments: str) -> list[str]:
+        return re.findall(r"^(\S+): test$", self.output("--list", *arguments), re.MULTILINE)
+
+
+def main() -> int:
+    args = parse_arguments()
+    # The tests of a procedural macro link the standard library dynamically.
+    libraries = subprocess.check_output(["rustc", "--print", "target-libdir"], text=True).strip()
+    os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, [os.getenv("LD_LIBRARY_PATH"), libraries]))
+    durations: dict[str, float] = {}
+    passed = True
+    for binary in read_binaries(args.artifacts):
+        if binary.target in args.exclude_target:
+            continue
+        names = [name for name, tier in assign_tiers(binary).items() if is_selected(name, tier, args)]
+        if args.list:
+            sys.stdout.writelines(f"{binary.target} {name}\n" for name in names)
+        elif names:
+            passed &= run(binary, names, args.threads, durations)
+    if args.durations:
+        slowest_first = sorted(durations.items(), key=lambda item: -item[1])
+        args.durations.write_text("".join(f"{seconds:8.2f} {name}\n" for name, seconds in slowest_first))
+    return 0 if passed else 1
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("artifacts", type=Path, help="the output of `cargo test --no-run --message-format json`")
+    parser.add_argument("--tier", action="append", required=True, choices=get_args(Tier), help="run this tier")
+    parser.add_argument("--exclude-target", action="append", default=[], metavar="NAME", help="skip this binary")
+    parser.add_argument("--filter", default="", metavar="REGEX", help="run only the tests whose name matches")
+    parser.add_argument("--skip-default", metavar="REGEX", help="skip the matching tests of the default tier")
+    parser.add_argument("--threads", type=int, default=8, help="run this many tests concurrently")
+    parser.add_argument("--durations", type=Path, metavar="FILE", help="write the durations to this file")
+    parser.add_argument("--list", action="store_true", help="print the tests instead of running them")
+    return parser.parse_args()
+
+
+def read_binaries(artifacts: Path) -> list[Binary]:
+    messages = [json.loads(line) for line in artifacts.read_text().splitlines()]
+    binaries = [
+        Binary(Path(message["executable"]), message["target"]["name"], Path(message["manifest_path"]).parent)
+        for message in messages
+        if message.get("executable") and message["profile"]["test"]
+    ]
+    if not binaries:
+        sys.exit(f"{artifacts} lists no test binary; run the stage that builds it")
+    return sorted(binaries, key=lambda binary: binary.target)
+
+
+def assign_tiers(binary: Binary) -> dict[str, Tier]:
+    """Maps every test of the binary to its tier."""
+    tiers: dict[str, Tier] = dict.fromkeys(binary.list_tests(), "default")
+    ignored = binary.list_tests("--ignored")
+    # `--list` omits the reasons, but the runner prints them when it skips the tests.
+    reasons = dict(IGNORED.findall(binary.output("--exact", *ignored))) if ignored else {}
+    for name in ignored:
+        tiers[name] = tier_of(reasons[name])
+    return tiers
+
+
+def tier_of(reason: str) -> Tier:
+    if reason.startswith("release:"):
+        return "release"
+    if reason.startswith("generator:"):
+        return "generator"
+    return "slow"
+
+
+def is_selected(name: str, tier: Tier, args: argparse.Namespace) -> bool:
+    if tier == "default" and args.skip_default and re.search(args.skip_default, name):
+        return False
+    return tier in args.tier and re.search(args.filter, name) is not None
+
+
+def run(binary: Binary, names: list[str], threads: int, durations: dict[str, float]) -> bool:
+    """Runs the named tests, adds their durations to `durations`, and returns whether all passed."""
+    print(f"Running {binary.target}", flush=True)
+    options = ["--include-ignored", "--exact", f"--test-threads={threads}", "-Zunstable-options", "--report-time"]
+    # RUSTC_BOOTSTRAP allows `--report-time`. The seed is the same as in .cargo/config.toml.
+    environment = {"PROPTEST_RNG_SEED": "1", **os.environ, "RUSTC_BOOTSTRAP": "1", "TIDEGATE_E2E_DURATIONS": "1"}
+    with subprocess.Popen(
+        [binary.path, *options, *names],
+        cwd=binary.directory,
+        env=environment,
+        stdout=subprocess.PIPE,
+        text=True,
+        errors="replace",
+    ) as process:
+        assert process.stdout is not None
+        for line in process.stdout:
+            if match := PERMIT_DURATION.search(line):
+                durations[f"{binary.target} {match[1]}"] = float(match[2])
+                continue
+            if match := RUNNER_DURATION.match(line):
+                durations.setdefault(f"{binary.target} {match[1]}", float(match[2]))
+            print(line, end="", flush=True)
+    return process.returncode == 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,114 @@
+# The stages that every change must pass. .ci/run sources this file.
+
+# Every binary file must be named in a text file, or be marked as binary in .gitattributes.
+stage_tree() {
+    local empty status=0 path
+    empty=$(git hash-object -t tree /dev/null)
+    while read -r path; do
+        git grep --quiet --fixed-strings -- "$(basename "$path")" && continue
+        echo "unreferenced binary file: $path"
+        status=1
+    done < <(git diff --numstat "$empty" HEAD | sed -n 's/^-\t-\t//p' | git check-attr binary --stdin | sed -n 's/: binary: un.*//p')
+    return $status
+}
+
+stage_fmt() { cargo fmt --all --check; }
+
+# `cargo run`, `cargo test` and `cargo test -p CRATE` must select the same features, so that they share what they compile.
+# If this fails, add the dependency that enables the missing features to tests/support/Cargo.toml.
+stage_features() {
+    local package
+    comm -23 <(list_features --edges normal,build) <(list_features) | { ! grep .; }
+    for package in tidegate tidegate-{cluster,core,proxy}; do
+        comm -23 <(list_features --package "$package") <(list_features) | { ! grep .; }
+    done
+}
+
+list_features() {
+    cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | sort -u
+}
+
+# Licenses, sources and bans are checked offline. Advisories need a database that not every host can fetch.
+stage_deny() {
+    # A prebuilt binary saves minutes of compilation.
+    cargo deny --version 2>/dev/null ||
+        micromamba create --yes --quiet --prefix "$tools/deny" --channel conda-forge cargo-deny ||
+        cargo install --locked --debug cargo-deny
+    cargo deny --locked check --hide-inclusion-graph bans licenses sources
+    cargo deny --manifest-path fuzz/.package/Cargo.toml --locked check --hide-inclusion-graph bans licenses sources
+    if timeout 60 cargo deny fetch db; then
+        cargo deny --locked check --disable-fetch advisories
+    else
+        echo 'NOTE: advisories were not checked, because their database could not be fetched'
+    fi
+}
+
+stage_workflows() {
+    command -v actionlint || micromamba create --yes --quiet --prefix "$tools/actionlint" --channel conda-forge actionlint ||
+        { echo 'install actionlint, or micromamba to download it'; return 1; }
+    actionlint .github/workflows/*.yml
+}
+
+stage_build() { cargo test --locked --no-run --message-format json-render-diagnostics >"$dev_tests"; }
+
+# Builds the simulations, the end-to-end tests and their binary. It compiles only tidegate's own crates again.
+stage_optimized() {
+    optimized_cargo test --locked --no-run --test cluster --test e2e --message-format json-render-diagnostics >"$optimized_tests"
+}
+
+# Shares the intermediate files with the dev build, but does not replace that build's binary.
+optimized_cargo() {
+    CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$target/optimized \
+        cargo --config .cargo/optimized.toml "$@"
+}
+
+# A new user's first commands, in an empty directory.
+stage_quickstart() (
+    cd "$(mktemp -d)"
+    "$optimized_binary" init
+    "$optimized_binary" check
+    "$optimized_binary" demo >guide &
+    trap 'kill $!' EXIT
+    # The dashboard URL is the only line that ends with a slash.
+    timeout 30 bash -c 'until grep -q "/$" guide; do sleep 0.1; done'
+    curl --fail --silent --show-error --output dashboard "$(grep -o 'http://.*/$' guide)"
+    grep -q '<title>' dashboard
+    trap - EXIT
+    kill $!
+    wait $!
+    rm -r "$PWD"
+)
+
+# `--all-targets` omits the end-to-end tests. The last command checks the library without the `node` feature, and without
+# the features that tests enable.
+stage_clippy() {
+    cargo clippy --locked --workspace --all-targets -- -D warnings
+    cargo clippy --locked --workspace --test e2e -- -D warnings
+    cargo clippy --locked --package tidegate --no-default-features --lib -- -D warnings
+}
+
+stage_doc() { RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps; }
+
+# Instructions and system calls per request must stay within 3% of the recorded values.
+stage_cost() { benches/cost/check.py "$optimized_binary"; }
+
+# Exactly the README's command. It also replays the fuzz corpus.
+stage_test() { cargo test; }
+
+# The unit and integration tests that `cargo test` ignores. The simulations have a stage of their own.
+stage_slow() { run_tests "$dev_tests" --tier slow --exclude-target cluster; }
+
+stage_simulations() { run_simulations --tier default --tier slow; }
+
+# The simulations may get only idle CPU time, so this omits the tests that use real time. `cargo test` runs them.
+run_simulations() {
+    SIM_FULL_SIZE=1 run_tests "$optimized_tests" --exclude-target e2e --threads "$(nproc)" \
+        --skip-default '^(loopback|dns_seeds|replication::channel)::|^purges::real_agents' "$@"
+}
+
+stage_e2e() { FAULT_NODES=${FAULT_NODES:-3} FAULT_SECONDS=${FAULT_SECONDS:-40} run_e2e --tier default --tier slow; }
+
+# The harness limits how many tests run in parallel; the remaining threads wait.
+run_e2e() { TIDEGATE_E2E_REQUIRE=1 run_tests "$optimized_tests" --exclude-target cluster --threads 1024 "$@"; }
+
+run_tests() { .ci/run-tests.py --durations "$logs/$stage.durations" --filter "${TEST_FILTER:-}" "$@"; }
