@@ -6,6 +6,12 @@ use std::time::Duration;
 
 use crate::health::failover::FAILURE_MEMORY;
 
+/// For this long after a backend has closed an idle connection without notice, it may do so again.
+const EARLY_CLOSE_MEMORY: Duration = Duration::from_secs(60);
+/// Minimum time between two replacements of idle connections to one backend. It bounds their cost in
+/// handshakes and local ports.
+const REPLACEMENT_SPACING: Duration = Duration::from_millis(10);
+
 /// The recent events at one address. While nothing fails, a request writes at most once per
 /// millisecond, so the workers keep sharing the cache line.
 #[derive(Debug, Default)]
@@ -16,6 +22,9 @@ pub(super) struct Activity {
     /// The first failed connection attempt since one succeeded.
     unreachable_since: Mark,
     next_sample: Mark,
+    /// When the backend was last found to have closed an idle connection without notice.
+    last_early_close: Mark,
+    next_replacement: Mark,
 }
 
 impl Activity {
@@ -61,6 +70,21 @@ impl Activity {
     /// For how long no connection attempt has succeeded, counted from the first failure.
     pub(super) fn downtime(&self, age: Duration) -> Duration {
         self.unreachable_since.get().map_or(Duration::ZERO, |since| age.saturating_sub(since))
+    }
+
+    pub(super) fn record_early_close(&self, age: Duration) {
+        self.last_early_close.set(age);
+    }
+
+    /// Whether a request that cannot be resent should replace an idle connection with a new one,
+    /// because the backend may close the idle one just as the request is sent.
+    pub(super) fn claim_replacement(&self, age: Duration) -> bool {
+        let is_due = self.last_early_close.get().is_some_and(|at| age < at + EARLY_CLOSE_MEMORY)
+            && self.next_replacement.get().is_none_or(|at| age >= at);
+        if is_due {
+            self.next_replacement.set(age + REPLACEMENT_SPACING);
+        }
+        is_due
     }
 
     #[inline]

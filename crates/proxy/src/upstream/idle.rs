@@ -87,7 +87,7 @@ impl IdleConnections {
     ///
     /// The runtime's readiness state is as recent as the event that delivered the request, which is
     /// usually enough. `use_syscall` queries the kernel to be sure, for a request that cannot be
-    /// retried.
+    /// retried. Such a request gets no connection if the backend has recently closed idle ones.
     pub(crate) fn take(
         &mut self,
         lease: &Lease,
@@ -95,13 +95,21 @@ impl IdleConnections {
         use_syscall: bool,
     ) -> Option<MaybeTlsStream> {
         let idle = self.by_backend.get_mut(&backend_key(lease.backend()))?;
+        let counters = &idle.backend.counters;
+        if use_syscall && counters.activity.claim_replacement(counters.age(now)) {
+            // The new connection takes the place of this one, so that idle ones do not accumulate.
+            self.total -= usize::from(idle.connections.pop().is_some());
+            return None;
+        }
         while let Some(IdleConnection { stream, expires_at, .. }) = idle.connections.pop() {
             self.total -= 1;
             if now < expires_at
-                && let Some(mut stream) = stream.take(&idle.backend.counters)
-                && stream.is_reusable(use_syscall)
+                && let Some(mut stream) = stream.take(counters)
             {
-                return Some(stream);
+                if stream.is_reusable(use_syscall) {
+                    return Some(stream);
+                }
+                counters.activity.record_early_close(counters.age(now));
             }
         }
         None

@@ -139,6 +139,12 @@ impl Lease {
         }
     }
 
+    /// Reports that the backend closed a reused connection instead of responding.
+    pub(crate) fn report_early_close(&self) {
+        let counters = self.counters();
+        counters.activity.record_early_close(counters.age(time::now()));
+    }
+
     /// Counts a request whose client disconnected before the response, as status 499.
     pub(crate) fn record_client_abort(&self, (worker, started_at): (usize, Instant)) {
         self.record_request_stats((worker, started_at), (499, Duration::ZERO));

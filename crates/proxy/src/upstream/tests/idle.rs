@@ -248,3 +248,19 @@ async fn queued_request_reuses_connection_of_previous_request() {
     let stream = worker.idle.take(&lease, time::now(), true).expect("the idle connection");
     assert_eq!(local_addr(&stream), first);
 }
+
+#[tokio::test]
+async fn early_close_makes_requests_that_cannot_be_resent_replace_idle_connections() {
+    let server = Server::start().await;
+    let pool = start_pool(plan(&[server.address]));
+    let mut worker = Worker::new(&pool);
+    worker.open_idle(4).await;
+    let lease = pool.try_lease(client(), None).unwrap();
+    lease.report_early_close();
+    let now = time::now();
+    assert!(worker.idle.take(&lease, now, false).is_some(), "this request can be resent");
+    assert!(worker.take(now).is_none());
+    assert_eq!(worker.idle.len(), 2);
+    assert!(worker.take(now).is_some(), "replacements are rate-limited");
+    assert!(worker.take(now + Duration::from_millis(20)).is_none());
+}

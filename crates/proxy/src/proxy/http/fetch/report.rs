@@ -175,6 +175,8 @@ impl<C: Caller> Fetch<'_, C> {
                 if is_failure {
                     let reason = "connection closed without a response";
                     self.report_missing_response(lease, connection.started_at, reason, false);
+                } else if !backend.is_multiplexed() {
+                    lease.report_early_close();
                 }
             }
             _ => {}
