@@ -20,6 +20,7 @@ pub(super) type Backends<'a> = &'a dyn Fn(usize, u32) -> Behavior;
 struct Health {
     rise_fall: RiseFall,
     checks: CheckHistory,
+    has_refused_check: bool,
     next_check: Option<Instant>,
     /// The check in flight, and the time at which it ends.
     running_check: Option<(CheckResponse, Instant)>,
@@ -66,6 +67,7 @@ impl Node {
             health.ejection.readmit(now);
             if let Some((response, _)) = health.running_check.take_if(|(_, end)| now >= *end) {
                 health.checks.record(response, now);
+                health.has_refused_check = response == CheckResponse::Refused;
                 let has_passed = response == CheckResponse::Positive;
                 if health.rise_fall.record(has_passed, &plan) == Some(Verdict::Up) {
                     health.readmit(now);
@@ -103,8 +105,8 @@ impl Node {
             self.backends[backend].troubled_at = Some(now);
             refusing.push(backend);
         }
-        let is_restarting = |index| backends(index, url) == Behavior::Refuses;
-        if refusing.is_empty() && (0..self.backends.len()).any(is_restarting) {
+        // A client also waits for a backend that may not be tried until it passes a check.
+        if refusing.is_empty() && self.backends.iter().any(|health| health.has_refused_check) {
             round.record(ConnectFailure::Refused);
         }
         Err(round)
