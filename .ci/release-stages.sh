@@ -24,19 +24,22 @@ stage_image() {
 
 # Builds the releases that tests/e2e/earlier_releases/releases.txt lists, unless their binaries exist. The tests check
 # compatibility and not speed, so the builds are unoptimized.
-stage_earlier_releases() {
-    local release source=$target/earlier-releases
+stage_earlier_releases() (
     # With the same settings, the releases share most of their dependencies.
     export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_LTO=off
+    export CARGO_TARGET_DIR=$target/earlier-releases
+    # Cargo would take a checkout inside the repository for a member of this workspace.
+    checkout=$(mktemp -d)
+    trap 'rm -rf "$checkout"' EXIT
+    git clone --quiet --shared --no-checkout . "$checkout"
     mkdir -p "$earlier_binaries"
     for release in $(<tests/e2e/earlier_releases/releases.txt); do
         [ ! -x "$earlier_binaries/$release" ] || continue
-        [ -d "$source" ] || git clone --quiet --shared --no-checkout . "$source"
-        git -C "$source" checkout --quiet --force "$release"
-        (cd "$source" && cargo build --locked --bin tidegate --target-dir target)
-        cp "$source/target/debug/tidegate" "$earlier_binaries/$release"
+        git -C "$checkout" checkout --quiet --force "$release"
+        (cd "$checkout" && cargo build --locked --bin tidegate)
+        cp "$CARGO_TARGET_DIR/debug/tidegate" "$earlier_binaries/$release"
     done
-}
+)
 
 # The unit and integration tests that only measure, or that need an idle host.
 stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target cluster --threads 1; }
