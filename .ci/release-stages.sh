@@ -67,10 +67,12 @@ stage_faults() {
     TEST_FILTER=$test FAULT_ALL_FEATURES=1 FAULT_NODES=3 FAULT_SECONDS=${FAULT_SECONDS:-600} run_e2e --tier slow
 }
 
-# Compares tidegate with HAProxy and nginx. The stage fails if a measurement fails, whatever the results are.
+# Compares tidegate with HAProxy and nginx. Speeds are only reported, but the failures during incidents have targets.
 stage_peers() {
     [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
     local binary=${TIDEGATE_BIN:-$target/release/tidegate}
     cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary"
     benches/udp.py "$binary" --rounds 3 --seconds 1
+    TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check
+    TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check --nodes 3
 }
