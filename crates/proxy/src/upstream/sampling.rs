@@ -98,7 +98,7 @@ impl Sample {
 
     /// Records the result of the request.
     #[cold]
-    pub(crate) fn finish(mut self: Box<Self>, result: RequestResult, now: Instant) {
+    pub(crate) fn finish(mut self, result: RequestResult, now: Instant) {
         let ticket = self.ticket.take();
         let grade =
             self.update(|comparison| comparison.record_result(self.origin, ticket, result, now));

@@ -102,7 +102,7 @@ impl<C: Caller> Fetch<'_, C> {
             Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(sample) = sample {
-                    self.finish_failed_sample(sample, &error);
+                    self.finish_failed_sample(*sample, &error);
                 }
                 return Err(error);
             }

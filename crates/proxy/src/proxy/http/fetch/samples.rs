@@ -39,7 +39,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Ends the sample of an attempt that produced no response for the caller.
     #[cold]
-    pub(super) fn finish_failed_sample(&self, sample: Box<Sample>, error: &AttemptError) {
+    pub(super) fn finish_failed_sample(&self, sample: Sample, error: &AttemptError) {
         match error {
             AttemptError::RetryableStatus { status, .. } => {
                 sample.finish(result_of_status(*status), time::now());
