@@ -53,16 +53,12 @@ impl Node {
         process
     }
 
-    pub(super) fn remove_old_process(&self, process: &Arc<OldProcess>) {
-        let (old_processes, state) = (&self.upgrade.old_processes, process.state());
-        let mut exited = old_processes.exited.lock();
-        exited.add_final(state.metrics);
-        old_processes
-            .processes
-            .send_modify(|list| list.retain(|other| !Arc::ptr_eq(other, process)));
-        drop(exited);
+    /// Removes a process that has exited. Never returns if a newer process takes over first.
+    pub(super) async fn remove_old_process(&self, process: &Arc<OldProcess>) {
+        self.upgrade.old_processes.remove(process, &self.upgrade.is_superseded).await;
         self.apply_inherited_counts();
-        tracing::info!(pid = state.pid, "old process exited");
+        let pid = process.state.lock().pid;
+        tracing::info!(pid, "old process exited");
     }
 
     /// Stops counting the old processes, after a newer process has taken them over.

@@ -195,9 +195,7 @@ impl Node {
             process.recounts_done.send_replace(u64::MAX);
             process.rules_version.send_replace(Some(u64::MAX));
             let Some(node) = node.upgrade() else { return };
-            // During a handover, the new process has a copy of these metrics and adds them itself.
-            node.wait_until_current().await;
-            node.remove_old_process(&process);
+            node.remove_old_process(&process).await;
         };
         self.spawn("old process", task);
     }

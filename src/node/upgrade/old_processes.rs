@@ -47,6 +47,23 @@ impl OldProcesses {
         self.processes.borrow().clone()
     }
 
+    /// Removes `process` and adds its counters to `exited`. Waits while `is_superseded` is set,
+    /// because the new process then has a copy of these counters and adds them itself.
+    pub(super) async fn remove(
+        &self,
+        process: &Arc<OldProcess>,
+        is_superseded: &watch::Sender<bool>,
+    ) {
+        let mut receiver = is_superseded.subscribe();
+        // The handover runs on another thread. This read lock keeps it from setting the flag and
+        // exporting the list in the middle of the move, which would count the process twice.
+        let _no_handover = receiver.wait_for(|is_superseded| !is_superseded).await;
+        let metrics = process.state().metrics;
+        let mut exited = self.exited.lock();
+        exited.add_final(metrics);
+        self.processes.send_modify(|list| list.retain(|other| !Arc::ptr_eq(other, process)));
+    }
+
     pub(in crate::node) fn count(&self) -> usize {
         self.processes.borrow().len()
     }
@@ -154,5 +171,54 @@ impl Recount for OldProcesses {
 impl fmt::Debug for OldProcesses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OldProcesses").field("count", &self.count()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+    use std::thread;
+
+    use futures_util::FutureExt as _;
+
+    use super::super::link::Link;
+    use super::super::protocol::ProcessState;
+    use super::*;
+    use crate::base::metrics::Sink;
+
+    /// A process with so many series that its removal takes a while.
+    fn large_process() -> Arc<OldProcess> {
+        let mut metrics = MetricTotals::default();
+        let sink: &mut dyn Sink = &mut metrics;
+        for rule in 0..10_000 {
+            sink.counter("requests_total", "", &[("rule", &rule.to_string())], 1);
+        }
+        let state = ProcessState {
+            pid: 1,
+            version: String::new(),
+            replaced_at_ms: 0,
+            remaining_ms: 0,
+            counts: Default::default(),
+            metrics,
+        };
+        let (link, _) = Link::open(UnixStream::pair().unwrap().0.into()).unwrap();
+        Arc::new(OldProcess::new(state, link))
+    }
+
+    #[tokio::test]
+    async fn process_that_exits_during_a_handover_is_counted_once() {
+        let (processes, process) = (OldProcesses::default(), large_process());
+        processes.processes.send_replace(vec![Arc::clone(&process)]);
+        let is_superseded = watch::Sender::new(false);
+        let handed_over = thread::scope(|scope| {
+            let removal = scope.spawn(|| processes.remove(&process, &is_superseded).now_or_never());
+            while !processes.exited.is_locked() && !removal.is_finished() {
+                thread::yield_now();
+            }
+            is_superseded.send_replace(true);
+            processes.count()
+        });
+        assert!(*processes.exited.lock() == process.state().metrics);
+        assert_eq!(handed_over, 0, "the new process would add the counters again");
     }
 }
