@@ -309,7 +309,7 @@ async fn client_stays_on_canary_until_weight_is_zero() {
 }
 
 /// Two routes use the same backends, one of them through weighted groups. A client that alternates
-/// between them must stay on one backend without getting a new sticky cookie.
+/// between them must keep its backends without getting a new sticky cookie.
 #[tokio::test]
 async fn cookie_shared_by_grouped_and_plain_routes_is_stable() {
     let (a, b) = (named_backend("a").await, named_backend("b").await);
@@ -319,15 +319,48 @@ async fn cookie_shared_by_grouped_and_plain_routes_is_stable() {
     let proxy = Proxy::start(plan).await;
     for _ in 0..4 {
         let mut browser = Browser::default();
-        let first = browser.get(&proxy, "/").await;
-        // This request adds the group to the cookie.
-        browser.get(&proxy, "/app").await;
-        for path in ["/", "/app", "/", "/app"] {
+        browser.get(&proxy, "/").await;
+        // This request selects the group.
+        let grouped = browser.get(&proxy, "/app").await;
+        let plain = browser.get(&proxy, "/").await;
+        for (path, first) in [("/", &plain), ("/app", &grouped)].repeat(2) {
             let response = browser.get(&proxy, path).await;
-            assert_eq!(backend_name(&response), backend_name(&first));
+            assert_eq!(backend_name(&response), backend_name(first));
             assert!(!response.contains("Set-Cookie"), "{path}: {response}");
         }
     }
+}
+
+#[tokio::test]
+async fn only_a_route_with_the_same_split_selects_the_group() {
+    let (a, b) = (named_backend("a").await, named_backend("b").await);
+    let canary = named_backend("canary").await;
+    let stable = [a.address, b.address];
+    let split = |name, weight| sticky_route(name, &[(weight, &stable), (1, &[canary.address])]);
+    let mut plan = sticky_plan(&stable);
+    plan.http.as_mut().unwrap().routes =
+        vec![split("api", 1), split("assets", 1), split("checkout", 1000)];
+    let proxy = Proxy::start(plan).await;
+    let mut on_canary = 0;
+    for _ in 0..60 {
+        let mut browser = Browser::default();
+        let page = browser.get(&proxy, "/").await;
+        browser.get(&proxy, "/checkout").await;
+        let api = browser.get(&proxy, "/api").await;
+        match backend_name(&api) {
+            "canary" => on_canary += 1,
+            name => assert_eq!(name, backend_name(&page)),
+        }
+        for (path, first) in [("/assets", &api), ("/", &page), ("/api", &api)] {
+            assert_eq!(
+                backend_name(&browser.get(&proxy, path).await),
+                backend_name(first),
+                "{path}"
+            );
+        }
+    }
+    // An even split leaves this range less than once in a billion runs.
+    assert!((6..=54).contains(&on_canary), "{on_canary} of 60");
 }
 
 #[tokio::test]

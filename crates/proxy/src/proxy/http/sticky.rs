@@ -2,7 +2,8 @@
 //!
 //! A route sets a cookie with its own name (`tg-` and a number derived from the route's name), and
 //! accepts any such cookie that names one of its backends. Applications on one host therefore do not
-//! overwrite each other's cookie, while routes and rules with the same backends share one.
+//! overwrite each other's cookie, while routes and rules with the same backends share one. A route
+//! that splits its traffic always sets its own cookie, which records the client's group.
 //!
 //! With `by: "cookie:NAME"`, that cookie accompanies the application's own: it is set when the
 //! application starts a session, and ignored without one. It is needed because the backend that
@@ -12,6 +13,7 @@
 mod application;
 mod expiry;
 mod fingerprint;
+mod split;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +30,7 @@ use crate::upstream::{Lease, SelectionParams, StickyBackend};
 pub(super) use application::RequestUrl;
 use application::{Application, SessionChanges, SessionCookie};
 use fingerprint::{Fingerprint, Fingerprints};
+pub(super) use split::SplitCookies;
 
 /// Maximum number of cookies decrypted per request, set per response, or deleted per application.
 const MAX_COOKIES: usize = 16;
@@ -69,6 +72,8 @@ pub(super) struct CookieBinding {
     next: Option<Placement>,
     /// Whether `current` can stand in for `next`.
     is_unchanged: bool,
+    /// The index of the client's group, if the route splits its traffic and has selected one.
+    split_group: Option<usize>,
 }
 
 /// A valid cookie.
@@ -81,6 +86,7 @@ struct ParsedCookie {
     is_route_backend: bool,
     /// Half of the cookie's lifetime has passed, so it must be renewed.
     needs_renewal: bool,
+    is_expired: bool,
 }
 
 impl StickySessions {
@@ -147,6 +153,7 @@ impl StickySessions {
                     fingerprints,
                     next: None,
                     is_unchanged: false,
+                    split_group: None,
                 }))
             }
         }
@@ -191,36 +198,15 @@ impl StickySessions {
         now: u32,
         has_backend: impl Fn(&StickyBackend) -> bool,
     ) -> (Option<ParsedCookie>, Vec<u32>) {
-        let ttl = ttl_seconds(plan.ttl);
         let application = Application::of(own_scope);
-        let select = move |is_own: bool| {
-            cookies(fields)
-                .filter_map(move |(name, value)| Some((plan.parse_scope(name)?, name, value)))
-                .filter(move |(scope, ..)| application.shares_path(*scope) == is_own)
-        };
-        // The application's own cookies come first, so that other cookies cannot use up the limit.
-        let sticky_cookies = select(true).chain(select(false)).take(MAX_COOKIES);
         let mut hidden = Vec::new();
-        let candidates = sticky_cookies.filter_map(|(scope, name, value)| {
-            let placement = self.keys.read(name, value)?;
-            // The cookie may come from a node whose clock is ahead.
-            let age = now.abs_diff(placement.issued_at);
-            let backend =
-                StickyBackend { address_hash: placement.address, name_hash: placement.name };
-            let is_route_backend = has_backend(&backend);
-            if is_route_backend && self.session_cookie.is_some() {
-                hidden.push(scope);
-            }
-            let needs_renewal = ttl > 0 && age >= ttl / 2;
-            let is_usable = (is_route_backend || scope == own_scope) && (ttl == 0 || age <= ttl);
-            is_usable.then_some(ParsedCookie {
-                scope,
-                placement,
-                backend,
-                is_route_backend,
-                needs_renewal,
-            })
-        });
+        let candidates =
+            self.parse_cookies(plan, fields, own_scope, now, has_backend).filter(|found| {
+                if found.is_route_backend && self.session_cookie.is_some() {
+                    hidden.push(found.scope);
+                }
+                !found.is_expired && (found.is_route_backend || found.scope == own_scope)
+            });
         let best = candidates.max_by_key(|found| {
             let is_same_application =
                 self.session_cookie.is_some() && application.shares_path(found.scope);
@@ -232,6 +218,41 @@ impl StickySessions {
             )
         });
         (best, hidden)
+    }
+
+    /// Decrypts the sticky cookies of a request. The cookies of the application in `own_scope` come
+    /// first, so that other cookies cannot use up the limit.
+    fn parse_cookies(
+        &self,
+        plan: &CookiePlan,
+        fields: &[Field<'_>],
+        own_scope: u32,
+        now: u32,
+        has_backend: impl Fn(&StickyBackend) -> bool,
+    ) -> impl Iterator<Item = ParsedCookie> {
+        let ttl = ttl_seconds(plan.ttl);
+        let application = Application::of(own_scope);
+        let select = move |is_own: bool| {
+            cookies(fields)
+                .filter_map(move |(name, value)| Some((plan.parse_scope(name)?, name, value)))
+                .filter(move |(scope, ..)| application.shares_path(*scope) == is_own)
+        };
+        let sticky_cookies = select(true).chain(select(false)).take(MAX_COOKIES);
+        sticky_cookies.filter_map(move |(scope, name, value)| {
+            let placement = self.keys.read(name, value)?;
+            // The cookie may come from a node whose clock is ahead.
+            let age = now.abs_diff(placement.issued_at);
+            let backend =
+                StickyBackend { address_hash: placement.address, name_hash: placement.name };
+            Some(ParsedCookie {
+                scope,
+                placement,
+                backend,
+                is_route_backend: has_backend(&backend),
+                needs_renewal: ttl > 0 && age >= ttl / 2,
+                is_expired: ttl > 0 && age > ttl,
+            })
+        })
     }
 
     /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
@@ -332,6 +353,8 @@ impl StickySessions {
             }
             // The client has no session to bind.
             None if self.session_cookie.is_some() && cookie.session_hash.is_none() => return None,
+            // Another route's cookie has named the backend, but cannot record this route's group.
+            _ if cookie.split_group.is_some() && current != Some(self.scope) => self.scope,
             _ if cookie.is_unchanged => return None,
             _ => current.unwrap_or(cookie.scope),
         };

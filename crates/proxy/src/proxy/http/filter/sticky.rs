@@ -8,8 +8,8 @@ use crate::http::client::Scheme;
 use crate::http::hash_by::HashInput;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Action, Groups, Route};
-use crate::proxy::http::sticky::{Binding, RequestUrl};
-use crate::upstream::{Pool, SelectionParams};
+use crate::proxy::http::sticky::{Binding, RequestUrl, SplitCookies};
+use crate::upstream::{Pool, SelectionParams, StickyBackend};
 
 use super::context::HeadersContext;
 use super::response::Response;
@@ -29,6 +29,14 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     };
     let (choice, now) =
         (SelectionParams::for_client(request.client), (time::unix_ms() / 1000) as u32);
+    if groups.pools().len() > 1
+        && let Some(cookies) = sticky.read_split_cookies(cx.head.fields, now)
+        && let Some(pool) = select_group(cx, groups, &cookies)
+    {
+        let group = cx.route.group_index(pool);
+        request.binding = Some(cookies.into_binding(group, |backend| pool.contains(backend)));
+        return;
+    }
     let url = RequestUrl { host: cx.head.host, path: cx.head.path };
     let binding = sticky.read_binding(cx.head.fields, url, &choice, now, |backend| {
         groups.pools().any(|pool| pool.contains(backend))
@@ -72,7 +80,39 @@ pub(in crate::proxy::http) fn sticky_pool<'r>(
             index as u32
         });
     }
-    let (backend, group) = binding.placement()?;
+    if let Some(group) = binding.split_group() {
+        let pool = groups.pools().find(|pool| route.group_index(pool) == group)?;
+        return pool.has_available_backend().then_some(pool);
+    }
+    placement_pool(binding.placement()?, route, groups)
+}
+
+/// Selects the group of a client that has sticky `cookies`. Routes with the same split agree on the
+/// group, so that a client gets a page and its API from the same version.
+fn select_group<'r>(
+    cx: &HeadersContext<'_>,
+    groups: &'r Groups,
+    cookies: &SplitCookies,
+) -> Option<&'r Arc<Pool>> {
+    // Only a client without a usable cookie of this route pays for the scan of the other routes.
+    for route in std::iter::once(cx.route).chain(cx.http.routes().map(|route| &**route)) {
+        if let (Some(sessions), Action::Forward(other_groups)) = (&route.sticky, &route.action)
+            && let Some(placement) = cookies.placement_by(sessions)
+            && groups.is_same_split(other_groups)
+            && let Some(pool) = placement_pool(placement, cx.route, groups)
+        {
+            return Some(pool);
+        }
+    }
+    groups.pick(|bound| rand::random_range(0..bound))
+}
+
+/// The usable pool for a cookie that names `backend` in `group`.
+fn placement_pool<'r>(
+    (backend, group): (&StickyBackend, usize),
+    route: &Route,
+    groups: &'r Groups,
+) -> Option<&'r Arc<Pool>> {
     let is_same_group = |pool: &&Arc<Pool>| route.group_index(pool) == group;
     let pools_with_backend = || groups.pools().filter(|pool| pool.contains(backend));
     // The backend may be in two groups, may have moved to another group, or may be gone.

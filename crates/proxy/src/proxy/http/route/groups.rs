@@ -24,6 +24,17 @@ impl Groups {
         group.map_or(0, |(weight, _)| *weight)
     }
 
+    /// Whether `other` gives the same weights to the same backends.
+    pub(in crate::proxy::http) fn is_same_split(&self, other: &Groups) -> bool {
+        let mut pairs = self.weighted.iter().zip(&other.weighted);
+        self.weighted.len() == other.weighted.len()
+            && pairs.all(|((weight, pool), (other_weight, other_pool))| {
+                weight == other_weight
+                    && (Arc::ptr_eq(pool, other_pool)
+                        || pool.plan().backends == other_pool.plan().backends)
+            })
+    }
+
     /// Picks the pool for one request, or `None` if there is no group. The share of a group whose
     /// backends are all down goes to the others by weight. `random_below` returns a number below its
     /// argument, and is called only if there is a choice.
