@@ -8,19 +8,21 @@ metadata:
   labels: { app.kubernetes.io/name: tidegate }
 data:
   lb.yaml: |
-    # The sum must be less than the StatefulSet's terminationGracePeriodSeconds (60 s).
-    drain_delay: 10s                  # keep serving until the pod is removed from all endpoints
+    # Together with the preStop sleep (35 s), these must fit into the StatefulSet's terminationGracePeriodSeconds (105 s).
+    drain_delay: 5s                   # keep serving until the pod is removed from all endpoints
     shutdown_timeout: 40s
 
     # Probes and Prometheus connect from outside the pod. Everything except the probes requires the token.
     admin: { listen: "0.0.0.0:9900", token_file: ./token }
 
+    discovery: { kubernetes: {} }     # uses the pod's service account; see rbac.yaml
+
     rules:
       - name: web
         listen: "0.0.0.0:8080"
         protocol: http
-        # A headless service (clusterIP: None) resolves to all ready pods. tidegate re-resolves it periodically.
-        backends: ["web-headless.default.svc.cluster.local:8080"]
+        # The pods of the Service `web` in this namespace. Add `port` if the Service has several ports.
+        backends: [{ kubernetes: "${POD_NAMESPACE:-default}/web" }]
         health_check: { type: http, path: /healthz }
         retries: {}                   # retry requests that were sent to a pod that just terminated
         rate_limit: { requests_per_second: 300, burst: 600 }      # per client address, across all pods
@@ -28,6 +30,7 @@ data:
     cluster:
       enabled: true
       node_name: "${POD_NAME}"
+      # zone: "${POD_ZONE}"           # for `prefer_zone`; see README.md
       bind_addr: "0.0.0.0:9090"
       # Resolves to all pods, including this one. The name is resolved again whenever nodes are missing.
       peers: ["tidegate-headless:9090"]

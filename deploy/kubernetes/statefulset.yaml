@@ -18,8 +18,8 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: tidegate }
     spec:
-      # Must exceed drain_delay plus shutdown_timeout. SIGTERM starts a graceful shutdown, so no preStop hook is needed.
-      terminationGracePeriodSeconds: 60
+      # Covers the preStop sleep, drain_delay, shutdown_timeout, and 25 s to hand over rate limit usage.
+      terminationGracePeriodSeconds: 105
       serviceAccountName: tidegate
       enableServiceLinks: false
       securityContext:
@@ -47,6 +47,10 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - name: POD_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             # For `kubectl exec tidegate-0 -- /tidegate members`.
             - { name: TIDEGATE_TOKEN_FILE, value: /etc/tidegate/token }
           ports:
@@ -54,6 +58,10 @@ spec:
             - { name: gossip, containerPort: 9090, protocol: UDP }
             - { name: push-pull, containerPort: 9090, protocol: TCP }
             - { name: admin, containerPort: 9900 }
+          # A cloud load balancer keeps sending connections until its health checks have failed, and kube-proxy forwards
+          # them to a terminating pod only while that pod is ready.
+          lifecycle:
+            preStop: { sleep: { seconds: 35 } }
           # A draining pod becomes unready within 2 s, which is less than drain_delay. `tidegate status` shows the
           # reason.
           readinessProbe:

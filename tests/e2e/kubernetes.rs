@@ -151,11 +151,21 @@ fn statefulset_args() -> Vec<String> {
     args.map(|argument| argument.as_str().unwrap().to_owned()).collect()
 }
 
-/// The pods' configuration, with a shorter drain.
+/// The pods' configuration, with a shorter drain. There is no API server, so the backend has a DNS name.
 fn pod_config() -> String {
-    let text = manifest("config.yaml")["data"]["lb.yaml"].as_str().unwrap().to_owned();
-    assert!(text.contains("drain_delay: 10s"));
-    text.replace("drain_delay: 10s", "drain_delay: 1s")
+    let mut text = manifest("config.yaml")["data"]["lb.yaml"].as_str().unwrap().to_owned();
+    for (original, replacement) in [
+        ("drain_delay: 5s", "drain_delay: 1s"),
+        ("discovery: { kubernetes: {} }", ""),
+        (
+            r#"{ kubernetes: "${POD_NAMESPACE:-default}/web" }"#,
+            "web-headless.default.svc.cluster.local:8080",
+        ),
+    ] {
+        assert!(text.contains(original), "{original}");
+        text = text.replace(original, replacement);
+    }
+    text
 }
 
 #[test]

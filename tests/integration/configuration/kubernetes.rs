@@ -174,6 +174,7 @@ fn pod_config_loads_and_drain_fits_grace_period() {
     let text = find_object("ConfigMap")["data"]["lb.yaml"].as_str().unwrap().to_owned();
     // This is the only path outside the mounted directory.
     let text = text.replace("/var/lib/tidegate", &dir.path().join("state").display().to_string());
+    let text = text.replace("# zone:", "zone:");
     fs::write(dir.path().join("lb.yaml"), &text).unwrap();
     fs::write(dir.path().join("token"), "secret\n").unwrap();
     keys::generate(&dir.path().join("cluster.keys")).unwrap();
@@ -185,8 +186,11 @@ fn pod_config_loads_and_drain_fits_grace_period() {
         line.trim_start().split('s').next().unwrap().parse().unwrap()
     };
     let stateful_set = find_object("StatefulSet");
-    let grace = &stateful_set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
-    let drain = seconds("drain_delay:") + seconds("shutdown_timeout:");
+    let pod = &stateful_set["spec"]["template"]["spec"];
+    let grace = &pod["terminationGracePeriodSeconds"];
+    let pre_stop = &pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"];
+    let pre_stop = pre_stop.as_u64().expect("the pod must stay ready for the cloud load balancer");
+    let drain = pre_stop + seconds("drain_delay:") + seconds("shutdown_timeout:");
     assert!(grace.as_u64().unwrap() > drain + 5, "{drain} s do not fit into {grace} s");
 }
 
@@ -194,6 +198,7 @@ fn pod_config_loads_and_drain_fits_grace_period() {
 fn run_check(dir: &Path) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("check").arg(dir.join("lb.yaml")).env("POD_NAME", "tidegate-0");
+    command.env("POD_ZONE", "eu-west-1a");
     let result = command.output().unwrap();
     let output = [result.stdout, result.stderr].concat();
     let output = String::from_utf8(output).unwrap();
