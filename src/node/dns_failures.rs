@@ -20,7 +20,9 @@ impl Node {
     /// Summarizes the names in the running pools whose last lookup failed.
     pub(super) fn dns_failure(&self) -> Option<String> {
         let snapshot = self.snapshot.current();
-        summarize(&snapshot.pools().flat_map(|pool| pool.dns_failures()).collect())
+        let idle = snapshot.idle_pools();
+        let in_use = snapshot.pools().filter(|pool| !idle.contains(pool));
+        summarize(&in_use.flat_map(|pool| pool.dns_failures()).collect())
     }
 
     /// Summarizes the host names and SRV names that `next` adds and that do not resolve.

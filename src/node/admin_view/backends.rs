@@ -15,8 +15,9 @@ use crate::node::listed_pools::{ListedPool, listed_pools};
 /// Builds the response to `GET /api/v1/backends`, which includes the backends of auth services.
 pub(super) fn view(node: &Node) -> api_types::Backends {
     let snapshot = node.snapshot.current();
+    let idle = snapshot.idle_pools();
     let backends = listed_pools(&snapshot).into_iter().flat_map(|listed| {
-        let statuses = listed.pool.snapshot().backends.into_iter();
+        let statuses = idle.status(listed.pool).backends.into_iter();
         statuses.map(move |status| api_backend(node, listed, status))
     });
     api_types::Backends { backends: backends.collect(), services: node.services.discovery.view() }

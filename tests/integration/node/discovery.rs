@@ -1,6 +1,7 @@
 //! Service discovery against a scripted API.
 
 mod broken_watches;
+mod idle_groups;
 mod replacements;
 
 use std::net::{Ipv4Addr, SocketAddr};

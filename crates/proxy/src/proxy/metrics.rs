@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use super::idle_pools::IdlePools;
 use super::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
 use crate::base::metrics::{Sample, Sink};
 use crate::http::cache::status::CacheResult;
@@ -33,13 +34,14 @@ impl Snapshot {
         let help = "Access log lines dropped because the output was too slow or failed.";
         let dropped = self.access_log.as_ref().map_or(0, |log| log.dropped());
         out.counter("tidegate_access_log_dropped_total", help, &[], dropped);
-        collect_upstream_metrics(self, out);
+        let idle = self.idle_pools();
+        collect_upstream_metrics(self, &idle, out);
         let mut pools = PoolMemo::default();
         collect_bypassed_groups(self, out);
         for rule in &self.rules {
             let name = rule.plan.name.to_string();
             collect_connection_metrics(rule, &name, out);
-            collect_pool_metrics(rule, &name, &mut pools, out);
+            collect_pool_metrics(rule, &name, &idle, &mut pools, out);
             if let Some(limiter) = &rule.limiter {
                 limiter.collect(&name, out);
             }
@@ -61,7 +63,7 @@ impl Snapshot {
 }
 
 /// Reports the backends of each upstream once, however many rules use it.
-fn collect_upstream_metrics(snapshot: &Snapshot, out: &mut dyn Sink) {
+fn collect_upstream_metrics(snapshot: &Snapshot, idle: &IdlePools<'_>, out: &mut dyn Sink) {
     let http_rules = snapshot.rules.iter().filter(|rule| rule.http.is_some());
     let http_upstreams: HashSet<_> = http_rules
         .flat_map(|rule| rule.pool_uses())
@@ -78,7 +80,7 @@ fn collect_upstream_metrics(snapshot: &Snapshot, out: &mut dyn Sink) {
     }
     for pool in snapshot.pools() {
         if let Some(name) = &pool.plan().upstream {
-            pool.snapshot().collect(&pool.plan().rule.0, http_upstreams.contains(name), out);
+            idle.status(pool).collect(&pool.plan().rule.0, http_upstreams.contains(name), out);
             // The alerting rules ignore pools that have weight 0.
             if !with_traffic.contains(name) {
                 let labels = &[("rule", &*pool.plan().rule.0)];
@@ -158,6 +160,7 @@ fn collect_connection_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
 fn collect_pool_metrics(
     rule: &Rule,
     name: &str,
+    idle: &IdlePools<'_>,
     pools: &mut PoolMemo<PoolStatus>,
     out: &mut dyn Sink,
 ) {
@@ -166,7 +169,7 @@ fn collect_pool_metrics(
     let (mut usable, mut queued) = (0, 0.0);
     for (index, pool) in rule.serving_pools().enumerate() {
         let is_inline = pool.plan().upstream.is_none();
-        let status = if is_inline { pool.snapshot() } else { pools.totals(pool) };
+        let status = if is_inline { idle.status(pool) } else { pools.totals(pool) };
         if is_inline {
             status.collect(&pool.plan().rule.to_string(), is_http, out);
         }

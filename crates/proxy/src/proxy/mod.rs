@@ -20,6 +20,7 @@ mod flow_budget;
 #[doc(hidden)]
 pub mod http;
 pub mod http_plan;
+mod idle_pools;
 pub mod jwt_keys;
 pub mod jwt_plan;
 #[cfg(feature = "node")]
