@@ -6,6 +6,7 @@
 mod jwt_keys;
 mod material;
 mod page;
+mod saved_copies;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -26,6 +27,7 @@ use crate::net::tls::{
 };
 use crate::traffic::request_limits::OverridePlan;
 use material::{Material, read_material, read_rule_material, update_material};
+use saved_copies::Originals;
 
 /// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
@@ -91,7 +93,8 @@ impl Plan {
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
         read_material(self, |material| files.extend(material.files()));
-        files.into_iter().collect()
+        let originals = Originals::of(self);
+        files.iter().map(|file| originals.path(file)).collect()
     }
 
     /// Shares each unchanged rule with `previous`. The running rule keeps its specification across a
@@ -184,9 +187,10 @@ impl Plan {
     pub fn reload_overrides(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut errors: Vec<MaterialError> = Vec::new();
+        let originals = Originals::of(self);
         update_material(&mut plan, |material| {
             if let Material::Overrides(current) = material {
-                let error = reload_overrides_file(current).err();
+                let error = reload_overrides_file(current, &originals).err();
                 errors.extend(error.filter(|error| !errors.contains(error)));
             }
         });
@@ -201,37 +205,12 @@ impl Plan {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
         let mut errors: Vec<MaterialError> = Vec::new();
+        let originals = Originals::of(self);
         update_material(&mut plan, |material| {
-            let result = match material {
-                Material::Certificate(current) => {
-                    cache.certificate(current.files.clone()).map(|new| *current = new)
-                }
-                Material::Roots(current) | Material::Pinned(current) => {
-                    cache.roots(current.file.clone()).map(|new| *current = new)
-                }
-                Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
-                Material::JwtKeys(current) => {
-                    let file = cache.jwt_keys(current.path.clone(), current.format);
-                    file.map(|new| *current = new).map_err(file_error)
-                }
-                Material::Overrides(_) => Ok(()),
-                Material::Page(current) => match current.file().map(Path::to_path_buf) {
-                    Some(file) => cache.page(file).map(|new| *current = new).map_err(file_error),
-                    None => Ok(()),
-                },
-                Material::Users(current) => match cache.users(current.path.clone()) {
-                    Ok(new) => {
-                        *current = new;
-                        Ok(())
-                    }
-                    Err(mut problems) => {
-                        if let Some(remaining) = user_file::without_revoked(current) {
-                            *current = Arc::new(remaining);
-                        }
-                        Err(file_error(problems.swap_remove(0)))
-                    }
-                },
-            };
+            if matches!(material, Material::Overrides(_)) {
+                return;
+            }
+            let result = reload(material, &originals, &mut cache);
             errors.extend(result.err().filter(|error| !errors.contains(error)));
         });
         errors.extend(plan.node.admin.reload_token().err().map(file_error));
@@ -239,10 +218,57 @@ impl Plan {
     }
 }
 
+/// Reads the files of `material` again. If they are invalid, only revocations of users take effect.
+fn reload(
+    material: Material<'_>,
+    originals: &Originals<'_>,
+    cache: &mut FileCache,
+) -> Result<(), MaterialError> {
+    match material {
+        Material::Certificate(current) => {
+            let CertificateFiles { cert, key, ocsp } = &current.files;
+            let ocsp = ocsp.as_deref().map(|file| originals.path(file));
+            let (cert, key) = (originals.path(cert), originals.path(key));
+            *current = cache.certificate(CertificateFiles { cert, key, ocsp })?;
+        }
+        Material::Roots(current) | Material::Pinned(current) => {
+            *current = cache.roots(originals.path(&current.file))?;
+        }
+        Material::Crl(current) => *current = cache.crl(originals.path(&current.file))?,
+        Material::JwtKeys(current) => {
+            *current = cache
+                .jwt_keys(originals.path(&current.path), current.format)
+                .map_err(file_error)?;
+        }
+        Material::Overrides(current) => reload_overrides_file(current, originals)?,
+        Material::Page(current) => {
+            if let Some(file) = current.file() {
+                *current = cache.page(originals.path(file)).map_err(file_error)?;
+            }
+        }
+        Material::Users(current) => {
+            let file = originals.path(&current.path);
+            match cache.users(file.clone()) {
+                Ok(users) => *current = users,
+                Err(mut problems) => {
+                    if let Some(remaining) = user_file::without_revoked(&current.users, &file) {
+                        *current = Arc::new(remaining);
+                    }
+                    return Err(file_error(problems.swap_remove(0)));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Reads the file of `current` again, if it has one.
-fn reload_overrides_file(current: &mut Arc<OverridePlan>) -> Result<(), MaterialError> {
+fn reload_overrides_file(
+    current: &mut Arc<OverridePlan>,
+    originals: &Originals<'_>,
+) -> Result<(), MaterialError> {
     let Some(path) = &current.file else { return Ok(()) };
-    let plan = overrides::with_file(current, path)
+    let plan = overrides::with_file(current, &originals.path(path))
         .map_err(|mut problems| file_error(problems.swap_remove(0)))?;
     *current = Arc::new(plan);
     Ok(())

@@ -43,7 +43,7 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
 }
 
 /// Applies revocations from a file that has become invalid, and returns the remaining users.
-pub(super) fn without_revoked(current: &UserFile) -> Option<UserFile> {
-    let text = open(&current.path).and_then(|file| read_text(file, MAX_BYTES)).ok()?;
-    Some(UserFile { path: current.path.clone(), users: current.users.without_revoked(&text) })
+pub(super) fn without_revoked(current: &Users, path: &Path) -> Option<UserFile> {
+    let text = open(path).and_then(|file| read_text(file, MAX_BYTES)).ok()?;
+    Some(UserFile { path: path.to_owned(), users: current.without_revoked(&text) })
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::file_set::FileFingerprints;
 use super::file_watch::FileWatcher;
 use super::shared_rules::{SharedRules, is_shared_field};
-use super::source::Source;
+use super::source::{FileCopies, Source};
 
 /// The SHA-256 hash of a referenced file.
 pub(super) type ContentHash = Vec<u8>;
@@ -31,6 +31,8 @@ pub struct PlanSource {
     fingerprints: FileFingerprints,
     /// The content hashes of those files at load time, by absolute path.
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
+    /// The saved copies that were read instead of the referenced files.
+    pub(super) copies: Arc<FileCopies>,
 }
 
 /// The source of a plan, in a form from which another process on this host can load it.
@@ -63,7 +65,19 @@ impl PlanSource {
         fingerprints: FileFingerprints,
     ) -> Self {
         let hashes = Arc::new(hash_contents(&fingerprints));
-        PlanSource { source, name: name.to_owned(), dir: absolute(dir), fingerprints, hashes }
+        PlanSource {
+            source,
+            name: name.to_owned(),
+            dir: absolute(dir),
+            fingerprints,
+            hashes,
+            copies: Arc::default(),
+        }
+    }
+
+    /// Whether the referenced files were read from saved copies.
+    pub(crate) fn uses_copies(&self) -> bool {
+        !self.copies.is_empty()
     }
 
     /// Whether both were loaded from the same text, variables and file contents.

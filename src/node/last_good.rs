@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! accepted          ── last-good.json (mode 0600): text, variables, contents of referenced files
-//! invalid at startup ── the saved text with the current files, or else with the saved copies
+//! invalid at startup ── the saved text with the current files, and the saved copies of invalid ones
 //! restart pending    ── before-restart/last-good.json: the last copy whose settings have started
 //! ```
 
@@ -50,6 +50,18 @@ struct SavedConfig {
     files: BTreeMap<PathBuf, String>,
 }
 
+impl SavedConfig {
+    /// The contents of the referenced files.
+    fn contents(&self) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
+        let mut contents = BTreeMap::new();
+        for (file, text) in &self.files {
+            let bytes = text.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>();
+            contents.insert(file.clone(), bytes.map_err(|_| io::ErrorKind::InvalidData)?);
+        }
+        Ok(contents)
+    }
+}
+
 impl LastGoodStore {
     pub(super) fn new(dir: &Path) -> LastGoodStore {
         LastGoodStore { dir: dir.to_owned() }
@@ -83,12 +95,16 @@ impl LastGoodStore {
         }
     }
 
-    /// Saves the running configuration and its referenced files as they were loaded.
+    /// Saves the running configuration and its referenced files as they were loaded. Returns
+    /// `false` if that is not possible, because some of those files are invalid or have changed.
     ///
     /// # Errors
     /// Writing fails. The previous copy stays intact.
-    pub(super) fn save(&self, running: &Plan) -> io::Result<()> {
+    pub(super) fn save(&self, running: &Plan) -> io::Result<bool> {
         let config_source = &running.written;
+        if config_source.uses_copies() {
+            return Ok(false);
+        }
         let contents = match config_source.contents() {
             Ok(Some(contents)) => contents,
             // Keys and certificates may have been reloaded since. Any other change triggers a
@@ -98,31 +114,41 @@ impl LastGoodStore {
                     .load()
                     .ok()
                     .filter(|loaded| equals_ignoring_keys(running, &loaded.plan));
-                let Some(reloaded) = reloaded else { return Ok(()) };
-                let Some(contents) = reloaded.fingerprints.contents()? else { return Ok(()) };
+                let Some(reloaded) = reloaded else { return Ok(false) };
+                let Some(contents) = reloaded.fingerprints.contents()? else { return Ok(false) };
                 contents
             }
         };
-        let mut files = BTreeMap::new();
-        for (file, bytes) in contents {
-            files.insert(std::path::absolute(file)?, bytes.into_iter().map(char::from).collect());
-        }
         let saved = SavedConfig {
             version: FORMAT_VERSION,
             saved_at: time::rfc3339(time::unix_ms()),
             dir: config_source.dir().to_owned(),
             source: config_source.source().clone(),
-            files,
+            files: encode_contents(contents)?,
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let temp_file = self.dir.join(TEMP_FILE_NAME);
-        let (file, text) = (self.dir.join(FILE_NAME), serde_json::to_vec(&saved)?);
-        whole_file::replace_by(&temp_file, &file, &text, Access::PRIVATE)?;
+        self.write(&saved)?;
         // The extracted copies are no longer in use.
         match fs::remove_dir_all(self.dir.join(COPIES_DIR)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+            _ => Ok(true),
         }
+    }
+
+    /// Updates the saved copies of the files that `running` has reloaded, and keeps the saved text.
+    /// Otherwise a copy could restore a credential that was revoked while another file was invalid.
+    ///
+    /// # Errors
+    /// Writing fails. The previous copy stays intact.
+    pub(super) fn update_copies(&self, running: &Plan) -> io::Result<()> {
+        // A node cannot start from a missing or damaged file, so such a file restores nothing.
+        let Ok(saved) = self.read() else { return Ok(()) };
+        let mut contents = saved.contents()?;
+        running.update_copies(&mut contents);
+        let files = encode_contents(contents)?;
+        if files == saved.files {
+            return Ok(());
+        }
+        self.write(&SavedConfig { files, ..saved })
     }
 
     /// Loads the saved configuration and returns it with the time it was saved. `path` is used in
@@ -135,40 +161,61 @@ impl LastGoodStore {
         let unusable = |reason: &dyn std::fmt::Display| {
             format!("the last good configuration {} cannot be used: {reason}", file.display())
         };
-        let text = fs::read(&file).map_err(|error| unusable(&error))?;
-        let saved: SavedConfig = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
-        if saved.version > FORMAT_VERSION {
-            return Err(unusable(&"it was written by a newer version"));
-        }
+        let saved = self.read().map_err(|error| unusable(&error))?;
         let name = config::display_name(path);
         let loaded = match saved.source.load(&name, &saved.dir, &FileCopies::new()) {
             Ok(loaded) => loaded,
             Err(_) => {
-                let copies = self.extract_copies(&saved.files).map_err(|error| unusable(&error))?;
-                saved.source.load(&name, &saved.dir, &copies).map_err(|errors| unusable(&errors))?
+                let copies = self.extract_copies(&saved).map_err(|error| unusable(&error))?;
+                let loaded = saved
+                    .source
+                    .load(&name, &saved.dir, &copies)
+                    .map_err(|errors| unusable(&errors))?;
+                Loaded { plan: loaded.plan.prefer_originals(copies), ..loaded }
             }
         };
         Ok((loaded, saved.saved_at))
     }
 
+    fn read(&self) -> io::Result<SavedConfig> {
+        let saved: SavedConfig = serde_json::from_slice(&fs::read(self.dir.join(FILE_NAME))?)?;
+        if saved.version > FORMAT_VERSION {
+            return Err(io::Error::other("it was written by a newer version"));
+        }
+        Ok(saved)
+    }
+
+    fn write(&self, saved: &SavedConfig) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        let (temp_file, file) = (self.dir.join(TEMP_FILE_NAME), self.dir.join(FILE_NAME));
+        whole_file::replace_by(&temp_file, &file, &serde_json::to_vec(saved)?, Access::PRIVATE)
+    }
+
     /// Writes the saved contents of the referenced files to disk. Returns the path of each copy,
     /// keyed by the original path.
-    fn extract_copies(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<FileCopies> {
+    fn extract_copies(&self, saved: &SavedConfig) -> io::Result<FileCopies> {
         let dir = self.dir.join(COPIES_DIR);
         let _ = fs::remove_dir_all(&dir);
         DirBuilder::new().mode(0o700).create(&dir)?;
         let mut copies = FileCopies::new();
-        for (number, (file, text)) in files.iter().enumerate() {
-            let bytes = text.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>();
-            let bytes = bytes.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
+        for (number, (file, bytes)) in saved.contents()?.into_iter().enumerate() {
             // Keep the file name, because its extension determines an error page's content type.
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let copy = dir.join(format!("{number}-{name}"));
             whole_file::create(&copy, &bytes, Access::PRIVATE)?;
-            copies.insert(file.clone(), copy);
+            copies.insert(file, copy);
         }
         Ok(copies)
     }
+}
+
+/// Converts file contents to the form of [`SavedConfig::files`].
+fn encode_contents(contents: BTreeMap<PathBuf, Vec<u8>>) -> io::Result<BTreeMap<PathBuf, String>> {
+    let mut files = BTreeMap::new();
+    for (file, bytes) in contents {
+        files.insert(std::path::absolute(file)?, bytes.into_iter().map(char::from).collect());
+    }
+    Ok(files)
 }
 
 /// Whether `plan` equals `running`, ignoring gossip keys, which are reloaded separately from the

@@ -249,16 +249,8 @@ fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut Re
     let Some(last_good) = last_good else { return };
     // While the file is rejected, the running configuration is already saved, unless that write
     // failed.
-    if !node.config_is_valid() && retry.next_attempt().is_none() {
-        return;
-    }
-    let needs_restart = !keys_requiring_restart(&node.boot_plan, &node.plan()).is_empty();
-    let result =
-        last_good.track_restart(needs_restart).and_then(|()| match &node.services.shared_config {
-            // The revision is stored separately.
-            Some(shared) => last_good.save(&shared.file_plan()),
-            None => last_good.save(&node.plan()),
-        });
+    let is_text_saved = !node.config_is_valid() && retry.next_attempt().is_none();
+    let result = write_last_good(last_good, node, is_text_saved);
     retry.record_result(time::now(), result.is_ok());
     if !node.last_good_writes.record(&result) {
         return;
@@ -271,6 +263,27 @@ fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut Re
             "cannot save the last good configuration; retrying"
         ),
     }
+}
+
+fn write_last_good(
+    last_good: &LastGoodStore,
+    node: &Node,
+    is_text_saved: bool,
+) -> std::io::Result<()> {
+    let running = node.plan();
+    let mut are_files_saved = false;
+    if !is_text_saved {
+        last_good.track_restart(!keys_requiring_restart(&node.boot_plan, &running).is_empty())?;
+        are_files_saved = match &node.services.shared_config {
+            // The revision is stored separately.
+            Some(shared) => last_good.save(&shared.file_plan())?,
+            None => last_good.save(&running)?,
+        };
+    }
+    if !are_files_saved {
+        last_good.update_copies(&running)?;
+    }
+    last_good.before_restart().update_copies(&running)
 }
 
 /// Reopens the access log on every reload signal. This is a separate task, because log rotation

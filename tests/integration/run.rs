@@ -1,5 +1,7 @@
 //! A node as a process: system resources, startup and shutdown.
 
+mod saved_copies;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -28,18 +28,19 @@ impl Plan {
         if !errors.is_empty() {
             return Err(bundle_errors(errors));
         }
-        let PlanSource { name, dir, .. } = &self.written;
+        let PlanSource { name, dir, copies, .. } = &self.written;
         let source = self.written.source.with_shared_rules(rules);
         let (tree, files) = source.expand(|_, _| {}).map_err(bundle_errors)?;
         let mut draft = Draft::check(tree, files, name);
         source.redact(&mut draft);
-        let mut loaded = draft?.into_loaded(name, dir, &FileCopies::new(), Some(rules))?;
+        let mut loaded = draft?.into_loaded(name, dir, copies, Some(rules))?;
         if loaded.plan.rules.is_empty() {
             return Err(bundle_errors(vec![file_error("has no rules", "add at least one rule")]));
         }
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
         rules.refer_to_originals(&mut loaded.warnings);
-        let written = PlanSource::new(source, name, dir, loaded.fingerprints);
+        let mut written = PlanSource::new(source, name, dir, loaded.fingerprints);
+        written.copies = Arc::clone(copies);
         let plan = Plan { node: self.node.clone(), written, ..loaded.plan };
         Ok((plan, loaded.warnings))
     }

@@ -90,6 +90,19 @@ impl Users {
         remaining
     }
 
+    /// Returns the entries of the htpasswd file `text` whose user and hash are still current.
+    #[doc(hidden)]
+    pub fn current_entries(&self, text: &str) -> String {
+        let mut current = String::new();
+        for (_, entry) in entries(text) {
+            if parse_entry(&entry).is_ok_and(|(name, hash)| hash.as_ref() == self.get(name)) {
+                current.push_str(&entry);
+                current.push('\n');
+            }
+        }
+        current
+    }
+
     /// Returns the password hash of user `name`.
     pub fn get(&self, name: &str) -> Option<&PasswordHash> {
         let index = self.users.binary_search_by(|(candidate, _)| (**candidate).cmp(name)).ok()?;
