@@ -69,4 +69,8 @@ pub trait NodeApi: Handlers {
     fn admin_token(&self) -> Option<String> {
         None
     }
+    /// Whether the node keeps its previous token, because it cannot use the token file.
+    fn is_token_file_unusable(&self) -> bool {
+        false
+    }
 }

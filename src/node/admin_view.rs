@@ -134,6 +134,14 @@ impl NodeApi for AdminView {
         self.with_node(|node| node.plan().admin.tls.clone())
     }
 
+    fn is_token_file_unusable(&self) -> bool {
+        self.with_node(|node| {
+            // Only a failed reload justifies reading the file for an unauthenticated client.
+            let has_file_error = node.certificates_error.lock().is_some();
+            has_file_error && node.plan().admin.is_token_file_unusable()
+        })
+    }
+
     fn admin_token(&self) -> Option<String> {
         // Whether a token is required can only change with a restart.
         let is_required = |node: &Node| node.boot_plan.admin.token.is_some();

@@ -6,17 +6,23 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::StatusCode;
+use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use tokio::time::sleep;
 
 use super::{ConnectionInfo, ServerPlan};
 use crate::admin::guard::RotatingGuard;
 use crate::admin::node_api::NodeApi;
+use crate::admin::response;
 use crate::admin::routes::{self, AuthorizedRequest, Body, HttpResponse};
 use crate::base::time;
 
 /// Interval at which the configured token is read again and open streams are reauthorized.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+const UNUSABLE_TOKEN_FILE: &str = "the node cannot read a valid token from admin.token_file, so a new token has not \
+    taken effect; check the file's owner, permissions and content";
 
 /// The credentials that the listener accepts.
 #[derive(Clone)]
@@ -39,7 +45,18 @@ impl Credentials {
         conn: ConnectionInfo,
     ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
         self.refresh_token();
-        routes::authorize(head, conn, &self.guard.select(time::now(), &head.headers))
+        let mut result =
+            routes::authorize(head, conn, &self.guard.select(time::now(), &head.headers));
+        // An operator who has replaced the token cannot query the status to find the cause.
+        if let Err(rejection) = &mut result
+            && rejection.status() == StatusCode::UNAUTHORIZED
+            && head.headers.contains_key(AUTHORIZATION)
+            && self.api.is_token_file_unusable()
+        {
+            *rejection.body_mut() =
+                response::error(StatusCode::UNAUTHORIZED, UNUSABLE_TOKEN_FILE).into_body();
+        }
+        result
     }
 
     /// Tracks the token while no requests arrive, so that its grace period starts on time.

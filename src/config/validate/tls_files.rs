@@ -19,9 +19,17 @@ impl AdminPlan {
     /// Reads `token_file` again. The current token stays if the file is invalid.
     pub(in crate::config) fn reload_token(&mut self) -> Result<(), Problem> {
         if let Some(file) = &self.token_file.0 {
-            self.token = Some(super::read_token(file)?);
+            let token = super::read_token(file).map_err(|Problem { message, hint }| {
+                Problem::new(format!("{message}, so the previous admin token stays valid"), hint)
+            });
+            self.token = Some(token?);
         }
         Ok(())
+    }
+
+    /// Whether `token_file` is currently unreadable or invalid.
+    pub(crate) fn is_token_file_unusable(&self) -> bool {
+        self.token_file.0.as_deref().is_some_and(|file| super::read_token(file).is_err())
     }
 }
 
