@@ -8,6 +8,7 @@ mod ignored;
 mod origin;
 mod privacy;
 mod serving;
+mod signed;
 mod slow_clients;
 mod stale;
 

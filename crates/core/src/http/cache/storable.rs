@@ -54,7 +54,8 @@ uncacheable! {
     SetCookie = "set_cookie": "the response sets a cookie",
     VaryAll = "vary_all":
         "`Vary` is `*`, is invalid, or names credentials that the backend does not receive",
-    RequestNoStore = "request_no_store": "the request has the `no-store` directive",
+    RequestNoStore = "request_no_store":
+        "the request has `no-store`, or has `Authorization` and an ignored parameter or cookie",
     Authorization = "authorization":
         "the request has an `Authorization` header, and the response is not marked `public`",
     NotPublic = "not_public":

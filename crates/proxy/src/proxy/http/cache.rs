@@ -28,6 +28,7 @@ mod resolve;
 mod response;
 mod send_body;
 mod serve;
+mod signed;
 mod sink;
 
 pub(in crate::proxy) use peer_server::accept_peers;

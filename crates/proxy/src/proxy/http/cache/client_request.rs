@@ -6,6 +6,7 @@ use crate::cache::{CacheKey, KeyPrefix, resource_url};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::request::{Audience, RequestHeaders, Requester, write_url_headers};
 use crate::http::cache::status::ForwardReason;
+use crate::http::cookie::cookies;
 use crate::http::message::Framing;
 use crate::net::HeaderVersion;
 use crate::proxy::http::backend_head::BackendHead;
@@ -13,6 +14,7 @@ use crate::proxy::http::filter::RequestContext;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Route, RouteCache};
 use crate::proxy::http::trace::Purpose;
+use crate::proxy::http_plan::CacheSettings;
 
 use super::fill_request::{ClientConnection, FillRequest};
 
@@ -74,13 +76,31 @@ pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) ->
     CacheKey { url, context }
 }
 
-pub(super) fn requester(route: &Route, cache: &RouteCache, headers: &RequestHeaders) -> Requester {
-    let audience = match headers.has_authorization {
+pub(super) fn requester(
+    request: &Request,
+    route: &Route,
+    cache: &RouteCache,
+    headers: &RequestHeaders,
+) -> Requester {
+    let forwards_authorization = headers.has_authorization && request.forwards_authorization(route);
+    let audience = match forwards_authorization {
         _ if cache.identifies_clients => Audience::Identified,
-        true if !route.request_edits.edits.replaces("Authorization") => Audience::Credentials,
-        _ => Audience::Anonymous,
+        true => Audience::Credentials,
+        false => Audience::Anonymous,
     };
-    Requester { audience, no_store: headers.directives.no_store }
+    // The backend sees the ignored parts of such a request, so they could poison a stored response.
+    let is_unkeyed = forwards_authorization && has_ignored_parts(request, &cache.settings);
+    Requester { audience, no_store: headers.directives.no_store || is_unkeyed }
+}
+
+/// Whether the request has a query parameter or a cookie that the cache key ignores.
+fn has_ignored_parts(request: &Request, settings: &CacheSettings) -> bool {
+    let query = request.head.query();
+    if settings.keyed_query(query).as_deref() != query {
+        return true;
+    }
+    let Some(ignored) = &settings.ignored_cookies else { return false };
+    request.head.fields().any(|field| cookies(&[field]).any(|(name, _)| ignored.contains(name)))
 }
 
 pub(super) fn backend_head(cx: &RequestContext<'_>, route: &Route) -> BackendHead {

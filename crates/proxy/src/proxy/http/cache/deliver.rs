@@ -51,7 +51,8 @@ pub(super) async fn deliver(
     .await;
     if result.is_ok() && (!sender.is_done(cx) || is_blocked(cx)) {
         let new_request = |cx: &RequestContext<'_>| {
-            let requester = Requester { no_store: true, ..requester(route, cache, headers) };
+            let requester =
+                Requester { no_store: true, ..requester(cx.request, route, cache, headers) };
             let key = cache_key(cx.request, route, cache);
             fill_request(cx, (route, cache), key, requester, backend_head(cx, route))
         };

@@ -31,6 +31,7 @@ use crate::proxy::outcome::Reason;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
 
 use super::fill_request::FillRequest;
+use super::signed::may_be_signed;
 use super::sink::FillSink;
 
 /// Fetches the response into `sink`, with the route's retries.
@@ -105,7 +106,11 @@ impl<'a> FillCaller<'a> {
 
     /// The conditions that make the backend return 304 if the stale response is still valid.
     fn validators(&self) -> impl Iterator<Item = Field<'_>> {
-        self.sink.plan.stale.iter().flat_map(|stale| stale.entry.head.validators())
+        let stale = match &self.sink.plan.stale {
+            Some(stale) if !may_be_signed(&self.request.head, &self.request.route) => Some(stale),
+            _ => None,
+        };
+        stale.into_iter().flat_map(|stale| stale.entry.head.validators())
     }
 
     fn consume(&mut self, frame: Frame<'_>) {

@@ -3,12 +3,13 @@
 use crate::base::time;
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
-use crate::http::cache::request::RequestHeaders;
+use crate::http::cache::request::{RequestHeaders, Requester};
 use crate::proxy::http::backend_head::BackendHead;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::Route;
 
 use super::client_request::{bypass_reason, cache_key, honored_directives, requester};
+use super::signed::can_fetch_whole;
 
 /// The cache's part in serving a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,19 +42,21 @@ pub(in crate::proxy::http) fn preview(
     let (key, mut head) = (cache_key(request, route, cache), BackendHead::default());
     request.write_fill_head(&mut head, route, identity);
     let resource = cache.store.peek(&key.url);
-    let requester = requester(route, cache, &headers);
+    let requester = requester(request, route, cache, &headers);
     let entry = (resource.iter().flat_map(|resource| resource.variants()))
         .map(|stored| &stored.entry)
         .find(|entry| *entry.context() == *key.context && entry.is_selected_by(&head.fields.iter()))
         .filter(|entry| requester.accepts(&entry.freshness));
     let (directives, now) = (honored_directives(cache, &headers), time::now());
+    let can_fill = can_fetch_whole(&head, route, request.is_head);
+    let requester = Requester { no_store: requester.no_store || !can_fill, ..requester };
     let usability = entry.map(|entry| entry.usability_for(requester, now, &directives));
     match (usability, entry.map(|entry| entry.usability(now, &Directives::default()))) {
         (Some(Usability::Fresh | Usability::AcceptedStale | Usability::WhileRevalidating), _) => {
             CachePreview::Hit
         }
         _ if directives.only_if_cached => CachePreview::NotStored,
-        (None, _) if request.is_head => CachePreview::Bypass,
+        _ if request.is_head && (entry.is_none() || !can_fill) => CachePreview::Bypass,
         (_, Some(Usability::WhileRevalidating | Usability::OnError)) => CachePreview::StaleIfError,
         _ => CachePreview::Miss,
     }

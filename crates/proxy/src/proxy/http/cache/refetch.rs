@@ -20,6 +20,7 @@ use crate::http::cache::stored_head::StoredHead;
 use super::fill;
 use super::fill_request::FillRequest;
 use super::response::{Body, CachedResponse};
+use super::signed::can_fetch_whole;
 use super::sink::{FillPlan, LeaderEvent};
 
 /// The headers that must equal those that the client has received.
@@ -32,7 +33,8 @@ pub(super) enum RefetchMatch {
     Likely,
     /// The response has no strong validator, so the backend may generate a new body each time.
     Unknown,
-    /// The response was purged or replaced, or no backend has this form of it.
+    /// The response was purged or replaced, no backend has this form of it, or the request is signed
+    /// for a part of it.
     Unlikely,
 }
 
@@ -40,6 +42,9 @@ impl RefetchMatch {
     /// Predicts the result for `entry`, which is `None` if the body cannot be fetched again.
     pub(super) fn predict(request: &FillRequest, entry: Option<&Entry>) -> Self {
         let Some(entry) = entry else { return Self::Unlikely };
+        if !can_fetch_whole(&request.head, &request.route, false) {
+            return Self::Unlikely;
+        }
         let FillRequest { store, key, .. } = request;
         let is_strong = has_strong_validator(&entry.head);
         let is_replaced = request.find_stored(time::now()).is_some_and(|stored| {
@@ -172,6 +177,9 @@ impl TrialRefetch {
 
 /// Requests the whole response from a backend, for this client alone.
 async fn fetch(request: &Arc<FillRequest>) -> Option<CachedResponse> {
+    if !can_fetch_whole(&request.head, &request.route, false) {
+        return None;
+    }
     let joined =
         request.store.join((&request.key, &request.fields()), None, Coalescing::None, time::now());
     let Joined::Leader(fill) = joined else { return None };

@@ -10,7 +10,7 @@ use crate::base::time;
 use crate::cache::{Coalescing, Entry, Fill, FillOutcome, FillWaiter, Joined, SharedBody, Stored};
 use crate::http::cache::directives::Directives;
 use crate::http::cache::freshness::Usability;
-use crate::http::cache::request::Audience;
+use crate::http::cache::request::{Audience, Requester};
 use crate::http::cache::status::{CacheResult, ForwardReason};
 use crate::proxy::http::meter::Meter;
 use crate::traffic::Permit;
@@ -18,6 +18,7 @@ use crate::traffic::Permit;
 use super::fill;
 use super::fill_request::FillRequest;
 use super::response::{Body, CachedResponse};
+use super::signed::can_fetch_whole;
 use super::sink::FillPlan;
 
 /// After this many rounds, a request fetches for itself. A round is repeated if the store changed, or
@@ -64,6 +65,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
     // Another request's response may be too old for a client that limits the age.
     let mut may_wait =
         !(no_cache || max_age.is_some() || min_fresh.is_some() || requester.no_store);
+    let can_fill = can_fetch_whole(&request.head, &request.route, lookup.is_head);
     let mut other_variant = None::<Arc<Entry>>;
     let (mut round, started_at) = (0, time::now());
     loop {
@@ -74,18 +76,20 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
         if let Some(response) = usable.and_then(|stored| use_stored(request, lookup, stored, now)) {
             return Resolution::Found(Box::new(response));
         }
-        match usable {
-            _ if only_if_cached => return Resolution::NotStored,
-            None if lookup.is_head => return Resolution::Forward,
-            _ => {}
+        if only_if_cached {
+            return Resolution::NotStored;
+        }
+        if lookup.is_head && (usable.is_none() || !can_fill) {
+            return Resolution::Forward;
         }
         let is_uncacheable = request.is_uncacheable(now);
         // Such a request probably gets a response for itself, so it keeps its conditions and range.
-        let is_passthrough = usable.is_none()
+        let expects_private = usable.is_none()
             && (lookup.has_range
                 || requester.no_store
                 || requester.audience == Audience::Credentials
                 || is_uncacheable);
+        let is_passthrough = expects_private || !can_fill;
         let is_shared = may_wait
             && round <= MAX_ROUNDS
             && !is_passthrough
@@ -146,14 +150,18 @@ fn use_stored(
     stored: &Stored,
     now: Instant,
 ) -> Option<CachedResponse> {
-    let result = match stored.entry.usability_for(request.requester, now, &lookup.directives) {
+    // A request that cannot refresh the response is treated like a request with `no-store`.
+    let can_refresh = !request.requester.no_store
+        && can_fetch_whole(&request.head, &request.route, lookup.is_head);
+    let requester = Requester { no_store: !can_refresh, ..request.requester };
+    let result = match stored.entry.usability_for(requester, now, &lookup.directives) {
         Usability::Fresh => CacheResult::Hit,
         Usability::AcceptedStale => CacheResult::Stale,
         // Another node has a stale copy of its own, and needs a newer one.
         Usability::WhileRevalidating
             if request.connection.is_some() || stored.entry.is_failing(now) =>
         {
-            if !request.requester.no_store && stored.entry.claim_refresh(now) {
+            if can_refresh && stored.entry.claim_refresh(now) {
                 fill::start_in_background(request, Some(stored));
             }
             CacheResult::Stale

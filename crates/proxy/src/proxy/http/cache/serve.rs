@@ -31,6 +31,7 @@ use super::fill::{self, Leader};
 use super::fill_request::FillRequest;
 use super::resolve::{Lookup, Resolution, resolve};
 use super::response::CachedResponse;
+use super::signed::may_be_signed;
 use super::sink::LeaderEvent;
 
 /// Serves the request of `cx` through the cache of `route`. Returns `None` if the request must be
@@ -85,7 +86,7 @@ fn find_fresh(
 ) -> Result<CachedResponse, (Arc<FillRequest>, Box<Lookup>)> {
     let (request, now) = (&*cx.request, time::now());
     let key = cache_key(request, route, cache);
-    let requester = requester(route, cache, headers);
+    let requester = requester(request, route, cache, headers);
     let directives = honored_directives(cache, headers);
     let encode_head = || backend_head(cx, route);
     let head = OnceCell::new();
@@ -138,7 +139,10 @@ async fn await_own_fill(
                 cx.record.timings = result.timings.clone();
                 cx.request.binding = result.binding;
                 // Nobody would pay for a background fill, and the client could then read it for free.
-                if result.is_part_of_storable && cx.record.meter.is_none() {
+                if result.is_part_of_storable
+                    && cx.record.meter.is_none()
+                    && !may_be_signed(&request.head, &request.route)
+                {
                     fill::start_in_background(request, None);
                 }
                 return result.response;

@@ -58,13 +58,19 @@ impl Request {
 
     /// Writes the head for a request that fills the cache. It lacks the parameters and cookies that
     /// the cache ignores, even in templates, because other clients receive the response.
+    ///
+    /// A request that [forwards credentials](Request::forwards_authorization) keeps them. If it has
+    /// any, the caller must not store the response.
     pub(in crate::proxy::http) fn write_fill_head(
         &self,
         out: &mut impl HeadSink,
         route: &Route,
         cert_identity: Option<&str>,
     ) {
-        let cache = route.cache().map(|cache| &cache.settings);
+        let cache = match route.cache() {
+            Some(cache) if !self.forwards_authorization(route) => Some(&cache.settings),
+            _ => None,
+        };
         let keyed_query = cache
             .filter(|cache| cache.ignored_query.is_some())
             .map(|cache| cache.keyed_query(self.head.query()));
@@ -85,6 +91,12 @@ impl Request {
             Some(None) => target.query = None,
         }
         self.write_head(out, route, cert_identity, route.keeps_connections, &target);
+    }
+
+    /// Whether the backend receives the client's `Authorization` header.
+    pub(in crate::proxy::http) fn forwards_authorization(&self, route: &Route) -> bool {
+        self.head.fields().value_of("authorization").is_some()
+            && !route.request_edits.edits.replaces("Authorization")
     }
 
     /// Applies the filters' edits to the client's path and to `client_query`.
