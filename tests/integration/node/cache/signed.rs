@@ -79,3 +79,15 @@ async fn request_is_revalidated_if_the_route_replaces_its_credentials() {
     request.respond(304, PUBLIC, "").await;
     assert_eq!(pending.complete().await.text(), "old");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_range_omits_the_checksums_of_the_whole_object() {
+    let site = Site::start("cache: true").await;
+    for name in ["X-Amz-Checksum-Crc32", "x-amz-checksum-type", "x-goog-hash", "Content-MD5"] {
+        let line = format!("GET /{name}");
+        site.miss(&line, SIGNED, (&format!("{PUBLIC}|{name}: sum"), "0123")).await;
+        let part = site.hit(&line, &format!("{SIGNED}|Range: bytes=1-2")).await;
+        assert_eq!((part.status, part.text(), &*part.header(name)), (206, "12", ""));
+        assert_eq!(site.hit(&line, SIGNED).await.header(name), "sum");
+    }
+}

@@ -5,6 +5,11 @@ use std::ops::Range;
 use super::{parse_digits, values};
 use crate::http::header_list::Fields;
 
+const CHECKSUM_HEADERS: [&str; 6] =
+    ["content-md5", "content-digest", "repr-digest", "digest", "x-goog-hash", "x-ms-content-crc64"];
+/// The name of an algorithm follows these prefixes.
+const CHECKSUM_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-checksum-"];
+
 /// The response to a range request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selected {
@@ -30,6 +35,17 @@ pub fn select(request: Fields<'_>, length: u64) -> Selected {
 /// The length of the whole representation, from the `Content-Range` header of a 206.
 pub fn complete_length(content_range: &[u8]) -> Option<u64> {
     parse_digits(content_range.rsplit(|byte| *byte == b'/').next()?)
+}
+
+/// Whether the header `name` has a checksum of the whole response. A 206 omits it, because clients
+/// such as the AWS SDKs would compare it with the part that they have received.
+#[doc(hidden)]
+pub fn is_checksum(name: &str) -> bool {
+    let has_prefix = |prefix: &&str| {
+        name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+    };
+    CHECKSUM_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known))
+        || CHECKSUM_PREFIXES.iter().any(has_prefix)
 }
 
 /// Parses a single byte range, and limits it to `length`.

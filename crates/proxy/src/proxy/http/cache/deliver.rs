@@ -145,7 +145,7 @@ fn encode_head(
             _ if is("age") => age.is_some(),
             _ if is_unchanged => false,
             304 => is_omitted_from_not_modified(field.name) || is("content-length"),
-            206 => is("content-range") || is("content-md5") || is("content-digest"),
+            206 => is("content-range") || range::is_checksum(field.name),
             // The other headers describe the content, and would let a downstream cache store the error.
             _ => !is("set-cookie"),
         };
