@@ -30,6 +30,7 @@ use server_stream::ServerStream;
 
 mod connection;
 mod control_streams;
+mod delayed_reset;
 mod lifecycle;
 mod quic_io;
 mod request_stream;
@@ -97,6 +98,7 @@ impl Multiplexer for Http3<'_> {
         if let Some(outcome) = connection.outcome() {
             return Poll::Ready(outcome);
         }
+        let next_reset = connection.reset_truncated();
         let turn = Turn {
             now,
             load: connection.load(),
@@ -115,8 +117,12 @@ impl Multiplexer for Http3<'_> {
                 Step::Wait(deadline) => break deadline,
             }
         };
-        let deadlines =
-            [deadline, connection.head_deadline(options.header_timeout), connection.next_accept()];
+        let deadlines = [
+            deadline,
+            connection.head_deadline(options.header_timeout),
+            connection.next_accept(),
+            next_reset,
+        ];
         if let Some(deadline) = deadlines.into_iter().flatten().min() {
             self.timer.set(deadline);
             if self.timer.poll(cx).is_ready() {

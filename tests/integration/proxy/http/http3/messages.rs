@@ -171,6 +171,26 @@ async fn truncated_response_resets_the_stream() {
     }
 }
 
+/// Chromium repeats a POST whose stream is reset without a response.
+#[tokio::test]
+async fn head_of_a_truncated_response_arrives_before_the_reset() {
+    let backend = ManualBackend::new().await;
+    let site = Site::start(backend.address).await;
+    // With this window, the head takes several round trips.
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(500_u32.into());
+    let client = site.raw_client_with(transport).await;
+    let mut stream = client.send(&headers(&POST, &[])).await;
+    let mut upstream = backend.accept().await;
+    upstream.read_head().await;
+    let padding = "~".repeat(2500);
+    upstream.send(&format!("HTTP/1.1 200 OK\r\nA: {padding}\r\nContent-Length: 9\r\n\r\na")).await;
+    drop(upstream);
+    let mut head = vec![0; padding.len()];
+    timeout(TEST_TIMEOUT, stream.receive.read_exact(&mut head)).await.unwrap().unwrap();
+    assert_eq!(stream.outcome().await, Err(ErrorCode::Internal as u64));
+}
+
 #[tokio::test]
 async fn early_response_stops_the_upload_without_an_error() {
     let backend = ManualBackend::new().await;

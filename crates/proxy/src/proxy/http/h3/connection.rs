@@ -15,6 +15,7 @@ use crate::proxy::outcome::Outcome;
 use crate::proxy::quic::QuicConnection;
 
 use super::control_streams::ControlStreams;
+use super::delayed_reset::DelayedReset;
 use super::lifecycle::Load;
 use super::request_stream::{Progress, RequestStream};
 
@@ -41,6 +42,8 @@ pub(super) struct Connection {
     incomplete: BTreeMap<StreamId, Instant>,
     /// Requests that were received but not accepted. Failed requests come first.
     waiting: VecDeque<StreamId>,
+    /// Released streams whose truncated responses have not been reset yet.
+    truncated: Vec<(StreamId, DelayedReset)>,
     /// Accepted streams that have not been released.
     accepted: usize,
     /// The ID of the client's next request stream.
@@ -74,6 +77,7 @@ impl Connection {
             streams: BTreeMap::new(),
             incomplete: BTreeMap::new(),
             waiting: VecDeque::new(),
+            truncated: Vec::new(),
             accepted: 0,
             next_request_id: 0,
             rejects_requests: false,
@@ -150,8 +154,32 @@ impl Connection {
     }
 
     pub(super) fn release(&mut self, id: StreamId) {
-        self.streams.remove(&id);
+        if self.stream(id).is_response_unfinished() {
+            self.truncated.push((id, DelayedReset::new(self.now)));
+        } else {
+            self.streams.remove(&id);
+        }
         self.accepted -= 1;
+    }
+
+    /// Resets the streams of truncated responses that are due. Returns when the next one is due.
+    pub(super) fn reset_truncated(&mut self) -> Option<Instant> {
+        let mut next = None::<Instant>;
+        self.truncated.retain_mut(|(id, reset)| {
+            // A stream that the client has cancelled has no receipt.
+            let receipt = self.streams.get(id).and_then(|stream| stream.head_receipt.as_ref());
+            let due =
+                receipt.map_or(self.now, |head| reset.update(head.is_acknowledged(), self.now));
+            if due > self.now {
+                next = Some(next.map_or(due, |next| next.min(due)));
+                return true;
+            }
+            if let Some(mut stream) = self.streams.remove(id) {
+                stream.reset_output(ErrorCode::Internal);
+            }
+            false
+        });
+        next
     }
 
     /// Asks the client to send no more requests. Requests in transit are still served (RFC 9114,

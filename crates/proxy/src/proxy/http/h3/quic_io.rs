@@ -1,6 +1,7 @@
 //! Reads and writes the bytes of QUIC streams.
 
 use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quinn_proto::{ReadError, StreamId, VarInt};
@@ -29,7 +30,11 @@ pub(super) struct SendQueue(VecDeque<Bytes>);
 struct ChargedFrame {
     frame: Vec<u8>,
     _charge: MemoryCharge,
+    _receipt: Option<Arc<()>>,
 }
+
+/// Tracks the delivery of one frame. quinn reports no acknowledgments, but drops acknowledged data.
+pub(super) struct Receipt(Weak<()>);
 
 pub(super) fn to_varint(code: ErrorCode) -> VarInt {
     VarInt::from_u32(code as u32)
@@ -90,8 +95,19 @@ impl SendQueue {
     }
 
     pub(super) fn push(&mut self, frame: Vec<u8>, account: &MemoryAccount) {
+        self.push_frame(frame, account, None);
+    }
+
+    pub(super) fn push_with_receipt(&mut self, frame: Vec<u8>, account: &MemoryAccount) -> Receipt {
+        let token = Arc::new(());
+        let receipt = Receipt(Arc::downgrade(&token));
+        self.push_frame(frame, account, Some(token));
+        receipt
+    }
+
+    fn push_frame(&mut self, frame: Vec<u8>, account: &MemoryAccount, _receipt: Option<Arc<()>>) {
         let _charge = account.charge(frame.capacity() + FRAME_OVERHEAD);
-        self.0.push_back(Bytes::from_owner(ChargedFrame { frame, _charge }));
+        self.0.push_back(Bytes::from_owner(ChargedFrame { frame, _charge, _receipt }));
     }
 
     /// Writes as much as flow control allows, and returns whether anything was written. If frames
@@ -105,6 +121,12 @@ impl SendQueue {
             has_written = true;
         }
         has_written
+    }
+}
+
+impl Receipt {
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.0.strong_count() == 0
     }
 }
 

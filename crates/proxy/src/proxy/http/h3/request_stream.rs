@@ -10,7 +10,7 @@ use crate::http::h3::frame::ErrorCode;
 use crate::http::h3::request::RequestParser;
 use crate::proxy::quic::QuicConnection;
 
-use super::quic_io::{self, ReadEnd, SendQueue, to_varint};
+use super::quic_io::{self, ReadEnd, Receipt, SendQueue, to_varint};
 
 /// Further body bytes stay in QUIC's buffer, where flow control limits them.
 const MAX_BUFFERED_BODY: usize = 32 * 1024;
@@ -27,6 +27,8 @@ pub(super) struct RequestStream {
     quic: QuicConnection,
     input: Input,
     output: SendQueue,
+    /// Tracks the head of a response with a body, until the stream is reset.
+    pub(super) head_receipt: Option<Receipt>,
     /// The last frame of the response was queued.
     is_response_complete: bool,
     /// A reset has discarded frames that flow control was holding back.
@@ -70,6 +72,7 @@ impl RequestStream {
             quic: quic.clone(),
             input: Input::Parsing,
             output: SendQueue::default(),
+            head_receipt: None,
             is_response_complete: false,
             has_lost_output: false,
             failure: None,
@@ -158,6 +161,27 @@ impl RequestStream {
         self.flush();
     }
 
+    /// Sends the head of a final response that has a body.
+    pub(super) fn start_response(&mut self, head: Vec<u8>) {
+        self.head_receipt = Some(self.output.push_with_receipt(head, self.charge.account()));
+        self.flush();
+    }
+
+    /// Ends the request during its response, but keeps sending the queued output. The connection
+    /// resets the stream after its release.
+    pub(super) fn truncate(&mut self) {
+        self.failure = self.failure.or(Some(ErrorCode::Internal));
+        self.has_lost_output |= !self.is_flushed();
+        // With an error code, a client that is still uploading would discard the response head.
+        self.stop_input(ErrorCode::NoError);
+        self.wake();
+    }
+
+    /// Whether a response has started, and is neither complete nor reset.
+    pub(super) fn is_response_unfinished(&self) -> bool {
+        self.head_receipt.is_some() && !self.is_response_complete
+    }
+
     /// Continues to write after flow control has allowed it.
     pub(super) fn resume(&mut self, now: Instant) {
         if self.flush() {
@@ -180,6 +204,7 @@ impl RequestStream {
     pub(super) fn reset_output(&mut self, code: ErrorCode) {
         self.has_lost_output |= !self.is_flushed();
         (self.output, self.is_response_complete) = (SendQueue::default(), false);
+        self.head_receipt = None;
         // An error means that this direction has already ended.
         let _ = self.quic.lock().send_stream(self.id).reset(to_varint(code));
     }

@@ -79,10 +79,12 @@ impl ServerStream {
         Ok(())
     }
 
-    /// Resets the stream unless its response is complete.
+    /// Resets the stream unless its response is complete. `code` applies if no response has started.
     fn reset(&mut self, code: ErrorCode) {
-        if std::mem::replace(&mut self.sending, Sending::Nothing) != Sending::Nothing {
-            self.state().fail(code);
+        match std::mem::replace(&mut self.sending, Sending::Nothing) {
+            Sending::Head => self.state().fail(code),
+            Sending::Body => self.state().truncate(),
+            Sending::Nothing => {}
         }
     }
 }
@@ -148,7 +150,11 @@ impl SharedStream for ServerStream {
         }
         let (mut encoder, is_final) = (SectionEncoder::default(), head.status() >= 200);
         head.emit_response(|name, value| encoder.field(name, value));
-        self.open_state()?.send([encoder.into_frame()], is_final && !has_body);
+        if is_final && has_body {
+            self.open_state()?.start_response(encoder.into_frame());
+        } else {
+            self.open_state()?.send([encoder.into_frame()], is_final);
+        }
         if is_final {
             self.sending = if has_body { Sending::Body } else { Sending::Nothing };
             self.grpc_messages.take_if(|_| head.fields().value_of("content-length").is_some());
