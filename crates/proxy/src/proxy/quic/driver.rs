@@ -133,8 +133,7 @@ impl Driver {
         let now = time::now();
         if !events.is_empty() {
             events.into_iter().for_each(|event| state.quic.handle_event(event));
-            state.unread =
-                (state.unread + bytes).min(settings::max_unread(&mut state.quic, self.max_streams));
+            state.unread = (state.unread + bytes).min(settings::max_unread(&mut state.quic));
             self.active_at = now;
             if state.quic.remote_address().ip() == state.peer.ip() {
                 state.peer = state.quic.remote_address();

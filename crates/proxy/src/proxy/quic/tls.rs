@@ -17,6 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::quic::{KeyChange, Secrets, ServerConnection, Version};
 
 use super::endpoint::QUIC_VERSION_1;
+use super::settings::encode_parameters;
 
 /// The TLS settings of one connection.
 pub(super) struct TlsConfig {
@@ -58,8 +59,7 @@ impl ServerConfig for TlsConfig {
     }
 
     fn start_session(self: Arc<Self>, _: u32, local: &TransportParameters) -> Box<dyn Session> {
-        let mut encoded: Vec<u8> = Vec::new();
-        local.write(&mut encoded);
+        let encoded = encode_parameters(local);
         let settings = self.handshake.lock().take();
         let handshake = settings
             .and_then(|settings| ServerConnection::new(settings, Version::V1, encoded).ok());

@@ -187,3 +187,21 @@ async fn queued_uploads_do_not_block_the_running_upload() {
     let outcomes = timeout(TEST_TIMEOUT, uploads.join_all()).await.expect("an upload stalled");
     assert_eq!(outcomes, [Ok(200); 3]);
 }
+
+#[tokio::test]
+async fn window_grows_once_an_upload_is_being_read() {
+    const INITIAL_WINDOW: usize = 256 << 10;
+    let backend = Backend::with_handler(|_| ok("")).await;
+    let site = Site::start(backend.address).await;
+    let client = site.raw_client().await;
+    let mut stream = client.open(&headers(&POST, &[("content-length", "2000000")])).await;
+    let body = encode(kind::DATA, &vec![0; 2_000_000]);
+    // Each write takes as much as the window allows.
+    let first = stream.send.write(&body).await.unwrap();
+    assert!(first <= INITIAL_WINDOW, "{first}");
+    let second = timeout(TEST_TIMEOUT, stream.send.write(&body[first..])).await.unwrap().unwrap();
+    assert!(second > 3 * INITIAL_WINDOW, "{second}");
+    timeout(TEST_TIMEOUT, stream.send.write_all(&body[first + second..])).await.unwrap().unwrap();
+    stream.send.finish().unwrap();
+    assert_eq!(stream.outcome().await, Ok(200));
+}
