@@ -44,7 +44,12 @@ pub(super) fn for_route(
         check_cost(cost, &limits, &context.field("cost"), diagnostics);
     }
     let overrides = list_overrides(&route.rate_limit, context, diagnostics);
-    QuotaSettings { cost: route.cost.unwrap_or(1), overrides, shared_limits }
+    QuotaSettings {
+        cost: route.cost.unwrap_or(1),
+        overrides,
+        shared_limits,
+        ..QuotaSettings::default()
+    }
 }
 
 /// Builds the enabled limits under `shared_limits`.

@@ -26,6 +26,7 @@ mod plans;
 mod rejections;
 mod reservation;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,7 +44,7 @@ pub use self::reservation::{MAX_CHARGE, Reservation};
 use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, LockedKey, Remaining};
 use super::{Action, LimitSubject, Limiter, OwnerRequest};
-use crate::base::KeyHash;
+use crate::base::{KeyHash, LimitId};
 
 /// Maximum number of limits on one request.
 pub const MAX_REQUEST_LIMITS: usize = 8;
@@ -60,7 +61,7 @@ pub struct RequestLimits {
     is_advertised: bool,
     is_metered: bool,
     /// The tokens that a request takes from each limit.
-    cost: u32,
+    costs: [u32; MAX_REQUEST_LIMITS],
 }
 
 impl Default for RequestLimits {
@@ -140,22 +141,38 @@ impl RequestLimits {
         limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
         let is_advertised = limits.iter().any(|limit| limit.plan().advertise_quota);
         let is_metered = limits.iter().any(|limit| limit.reserve().is_some());
-        RequestLimits { limits: limits.into(), is_advertised, is_metered, cost: 1 }
+        RequestLimits {
+            limits: limits.into(),
+            is_advertised,
+            is_metered,
+            costs: [1; MAX_REQUEST_LIMITS],
+        }
     }
 
     /// Makes each request take `cost` tokens from every limit.
     pub fn with_cost(self, cost: u32) -> Self {
-        RequestLimits { cost: cost.clamp(1, MAX_COST), ..self }
+        RequestLimits { costs: [cost.clamp(1, MAX_COST); MAX_REQUEST_LIMITS], ..self }
     }
 
-    /// The tokens that a request takes from each limit.
+    /// Gives the limits that are listed in `costs` their own cost.
+    #[doc(hidden)]
+    pub fn with_limit_costs(mut self, costs: &BTreeMap<LimitId, u32>) -> Self {
+        for (cost, limit) in self.costs.iter_mut().zip(&self.limits) {
+            if let Some(listed) = costs.get(&limit.plan().limit.id) {
+                *cost = (*listed).clamp(1, MAX_COST);
+            }
+        }
+        self
+    }
+
+    /// The tokens that a request takes from each limit. If the costs differ, this is the highest.
     pub fn cost(&self) -> u32 {
-        self.cost
+        self.costs.into_iter().fold(1, u32::max)
     }
 
     /// The tokens that a request needs from the limit at `index`.
     pub fn cost_of(&self, index: usize) -> u32 {
-        self.get(index).reserve().unwrap_or(self.cost)
+        self.get(index).reserve().unwrap_or(self.costs[index])
     }
 
     /// Whether responses to admitted requests advertise any of the limits.
@@ -269,7 +286,8 @@ impl RequestLimits {
         };
         let (limiter, hash) = (limit.limiter_in_plan(key, keys.1[index]), KeyHash(key.hash()));
         let mut account = limit.accounts().map(|accounts| accounts.lock(key));
-        let mut key = limiter.lock(key, now).with_cost(limit.reserve().unwrap_or(self.cost));
+        let mut key =
+            limiter.lock(key, now).with_cost(limit.reserve().unwrap_or(self.costs[index]));
         if replies.is_some_and(|replies| replies.no_reply[index]) {
             key = key.without_owner();
         }
@@ -311,7 +329,7 @@ impl RequestLimits {
                 None => key.take(),
             };
             if account.is_some() || limit.is_outdated() {
-                limit.mirror(limiter, hash, self.cost, now);
+                limit.mirror(limiter, hash, self.costs[index], now);
             }
         }
         decision

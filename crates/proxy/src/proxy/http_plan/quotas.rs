@@ -1,7 +1,9 @@
 //! Request costs, overrides and shared rate limits.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::LimitId;
 use crate::traffic::request_limits::{OverridePlan, RequestLimitPlan};
 
 /// How the requests of a rule or route count against rate limits.
@@ -9,6 +11,8 @@ use crate::traffic::request_limits::{OverridePlan, RequestLimitPlan};
 pub struct QuotaSettings {
     /// The tokens that a request takes from each limit.
     pub cost: u32,
+    /// Exceptions to `cost`, for a request that counts toward the limits of several routes.
+    pub limit_costs: BTreeMap<LimitId, u32>,
     /// The overrides of each limit in the plan, in the same order.
     pub overrides: Vec<Option<Arc<OverridePlan>>>,
     /// The rule's shared limits that apply, as indexes.
@@ -17,7 +21,12 @@ pub struct QuotaSettings {
 
 impl Default for QuotaSettings {
     fn default() -> Self {
-        QuotaSettings { cost: 1, overrides: Vec::new(), shared_limits: Vec::new() }
+        QuotaSettings {
+            cost: 1,
+            limit_costs: BTreeMap::new(),
+            overrides: Vec::new(),
+            shared_limits: Vec::new(),
+        }
     }
 }
 

@@ -38,7 +38,9 @@ impl RateLimitFilter {
         parts: &RouteParts,
         quotas: &QuotaSettings,
     ) -> Option<Self> {
-        let limits = RequestLimits::new(parts.limits.iter().cloned()).with_cost(quotas.cost);
+        let limits = RequestLimits::new(parts.limits.iter().cloned())
+            .with_cost(quotas.cost)
+            .with_limit_costs(&quotas.limit_costs);
         let is_enforced_by_auth = options.auth.is_some() && limits.has_user_limit();
         (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
     }
