@@ -13,6 +13,7 @@ section! {
     /// `http:` of a rule or route. Unset keys use the rule's value or the default.
     struct Http {
         path: Option<PathForm> => optional(PathForm::KIND);
+        reject_ambiguous: Option<bool> => optional(Bool);
         backend_reuse: Option<BackendReuse> => optional(BackendReuse::KIND);
         backend_protocol: Option<BackendProtocol> => optional(BackendProtocol::KIND);
         /// 0 means unlimited.
@@ -36,6 +37,7 @@ impl Http {
         Http::KEYS,
         [
             "path",
+            "reject_ambiguous",
             "backend_reuse",
             "backend_protocol",
             "max_body",
@@ -53,6 +55,7 @@ impl From<HttpOptions> for Http {
         let reuse = if options.reuse_backends { BackendReuse::Idle } else { BackendReuse::Never };
         Http {
             path: Some(path),
+            reject_ambiguous: Some(options.rejects_ambiguous),
             backend_reuse: Some(reuse),
             backend_protocol: Some(BackendProtocol::H1),
             max_body: Some(Scalar(Size(options.max_body.unwrap_or(0)))),

@@ -48,7 +48,7 @@ rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges
 rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay rule.tls.acme.dns.hook dns_hooks
 rule.routes rule.backends rule.groups rule.groups.weight rule.redirect rule.redirect.status rule.respond
 rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefix rule.rewrite_prefix
-rule.rewrite rule.rewrite_responses rule.http.request_buffer
+rule.rewrite rule.rewrite_responses rule.http.request_buffer rule.http.reject_ambiguous
 rule.request_headers rule.request_headers.set rule.request_headers.add rule.request_headers.remove
 rule.response_headers rule.response_headers.set rule.response_headers.add rule.response_headers.remove
 rule.http rule.http.path rule.http.backend_reuse rule.http.backend_protocol rule.http.max_body rule.http.header_timeout

@@ -200,6 +200,7 @@ fn merge_options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
         |value: &Option<file::Scalar<_>>, base| value.as_ref().map_or(base, |value| value.0);
     HttpOptions {
         normalize_path: http.path.map_or(base.normalize_path, |path| path == PathForm::Normalize),
+        rejects_ambiguous: http.reject_ambiguous.unwrap_or(base.rejects_ambiguous),
         reuse_backends: http
             .backend_reuse
             .map_or(base.reuse_backends, |reuse| reuse == BackendReuse::Idle),

@@ -159,20 +159,23 @@ async fn route_entries_count_rejections_and_wrong_passwords_but_not_challenges()
 async fn route_entry_cannot_be_evaded_by_respelling_the_path() {
     let backend = http_backend(|_| UNAUTHORIZED.to_owned()).await;
     let app = format!("backends: [\"{}\"]", backend.address);
-    let ban = "auto_ban: { status: 401, count: 100, window: 1h, duration: 1h },";
-    // A rule's entry counts every spelling.
-    for (on_rule, on_route, expected) in [(ban, "", 401), ("", ban, 400)] {
+    let ban = "auto_ban: { status: 401, count: 3, window: 1h, duration: 1h },";
+    for (on_rule, on_route) in [(ban, ""), ("", ban)] {
         let keys = format!(
             "protocol: http, {app}, {on_rule} \
              routes: [{{ match: {{ path: /login }}, {on_route} {app} }}]"
         );
         let node = start("", &keys).await;
-        for path in ["/login/", "/LOGIN", "/login;x"] {
-            assert_eq!(get(&node, 2, path).await, expected, "{path} {keys}");
+        // Client 3 stays below the threshold, because a route's entry ignores other paths.
+        let other_paths = if on_rule.is_empty() { &["/OTHER;x"][..] } else { &[] };
+        for path in ["/login/", "/LOGIN"].iter().chain(other_paths) {
+            assert_eq!(get(&node, 3, path).await, 401, "{path} {keys}");
         }
-        for path in ["/login", "/OTHER;x"] {
+        for path in ["/login/", "/LOGIN", "/login;x"] {
             assert_eq!(get(&node, 2, path).await, 401, "{path} {keys}");
         }
+        wait_until("a client is banned", || async { !banned(&node).await.is_empty() }).await;
+        assert_eq!(banned(&node).await, ["127.0.0.2"], "{keys}");
     }
 }
 

@@ -4,6 +4,7 @@
 mod access_control;
 mod acme_serving;
 mod alt_svc;
+mod ambiguous_requests;
 mod auto_bans;
 mod backend_down;
 mod cache;

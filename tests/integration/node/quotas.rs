@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::node::raw_http::http_backend;
 use crate::node::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
@@ -239,18 +240,17 @@ async fn rejected_expensive_request_takes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ambiguous_path_evades_neither_a_cost_nor_a_shared_limit() {
-    let backend = Backend::echo().await;
+    let backend = http_backend(|_| "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
     let backends = backends_yaml(&[&backend]);
     let rule = format!(
-        "protocol: http, {backends}, rate_limit: {{ limit: 9, window: 1h }}, \
-         shared_limits: {{ search: {{ limit: 5, window: 1h }} }}, \
+        "protocol: http, {backends}, rate_limit: {{ limit: 9, window: 30d }}, \
+         shared_limits: {{ search: {{ limit: 5, window: 30d }} }}, \
          routes: [{{ name: a, match: {{ path: /a }}, use_limits: search, {backends} }}, \
          {{ name: b, match: {{ path: /b }}, cost: 2, {backends} }}]"
     );
-    let node = start(&rule).await;
-    for target in ["/a;x", "/b;x"] {
-        assert_eq!(status(&node, target, "A: b").await, 400, "{target}");
-    }
+    let nodes = [start(&rule).await];
+    assert_eq!(admitted(&nodes, "/a;x", "k", 7).await, 5);
+    assert_eq!(admitted(&nodes, "/b;x", "k", 4).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,7 +34,7 @@ pub enum PathError {
     #[error("a path must not contain a backslash; write it as `%5C`")]
     Backslash,
     /// `..;`, `..%2F` or `%5C..`, which some backends read as `..` and others as a name.
-    #[error("`.` or `..` next to a `;`, a backslash or an encoded slash is ambiguous")]
+    #[error("`..` next to a `;`, a backslash or an encoded slash is ambiguous")]
     HiddenDots,
     /// `..` after an empty segment: `/a//../b` is `/a/b` per the RFC, but `/b` if slashes are
     /// merged.
@@ -87,6 +87,11 @@ pub fn replace_prefix<'p>(
 /// Whether `raw_path` has a `.` or `..` segment, encoded or not.
 pub fn has_dot_segments(raw_path: &str) -> bool {
     raw_path.split('/').any(|segment| matches!(dot_count(segment), Some(1 | 2)))
+}
+
+/// Whether a `normalized` path has a `.` that only some backends read as a segment, as in `.%2Fa`.
+pub fn has_hidden_dot(normalized: &str) -> bool {
+    normalized.split('/').any(|segment| hides_segment(segment, "."))
 }
 
 /// Converts a normalized path to the form that routes compare, by decoding escapes such as `%40`
@@ -200,7 +205,7 @@ fn normalize_slow(path: &str) -> Result<String, PathError> {
                 let parent = normalized[..start - 1].rfind('/').map_or(1, |slash| slash + 1);
                 normalized.truncate(parent);
             }
-            segment if hides_dot_segment(segment) => return Err(PathError::HiddenDots),
+            segment if hides_segment(segment, "..") => return Err(PathError::HiddenDots),
             _ if segments.peek().is_some() => normalized.push('/'),
             _ => {}
         }
@@ -234,13 +239,13 @@ fn normalize_segment(normalized: &mut String, segment: &str) -> Result<(), PathE
     Ok(())
 }
 
-/// Whether a normalized segment contains a dot segment for backends that decode slashes, treat
-/// backslashes as slashes, or strip `;` parameters.
-fn hides_dot_segment(segment: &str) -> bool {
+/// Whether a normalized segment contains the segment `dots` for backends that decode slashes,
+/// treat backslashes as slashes, or strip `;` parameters.
+fn hides_segment(segment: &str, dots: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
     parts.any(|part| {
         let name = part.split(';').next().and_then(|part| part.split("%3B").next());
-        matches!(name, Some("." | ".."))
+        name == Some(dots)
     })
 }
 

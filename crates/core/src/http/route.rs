@@ -35,7 +35,7 @@ use name_map::NameMap;
 use rank::HostRank;
 use table::{Conditions, PathTable};
 
-pub use alternatives::{Alternative, Alternatives, RoutedRequest};
+pub use alternatives::{Alternative, Alternatives, Reading, RoutedRequest};
 pub use candidates::unselected_routes;
 pub use condition::{ANNOUNCED, Condition, Subject, ValueRegex, ValueTest};
 pub use host::{HostPattern, HostPatternError};

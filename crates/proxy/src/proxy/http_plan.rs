@@ -86,6 +86,29 @@ impl HttpPlan {
         self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &*group.pool)
     }
 
+    /// The rule's default backends, described as a route.
+    pub fn default_route(&self) -> RoutePlan {
+        RoutePlan {
+            name: String::new(),
+            matches: RouteMatch::default(),
+            conditions: Vec::new(),
+            rewrite: None,
+            quotas: self.quotas.clone(),
+            action: RouteAction::Forward(Vec::new()),
+            strip_prefix: self.strip_prefix.clone(),
+            rewrite_prefix: self.rewrite_prefix.clone(),
+            request_headers: self.request_headers.clone(),
+            response_headers: self.response_headers.clone(),
+            rate_limits: Vec::new(),
+            caps: Default::default(),
+            queue: Default::default(),
+            bandwidth: Default::default(),
+            access: Default::default(),
+            authorization: None,
+            options: Arc::clone(&self.options),
+        }
+    }
+
     /// The options of the rule and of each route.
     pub fn all_options(&self) -> impl Iterator<Item = &HttpOptions> {
         iter::once(&*self.options).chain(self.routes.iter().map(|route| &*route.options))
@@ -152,6 +175,8 @@ pub struct Http3Plan {
 pub struct HttpOptions {
     /// Whether backends receive the normalized path instead of the original.
     pub normalize_path: bool,
+    /// Whether a request is rejected if another reading of it could evade a protection.
+    pub rejects_ambiguous: bool,
     /// Whether backend connections are reused.
     pub reuse_backends: bool,
     /// Maximum request body size in bytes. `None` means unlimited.
@@ -223,6 +248,7 @@ impl Default for HttpOptions {
     fn default() -> Self {
         HttpOptions {
             normalize_path: false,
+            rejects_ambiguous: true,
             reuse_backends: true,
             max_body: Some(100 << 20),
             max_header: 32 << 10,
@@ -293,6 +319,19 @@ pub struct RoutePlan {
     pub authorization: Option<AuthorizationPlan>,
     /// The rule's options with the route's overrides applied. A route without any shares the rule's.
     pub options: Arc<HttpOptions>,
+}
+
+impl RoutePlan {
+    /// Whether the route matches every request for its hosts.
+    pub fn is_catch_all(&self) -> bool {
+        let RouteMatch { paths, methods, headers, .. } = &self.matches;
+        let is_root =
+            |path: &PathMatch| matches!(path, PathMatch::Prefix(prefix) if prefix.len() <= 1);
+        (paths.is_empty() || paths.iter().any(is_root))
+            && methods.is_empty()
+            && headers.is_empty()
+            && self.conditions.is_empty()
+    }
 }
 
 /// The conditions of a route, all of which must match. An empty list matches every request.

@@ -211,7 +211,8 @@ async fn routes_without_default_backends_are_an_allowlist() {
 }
 
 /// A backend could read a path such as `/staff;x` as another route's path. The proxy returns 400
-/// only if that route is more restricted, by auth, access list, fixed error or rate limit.
+/// only if that route is more restricted, by auth, access list or fixed error. That route's rate limit
+/// counts the request.
 #[tokio::test]
 async fn rejects_ambiguity_only_if_other_route_is_stricter() {
     let backend = Backend::echo().await;
@@ -238,7 +239,9 @@ async fn rejects_ambiguity_only_if_other_route_is_stricter() {
         Client::connect(&proxy).await.request(&get_request("/staff/pay;x", VALID_AUTH)).await;
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     limit_first_route(&proxy, None);
-    assert_status(&proxy, 400, &["/login;x", "/LOGIN"]).await;
+    let response = Client::connect(&proxy).await.request(&get_request("/login;x", "")).await;
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    assert_status(&proxy, 429, &["/login", "/login;x", "/LOGIN"]).await;
 }
 
 /// The check for paths that a backend could read as a protected route also covers routes that strip

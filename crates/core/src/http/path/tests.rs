@@ -76,7 +76,7 @@ fn rejects_dot_dot_after_empty_segment() {
 fn keeps_encoded_slash_unless_it_hides_dot_segment() {
     assert_normalizes("/@scope%2fname", "/@scope%2Fname");
     assert_normalizes("/a%2F..b%5cc..", "/a%2F..b%5Cc..");
-    for path in ["/a/..%2fb", "/a%2F..", "/%2e%2e%5cb", "/a%2f%2E%2fb", "/a%5C..%5C"] {
+    for path in ["/a/..%2fb", "/a%2F..", "/%2e%2e%5cb", "/a%5C..%5C"] {
         assert_rejects(path, PathError::HiddenDots);
     }
 }
@@ -84,9 +84,18 @@ fn keeps_encoded_slash_unless_it_hides_dot_segment() {
 #[test]
 fn keeps_path_parameter_unless_it_hides_dot_segment() {
     assert_normalizes("/a;x=1/b..;y", "/a;x=1/b..;y");
-    for path in ["/a/..;/b", "/a/..;x=1/b", "/a/%2e%2e;/b", "/a/.;/b", "/a/..%3b/b", "/a/..;%2Fb"] {
+    for path in ["/a/..;/b", "/a/..;x=1/b", "/a/%2e%2e;/b", "/a/..%3b/b", "/a/..;%2Fb"] {
         assert_rejects(path, PathError::HiddenDots);
     }
+}
+
+#[test]
+fn hidden_single_dot_is_left_to_the_interpretations() {
+    for path in ["/a%2f%2E%2fb", "/a/.;/b", "/a/.%5Cb"] {
+        assert!(has_hidden_dot(&normalize(path).unwrap()), "{path}");
+        assert!(interpretations(path, None).unwrap().iter().any(|other| other.path == "/a/b"));
+    }
+    assert!(!has_hidden_dot("/.a%2Fb.;c"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::super::client::{Origin, forwarded_hosts};
 use super::super::edits::Edits;
 use super::super::field_name::is_alias;
+use super::super::forward::ForwardedHeaders;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides;
 use super::super::path::{Interpretation, interpretations, normalize, to_comparable};
@@ -42,6 +43,17 @@ pub enum Alternative {
     IncidentallyUnrouted,
 }
 
+/// One way in which a backend may read a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading<'a> {
+    /// The method, host, query and headers as the backend reads them.
+    pub head: &'a RequestHead<'a>,
+    /// The path as the backend reads it.
+    pub path: &'a str,
+    /// The route that this reading selects.
+    pub alternative: Alternative,
+}
+
 /// A routed request.
 #[derive(Clone, Copy)]
 pub struct RoutedRequest<'a> {
@@ -53,8 +65,11 @@ pub struct RoutedRequest<'a> {
     pub normalized_path: &'a str,
     /// The interpretations of the path that is forwarded.
     pub interpretations: &'a [Interpretation],
-    /// The header edits of its route. An override header that they remove has no effect.
+    /// The header edits of its route. A header that they remove has no effect.
     pub edits: &'a Edits,
+    /// The forwarded headers that its route generates. `None` if the backend receives only the routed
+    /// host in such headers.
+    pub forwarded_headers: Option<&'a ForwardedHeaders>,
 }
 
 /// Finds the alternative routes of requests. Built once per rule.
@@ -134,9 +149,14 @@ impl Alternatives {
     }
 
     /// Looks up every combination of host, method, path, query and headers that a lenient backend may
-    /// read `request` as. Returns the distinct results, which may include the request's actual route, or
-    /// `None` if there are too many combinations to examine.
-    pub fn find(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<Alternative>> {
+    /// read `request` as. Passes each result to `visitor`, including duplicates and the request's
+    /// actual route. Returns `None` if there are too many combinations to examine.
+    pub fn visit(
+        &self,
+        router: &Router,
+        request: &RoutedRequest<'_>,
+        visitor: &mut dyn FnMut(&Reading<'_>),
+    ) -> Option<()> {
         let RoutedRequest { head, normalized_path, edits, .. } = *request;
         let is_removed =
             |field: &Field<'_>| edits.replaces(field.name) && overrides::is_override(field.name);
@@ -157,7 +177,6 @@ impl Alternatives {
                     route.matches_conditions(&RequestHead { fields: after, ..*head })
                 })
             })?;
-        let mut found = Vec::new();
         if methods.is_empty()
             && headers.is_empty()
             && queries.is_empty()
@@ -165,7 +184,7 @@ impl Alternatives {
             && paths.is_empty()
             && self.has_only_strict_match(request)
         {
-            return Some(found);
+            return Some(());
         }
         let original = Candidate {
             path: to_comparable(normalized_path),
@@ -190,7 +209,7 @@ impl Alternatives {
                 let host_text = host.map_or(head.host, |(text, _)| text.as_str());
                 let head = RequestHead { method, query, fields, host: host_text, ..*head };
                 for Candidate { path, unrouted } in paths() {
-                    self.visit_matching_routes(router, &head, path, |route| {
+                    self.visit_matching_routes(router, &head, path, |route, head, path| {
                         let alternative = match route {
                             Some(route) if host.is_some_and(|(_, counts)| !counts(route)) => None,
                             Some(route) if unrouted.is_none() && !route.rank.has_path() => None,
@@ -199,13 +218,14 @@ impl Alternatives {
                             None if has_original_headers => *unrouted,
                             None => unrouted.and(Some(Alternative::IncidentallyUnrouted)),
                         };
-                        let new = alternative.filter(|alternative| !found.contains(alternative));
-                        found.extend(new);
+                        if let Some(alternative) = alternative {
+                            visitor(&Reading { head, path, alternative });
+                        }
                     });
                 }
             }
         }
-        Some(found)
+        Some(())
     }
 
     /// The bytes of the query and the headers that each lookup may scan.
@@ -238,19 +258,19 @@ impl Alternatives {
         router: &Router,
         head: &RequestHead<'_>,
         path: &str,
-        mut report: impl FnMut(Option<&Conditions>),
+        mut report: impl FnMut(Option<&Conditions>, &RequestHead<'_>, &str),
     ) {
         let strict = router.select(head, path);
-        report(strict);
+        report(strict, head, path);
         let Some(case_insensitive) = &self.case_insensitive else { return };
         let rank = strict.map(|route| route.rank);
         let mut look_up = |router: &Router, path: &str, is_relevant: fn(Rank) -> bool| {
             let get = RequestHead { method: "GET", ..*head };
             let as_get =
                 (head.method == "HEAD").then(|| router.search(&get, path, |_| true)).flatten();
-            for route in router.select(head, path).into_iter().chain(as_get) {
-                if Some(route.rank) > rank && is_relevant(route.rank) {
-                    report(Some(route));
+            for (route, head) in [(router.select(head, path), head), (as_get, &get)] {
+                if route.is_some_and(|route| Some(route.rank) > rank && is_relevant(route.rank)) {
+                    report(route, head, path);
                 }
             }
         };
@@ -304,9 +324,11 @@ impl Alternatives {
     fn other_hosts(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<OtherHost>> {
         let RoutedRequest { head, origin, normalized_path, .. } = *request;
         let mut hosts = Vec::new();
-        if self.has_host && origin.trusted {
-            let others = forwarded_hosts(head.fields).filter(|host| *host != head.host);
-            hosts.extend(others.take(MAX_OVERRIDES + 1).map(str::to_owned));
+        if self.has_host
+            && origin.trusted
+            && forwarded_hosts(head.fields).any(|host| host != head.host)
+        {
+            hosts = passed_hosts(request);
             if hosts.len() > MAX_OVERRIDES {
                 return None;
             }
@@ -383,6 +405,27 @@ impl Alternatives {
         }
         Some(paths)
     }
+}
+
+/// The forwarded hosts that reach the backend and differ from `Host`. The list ends as soon as it
+/// exceeds `MAX_OVERRIDES`.
+fn passed_hosts(request: &RoutedRequest<'_>) -> Vec<String> {
+    let RoutedRequest { head, origin, edits, .. } = *request;
+    let Some(generated) = request.forwarded_headers else { return Vec::new() };
+    let mut fields = head.fields.to_vec();
+    fields.retain(|field| !edits.replaces(field.name));
+    let mut hosts = Vec::from_iter(forwarded_hosts(&fields));
+    // The host from a removed header can return in a generated header.
+    let generates_host = generated.forwarded_host && !edits.replaces("X-Forwarded-Host")
+        || generated.forwarded && !edits.replaces("Forwarded");
+    if generates_host
+        && let Some(host) = origin.host
+        && !hosts.contains(&host)
+    {
+        hosts.push(host);
+    }
+    let others = hosts.into_iter().filter(|host| *host != head.host);
+    others.take(MAX_OVERRIDES + 1).map(str::to_owned).collect()
 }
 
 /// The request's host without its trailing dot, and without its port. A condition on the `Host` header

@@ -18,6 +18,7 @@ use crate::traffic::{ClientPacers, ConnectionCaps};
 /// The running state of a rule with `protocol: http`.
 pub struct HttpRule {
     inner: Mutex<Arc<internal::HttpRule>>,
+    pub(super) plan: HttpPlan,
     routes: Vec<Arc<Route>>,
     /// The counters for requests without a route. They persist across reloads.
     pub unrouted: Arc<RequestStats>,
@@ -44,7 +45,12 @@ impl HttpRule {
         let names = inner.routes().map(|route| Arc::clone(&route.name));
         let routes =
             names.zip(parts).map(|(name, parts)| Arc::new(Route { name, parts })).collect();
-        Ok(HttpRule { inner: Mutex::new(Arc::new(inner)), routes, unrouted: Arc::default() })
+        Ok(HttpRule {
+            inner: Mutex::new(Arc::new(inner)),
+            plan: plan.clone(),
+            routes,
+            unrouted: Arc::default(),
+        })
     }
 
     /// Validates `route`.

@@ -53,8 +53,13 @@ impl Rule {
     }
 
     pub(in crate::compat) fn to_internal(&self) -> internal::Rule {
+        let mut plan = self.plan.to_internal();
+        // Routes are copied from the plan at run time, and a caller may have built them from another.
+        if let Some(http) = &self.http {
+            plan.http = Some(http.plan.to_internal());
+        }
         internal::Rule {
-            plan: Arc::new(self.plan.to_internal()),
+            plan: Arc::new(plan),
             pool: Arc::clone(&self.pool.inner),
             tls_pools: Vec::new(),
             access: self.access.clone(),

@@ -2,6 +2,7 @@
 //! serves no traffic.
 
 mod admission;
+mod ambiguity;
 mod forwarding;
 mod routing;
 
@@ -125,9 +126,6 @@ fn describe_reply(reply: &Reply, out: &mut Explanation) {
     let is_dropped = matches!(reply, Reply::Error(ProxyError::DROPPED));
     out.conclude(action, (!is_dropped).then_some(status), reason.label());
     out.note(match reason {
-        RequestReason::AmbiguousPath => {
-            "a backend could read this request as belonging to a more protected route, or to none"
-        }
         RequestReason::AmbiguousKey => "the request has conflicting values for a rate limit key",
         RequestReason::BadPath => "the path cannot be normalized or rewritten safely",
         RequestReason::Connection(Reason::NotAuthorized) => {

@@ -13,6 +13,7 @@
 
 mod access;
 mod alt_svc;
+pub(super) mod ambiguity;
 pub(super) mod auth;
 mod auto_ban;
 mod cache;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::http::captures::CapturePatterns;
 use crate::http::edits::Edits;
+use crate::http::path::has_dot_segments;
 use crate::http::rewrite::Rewrite;
 use crate::http::template::Template;
 use crate::proxy::auth_plan::AuthMethod;
@@ -59,6 +60,10 @@ pub struct Route {
     pub(super) authorization: Option<Authorization>,
     pub(super) sticky: Option<Box<StickySessions>>,
     protections: Protections,
+    /// The tokens that a request takes from each rate limit.
+    pub(super) cost: u32,
+    /// Whether the route matches every request for its hosts.
+    pub(super) is_catch_all: bool,
     /// Whether a path pattern contains `;` or an encoded slash.
     pub(super) matches_delimiter: bool,
     /// Whether `request_headers` writes `Authorization`.
@@ -82,6 +87,17 @@ impl Route {
     /// Builds a route that withholds the rule's `identity_headers` from its backends. A pool in
     /// `parts` for which `plan` has no group gets weight 1.
     pub(super) fn new(
+        plan: &RoutePlan,
+        parts: RouteParts,
+        rule_filters: &RuleFilters,
+        identity_headers: &IdentityHeaders,
+    ) -> Result<Route, HttpPlanError> {
+        let route = Route::without_captures(plan, parts, rule_filters, identity_headers)?;
+        Ok(Route { capture_patterns: capture_patterns(&plan.matches, route.max_group())?, ..route })
+    }
+
+    /// Like [`Route::new`], for requests whose captures have been taken already.
+    pub(super) fn without_captures(
         plan: &RoutePlan,
         parts: RouteParts,
         rule_filters: &RuleFilters,
@@ -118,16 +134,10 @@ impl Route {
         let cache = options.cache.clone().zip(rule_filters.cache.as_ref());
         let cache = cache.filter(|_| matches!(action, Action::Forward(_)));
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
-        let target_group = match &action {
-            Action::Redirect { to, .. } => to.max_group(),
-            _ => plan.rewrite.as_ref().map_or(0, Rewrite::max_group),
-        };
-        let max_group = target_group.max(request_edits.max_group()).max(response_edits.max_group());
-        let max_group = max_group.max(options.hash_by.as_ref().map_or(0, |key| key.max_group()));
         Ok(Route {
             cache: cache.map(|(cache, rule)| Box::new(RouteCache::new(plan, cache, rule))),
             rewrite: plan.rewrite.clone(),
-            capture_patterns: capture_patterns(&plan.matches, max_group)?,
+            capture_patterns: None,
             request_buffer: options.request_buffer,
             name: plan.name.as_str().into(),
             options: Arc::clone(options),
@@ -157,6 +167,8 @@ impl Route {
                 parts.limits.iter().map(|limit| limit.plan()),
                 &rule_filters.inherited,
             ),
+            cost: plan.quotas.cost,
+            is_catch_all: plan.is_catch_all(),
             matches_delimiter: matches_delimiter(&plan.matches),
             // A connection that starts with a PROXY header is for a single client.
             keeps_connections: options.reuse_backends
@@ -187,6 +199,19 @@ impl Route {
         self.options.auth.as_deref().is_some_and(|auth| matches!(auth.by, AuthMethod::Forward(_)))
     }
 
+    /// Chooses the form of the path that the backend receives, before any rewrite.
+    #[inline]
+    pub(super) fn forwarded_path<'p>(&self, sent: &'p str, normalized: &'p str) -> &'p str {
+        // An auth service evaluates the path with its dot segments resolved, so the backend must
+        // not get a chance to read them as names. Rewrites and captures pass on parts of the
+        // normalized path, so the ambiguity check must examine that path.
+        let is_normalized = self.options.normalize_path
+            || self.rewrite.is_some()
+            || self.capture_patterns.is_some()
+            || self.has_forward_auth() && has_dot_segments(sent);
+        if is_normalized { normalized } else { sent }
+    }
+
     /// The index of `pool` among the groups, in the order of the configuration.
     pub(super) fn group_index(&self, pool: &Pool) -> usize {
         let name = &pool.plan().rule;
@@ -207,4 +232,35 @@ impl Route {
     pub(super) fn is_stricter_than(&self, other: &Route, client: IpAddr) -> bool {
         !std::ptr::eq(self, other) && self.protections.is_evaded(&other.protections, client)
     }
+
+    /// The quoted key of a barrier that this route enforces on `client`, and `other` does not.
+    pub(super) fn barrier_missing_from(
+        &self,
+        other: &Route,
+        client: IpAddr,
+    ) -> Option<&'static str> {
+        self.protections.evaded_barrier(&other.protections, client)
+    }
+
+    /// Whether this route has a rate limit, a cost or an `auto_ban` entry that `other` lacks.
+    pub(super) fn adds_limits_to(&self, other: &Route) -> bool {
+        self.cost > other.cost && !self.parts.limits.is_empty()
+            || !is_subset(&self.parts.limits, &other.parts.limits)
+            || !is_subset(&self.options.auto_bans, &other.options.auto_bans)
+    }
+
+    /// The highest capture group that a template of the route uses, or 0.
+    fn max_group(&self) -> usize {
+        let in_target = match &self.action {
+            Action::Redirect { to, .. } => to.max_group(),
+            _ => self.rewrite.as_ref().map_or(0, Rewrite::max_group),
+        };
+        let in_headers = self.request_edits.max_group().max(self.response_edits.max_group());
+        let in_hash = self.options.hash_by.as_ref().map_or(0, |key| key.max_group());
+        in_target.max(in_headers).max(in_hash)
+    }
+}
+
+fn is_subset<T>(items: &[Arc<T>], all: &[Arc<T>]) -> bool {
+    items.iter().all(|item| all.iter().any(|other| Arc::ptr_eq(item, other)))
 }

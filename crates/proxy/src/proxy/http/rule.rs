@@ -1,5 +1,7 @@
 //! An HTTP rule at run time: its routes and its router.
 
+mod combined;
+
 use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
@@ -13,9 +15,8 @@ use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};
 use crate::net::tls::ManagedCertificates;
-use crate::proxy::http_plan::{
-    HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
-};
+use crate::proxy::auth_plan::AuthMethod;
+use crate::proxy::http_plan::{HeaderEdits, HttpOptions, HttpPlan, RouteMatch, RoutePlan};
 use crate::traffic::request_limits::RequestLimit;
 
 use super::filter::RuleFilters;
@@ -23,6 +24,7 @@ use super::identity_headers::IdentityHeaders;
 use super::matches::{capture_patterns, match_plans};
 use super::plan_error::HttpPlanError;
 use super::route::{Route, RouteEdits, RouteParts, RuleCache};
+use combined::CombinedRoutes;
 
 /// The name under which requests without a route are counted. No route can have it.
 const NO_ROUTE: &str = "#none";
@@ -34,6 +36,9 @@ pub struct HttpRule {
     pub(super) trusted_proxies: Vec<IpNet>,
     pub(super) router: Router,
     pub(super) alternatives: Alternatives,
+    combined: CombinedRoutes,
+    /// The host and target of each auth service, joined.
+    pub(super) auth_urls: HashSet<String>,
     pub(super) identity_headers: IdentityHeaders,
     /// Whether a route matches on a header that only trusted proxies may send.
     pub(super) matches_trusted_header: bool,
@@ -89,17 +94,20 @@ impl HttpRule {
         };
         let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback = default_parts.map(|parts| build(&fallback_plan(plan), parts));
+        let fallback = default_parts.map(|parts| build(&plan.default_route(), parts));
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
+        // Dry-run limits protect nothing, but must count the same requests as enforced limits.
+        let is_protected = routes
+            .iter()
+            .any(|route| route.is_protected() || route.parts.limits.len() > plan.rate_limits.len());
         Ok(HttpRule {
             options: Arc::clone(&plan.options),
             trusted_proxies: plan.trusted_proxies.clone(),
             router,
-            alternatives: Alternatives::new(
-                &matches,
-                routes.iter().any(|route| route.is_protected()),
-            ),
+            alternatives: Alternatives::new(&matches, is_protected),
+            combined: CombinedRoutes::default(),
+            auth_urls: plan.all_options().filter_map(auth_url).collect(),
             identity_headers,
             matches_trusted_header,
             routes,
@@ -133,7 +141,12 @@ impl HttpRule {
     /// The route that serves a request with this `head`, whose path is normalized.
     #[doc(hidden)]
     pub fn route_for(&self, head: &RequestHead<'_>) -> Option<&Arc<Route>> {
-        let index = self.router.find(head, head.path);
+        self.route_at(self.router.find(head, head.path))
+    }
+
+    /// The route for a result of the router. `None` selects the default backends.
+    #[inline]
+    pub(super) fn route_at(&self, index: Option<usize>) -> Option<&Arc<Route>> {
         index.map(|index| &self.routes[index]).or(self.fallback.as_ref())
     }
 
@@ -203,25 +216,7 @@ impl fmt::Debug for HttpRule {
     }
 }
 
-/// The rule's default backends, described as a route.
-fn fallback_plan(plan: &HttpPlan) -> RoutePlan {
-    RoutePlan {
-        name: String::new(),
-        matches: RouteMatch::default(),
-        conditions: Vec::new(),
-        rewrite: None,
-        quotas: plan.quotas.clone(),
-        action: RouteAction::Forward(Vec::new()),
-        strip_prefix: plan.strip_prefix.clone(),
-        rewrite_prefix: plan.rewrite_prefix.clone(),
-        request_headers: plan.request_headers.clone(),
-        response_headers: plan.response_headers.clone(),
-        rate_limits: Vec::new(),
-        caps: Default::default(),
-        queue: Default::default(),
-        bandwidth: Default::default(),
-        access: Default::default(),
-        authorization: None,
-        options: Arc::clone(&plan.options),
-    }
+fn auth_url(options: &HttpOptions) -> Option<String> {
+    let AuthMethod::Forward(plan) = &options.auth.as_ref()?.by else { return None };
+    Some(format!("{}{}", plan.host, plan.target))
 }

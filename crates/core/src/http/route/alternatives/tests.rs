@@ -48,8 +48,15 @@ fn look_up(
         normalized_path: &normalized_path,
         interpretations: &interpretations,
         edits: Edits::NONE,
+        forwarded_headers: Some(&ForwardedHeaders::NONE),
     };
-    (router.find(&head, &normalized_path), Alternatives::new(&plans, true).find(&router, &request))
+    let mut found = Vec::new();
+    let visited = Alternatives::new(&plans, true).visit(&router, &request, &mut |reading| {
+        if !found.contains(&reading.alternative) {
+            found.push(reading.alternative);
+        }
+    });
+    (router.find(&head, &normalized_path), visited.map(|()| found))
 }
 
 /// One route for each of the `values` of the header `name`.

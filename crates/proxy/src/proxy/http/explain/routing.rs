@@ -1,5 +1,6 @@
 //! Describes the decisions that the request reader has made: the client, the route, access and CORS.
 
+use super::ambiguity;
 use crate::http::header_list::HeaderList;
 use crate::http::message::RequestHead;
 use crate::http::path;
@@ -37,7 +38,9 @@ pub(super) fn describe(reader: &RequestReader<'_>, request: &Request, out: &mut 
             false => reader.fields_from_untrusted_peer(head.fields),
         };
         let method = announced.unwrap_or(head.method);
-        describe_routes(reader, &RequestHead { method, fields: &fields, ..*head }, out);
+        let head = RequestHead { method, fields: &fields, ..*head };
+        describe_routes(reader, &head, out);
+        ambiguity::describe(reader, request, &head, out);
     });
     if header("origin").is_some() {
         out.cors = describe_cors(reader, request, is_preflight);

@@ -10,7 +10,7 @@ use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
 
-use super::access::is_unsafe_as_url;
+use super::ambiguity::is_unsafe_as_url;
 use super::context::HeadersContext;
 use super::response::{Response, ResponseSource};
 

@@ -17,7 +17,8 @@ use crate::http::request::parse_request;
 use crate::http::{path, request_id};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::UploadError;
-use crate::proxy::http::filter::{HeadersContext, RoutingContext};
+use crate::proxy::http::filter::{Filter, HeadersContext, RoutingContext, ambiguity};
+use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::stream::{BodyReader, BodyRules, BodyStart, RequestBody};
 use crate::proxy::outcome::Reason;
@@ -162,7 +163,7 @@ impl RequestReader<'_> {
         }
     }
 
-    /// Finds the route and runs [`Filter::on_headers`](crate::proxy::http::filter::Filter::on_headers).
+    /// Finds the route and runs [`Filter::on_headers`].
     fn route(
         &self,
         head: &RequestHead<'_>,
@@ -204,31 +205,29 @@ impl RequestReader<'_> {
             http: self.http,
         };
         self.http.filters.on_route(&routing, request)?;
-        let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
+        let route = self.http.route_at(index);
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
         request.route = Some(Arc::clone(route));
         if let Some(patterns) = &route.capture_patterns {
             request.captures = patterns.capture(&normal_path).map(Box::new);
         }
-        // An auth service evaluates the path with its dot segments resolved, so the backend must
-        // not get a chance to read them as names. Rewrites and captures pass on parts of the
-        // normalized path, so the ambiguity check must examine that path.
-        let is_normalized = route.options.normalize_path
-            || route.rewrite.is_some()
-            || route.capture_patterns.is_some()
-            || route.has_forward_auth() && path::has_dot_segments(head.path);
-        let cx = HeadersContext {
+        let combined;
+        let mut cx = HeadersContext {
             head,
             routed_head,
             origin,
             normal_path: &normal_path,
-            forwarded_path: if is_normalized { &normal_path } else { head.path },
+            forwarded_path: route.forwarded_path(head.path, &normal_path),
             identity: self.identity,
             rule: self.rule,
             http: self.http,
             route,
         };
-        route.filters.iter().try_for_each(|filter| filter.on_headers(&cx, request))
+        if let Some(resolved) = ambiguity::resolve(&cx, index).transpose() {
+            combined = switch_route(&cx, resolved, request)?;
+            cx.route = &combined;
+        }
+        cx.route.filters.iter().try_for_each(|filter| filter.on_headers(&cx, request))
     }
 
     /// The `fields` that routes may match on if the peer is not a trusted proxy.
@@ -278,4 +277,18 @@ impl RequestReader<'_> {
         }
         request.body = Some(body);
     }
+}
+
+/// Rejects an ambiguous request, or moves it to the `resolved` route. The access filter of the matched
+/// route runs first, because its errors take precedence and the new route has no access list.
+#[cold]
+fn switch_route(
+    cx: &HeadersContext<'_>,
+    resolved: Result<Arc<Route>, ProxyError>,
+    request: &mut Request,
+) -> Result<Arc<Route>, ProxyError> {
+    for filter in cx.route.filters.iter().filter(|filter| matches!(filter, Filter::Access(_))) {
+        filter.on_headers(cx, request)?;
+    }
+    Ok(Arc::clone(request.route.insert(resolved?)))
 }

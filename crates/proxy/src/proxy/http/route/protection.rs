@@ -1,5 +1,8 @@
 //! The protections that a route enforces. A request must not evade one by matching another route,
 //! either with a spelling that its backend reads differently or because the routes overlap.
+//!
+//! A barrier is a protection that decides who may send a request. The other protections are limits,
+//! which decide how often.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -44,6 +47,13 @@ impl Protections {
             Protections::new(route, limits, &inherited)
         };
         plan.routes.iter().map(of_route).collect()
+    }
+
+    /// The barriers of the route of `plan`.
+    pub fn barriers_of(plan: &RoutePlan) -> Self {
+        let mut all = Protections::new(plan, std::iter::empty(), &InheritedLimits::default());
+        all.0.retain(Protection::is_barrier);
+        all
     }
 
     /// The protections of the route of `plan`, to which these rate `limits` apply.
@@ -123,10 +133,17 @@ impl Protections {
 
     /// Whether `client` would bypass a restriction if the route with the `other` protections served it.
     pub(super) fn is_evaded(&self, other: &Protections, client: IpAddr) -> bool {
-        self.0.iter().any(|required| match required {
-            Protection::Access(access, _) => !access.allows(client),
-            _ => !other.0.iter().any(|other| other.implies(required)),
-        })
+        self.0.iter().any(|required| required.is_evaded(other, client))
+    }
+
+    /// Like [`Protections::is_evaded`], but considers only barriers, and returns the quoted key of one.
+    pub(super) fn evaded_barrier(
+        &self,
+        other: &Protections,
+        client: IpAddr,
+    ) -> Option<&'static str> {
+        let mut barriers = self.0.iter().filter(|required| required.is_barrier());
+        barriers.find(|required| required.is_evaded(other, client)).map(Protection::key)
     }
 
     pub(super) fn is_blocking(&self) -> bool {
@@ -135,6 +152,17 @@ impl Protections {
 }
 
 impl Protection {
+    fn is_barrier(&self) -> bool {
+        !matches!(self, Self::RateLimits(_) | Self::Cost(_) | Self::AutoBan)
+    }
+
+    fn is_evaded(&self, other: &Protections, client: IpAddr) -> bool {
+        match self {
+            Self::Access(access, _) => !access.allows(client),
+            _ => !other.0.iter().any(|other| other.implies(self)),
+        }
+    }
+
     /// Whether this protection enforces everything that the `required` one of another route does.
     fn implies(&self, required: &Protection) -> bool {
         match (self, required) {
