@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use serde_json::Value;
 
-use super::file::{File, Http, INHERITED, Route, Rule, to_json};
+use super::file::{File, Http, INHERITED, Route, Rule, Upstream, to_json};
 use super::plan::Plan;
 use super::schema::{Key, Kind};
 use crate::base::hex;
@@ -96,13 +96,24 @@ fn count_keys(plan: &OverridePlan) -> Vec<(String, usize)> {
 
 /// Converts the configuration to the JSON that is hashed, without node-specific settings.
 ///
-/// Rules and routes are encoded one at a time, because a tree of thousands of routes with all their
-/// defaults would take more memory than the running node.
+/// Upstreams, rules and routes are encoded one at a time, because a tree of thousands of them with
+/// all their defaults would take more memory than the running node.
 fn canonical(mut file: File) -> String {
     let rules = std::mem::take(&mut file.rules).into_iter().flatten().map(canonical_rule);
+    let mut lists = vec![("rules", encode_list(rules))];
+    let upstreams = std::mem::take(&mut file.upstreams);
+    if !upstreams.is_empty() {
+        lists.push(("upstreams", encode_list(upstreams.iter().flatten().map(canonical_upstream))));
+    }
     let mut json = to_json(&file);
     hide_keys(&mut json, File::KEYS);
-    encode(json, Some(("rules", rules.collect())))
+    encode(json, lists)
+}
+
+fn canonical_upstream(upstream: &Upstream) -> String {
+    let mut json = to_json(upstream);
+    hide_keys(&mut json, Upstream::KEYS);
+    encode(json, Vec::new())
 }
 
 /// Omits default and inherited values from `http` and `routes`, and omits the keys themselves if
@@ -123,11 +134,14 @@ fn canonical_rule(mut rule: Rule) -> String {
         options[key] = value.clone();
         json["http"][key] = value.clone();
     }
+    if routes.is_empty() {
+        return encode(json, Vec::new());
+    }
     let default = to_json(&Route::default());
     let routes = routes.into_iter().flatten();
-    let routes: Vec<_> =
-        routes.map(|route| canonical_route(&route, &json, &options, &default)).collect();
-    encode(json, (!routes.is_empty()).then_some(("routes", routes)))
+    let routes =
+        encode_list(routes.map(|route| canonical_route(&route, &json, &options, &default)));
+    encode(json, vec![("routes", routes)])
 }
 
 /// Omits the values that `route` has in common with its `rule`, with the rule's HTTP `options` or
@@ -145,7 +159,7 @@ fn canonical_route(route: &Route, rule: &Value, options: &Value, default: &Value
         }
     }
     remove_equal_keys(&mut json, default);
-    encode(json, None)
+    encode(json, Vec::new())
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
@@ -224,14 +238,32 @@ fn remove_keys(section: &mut Value, keys: &[&str]) {
 }
 
 /// Encodes `section` with sorted keys, so that the result does not depend on the JSON crate's map
-/// order. `list` sets one key to a list of items that are already encoded.
-fn encode(mut section: Value, list: Option<(&str, Vec<String>)>) -> String {
+/// order. `encoded` sets keys to values that are already encoded.
+fn encode(mut section: Value, encoded: Vec<(&str, String)>) -> String {
     section.sort_all_objects();
-    let Some((list_key, items)) = list else { return section.to_string() };
+    if encoded.is_empty() {
+        return section.to_string();
+    }
     let fields = section.as_object().into_iter().flatten();
     let mut fields: BTreeMap<_, _> =
         fields.map(|(key, value)| (key.as_str(), value.to_string())).collect();
-    fields.insert(list_key, format!("[{}]", items.join(",")));
-    let fields: Vec<_> = fields.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
-    format!("{{{}}}", fields.join(","))
+    fields.extend(encoded);
+    let mut parts = vec!["{"];
+    for (index, (key, value)) in fields.iter().enumerate() {
+        parts.extend([if index == 0 { "\"" } else { ",\"" }, *key, "\":", value.as_str()]);
+    }
+    parts.push("}");
+    parts.concat()
+}
+
+/// Joins `items` that are already encoded into a JSON array.
+fn encode_list(items: impl Iterator<Item = String>) -> String {
+    let mut list = String::from("[");
+    for (index, item) in items.enumerate() {
+        if index > 0 {
+            list.push(',');
+        }
+        list += &item;
+    }
+    list + "]"
 }

@@ -15,6 +15,10 @@ use super::variables::{self, Environment};
 use super::written::PlanSource;
 use super::{digest, schema_check, validate, yaml};
 use crate::base::file::{open, open_typed};
+use crate::net::release_free_memory;
+
+/// Loading a configuration with fewer fields needs only a few megabytes.
+const MIN_FIELDS_FOR_RELEASE: usize = 2000;
 
 /// A loaded, valid configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -144,6 +148,14 @@ fn parse_texts(
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
 
+/// Returns the memory that a step of loading a large configuration has freed to the kernel. The
+/// allocator would keep it for a second, and the next step can reuse only a part of it.
+pub(super) fn release_after_step(field_count: usize) {
+    if field_count >= MIN_FIELDS_FOR_RELEASE {
+        release_free_memory();
+    }
+}
+
 /// A deserialized file that has not been validated yet.
 pub(super) struct Draft {
     pub(super) file: File,
@@ -188,6 +200,7 @@ impl Draft {
     ) -> Result<Draft, ConfigErrors> {
         let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
         drop(tree);
+        release_after_step(positions.fields.len());
         match File::from_checked(&checked) {
             Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
             Err(message) => {
@@ -206,6 +219,8 @@ impl Draft {
         copies: &FileCopies,
         shared: Option<&SharedRules>,
     ) -> Result<Loaded, ConfigErrors> {
+        let field_count = self.positions.fields.len();
+        release_after_step(field_count);
         let validate::Validated { mut plan, errors, mut warnings, fingerprints } =
             validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
         let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
@@ -213,7 +228,9 @@ impl Draft {
             return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));
         }
         drop((self.written, self.positions));
+        release_after_step(field_count);
         plan.settings_digest = digest::digest(self.file);
+        release_after_step(field_count);
         plan.digest = digest::with_overrides_files(&plan);
         warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         Ok(Loaded { plan, warnings, fingerprints, source: Source::default() })

@@ -301,7 +301,7 @@ impl Checker {
         self.disabled |= is_disabled(node);
         let is_optional =
             |key: &Key| field.is_empty() && key.name == "rules" && shares_config(node);
-        let mut checked = Mapping::new();
+        let mut checked = Mapping::with_capacity(pairs.len());
         let mut seen: HashMap<&str, u64> = HashMap::new();
         let is_near_overrides = LazyCell::new(|| has_overrides(pairs));
         for (key_node, value) in pairs {

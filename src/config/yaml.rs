@@ -121,7 +121,8 @@ impl Builder {
                 let value = if null {
                     Value::Null
                 } else {
-                    Value::Scalar { text: text.into_owned(), plain }
+                    // The parser's strings have far more capacity than most values need.
+                    Value::Scalar { text: String::from(&*text), plain }
                 };
                 self.finish_node(SpannedNode { position, value }, anchor, size)?;
             }

@@ -6,13 +6,18 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::expansion::without_keys;
 use crate::base::RuleName;
 use crate::config::file::{File, Items, Mapping, Route, Yaml, to_json};
+use crate::config::load::release_after_step;
 use crate::config::plan::Plan;
 use crate::config::schema::Kind;
 use crate::config::schema::walk::{for_each_text, join};
 use crate::config::schema_check;
 use crate::config::written::{ContentHash, PlanSource};
+
+/// Maximum number of edited routes that are in memory with their defaults.
+const ROUTE_BATCH_SIZE: usize = 256;
 
 /// The paths of the settings that differ. Added and removed rules are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,7 +85,10 @@ impl ParsedConfig {
     /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
     pub(in crate::config) fn from_source(written: &PlanSource) -> Option<ParsedConfig> {
         let (tree, names) = written.source.expand(|_, _| {}).ok()?;
-        let (checked, ..) = schema_check::check(&tree, File::KEYS, names);
+        let (checked, positions, _) = schema_check::check(&tree, File::KEYS, names);
+        let field_count = positions.fields.len();
+        drop((tree, positions));
+        release_after_step(field_count);
         let mut files: HashMap<_, Files> = HashMap::new();
         for_each_text(&checked, |value| {
             if matches!(value.kind, Kind::Path) {
@@ -92,9 +100,9 @@ impl ParsedConfig {
         Some(ParsedConfig { written: checked, files })
     }
 
-    /// The settings outside `rules:` as JSON, in the form that `mode` compares.
+    /// The settings outside `rules:` and `upstreams:` as JSON, in the form that `mode` compares.
     fn global_settings(&self, mode: CompareMode) -> Value {
-        let written = Yaml::Mapping(without_key(&self.written, "rules"));
+        let written = Yaml::Mapping(without_keys(&self.written, &["rules", "upstreams"]));
         match mode {
             CompareMode::FilesOnly => Value::Null,
             CompareMode::Canonical => to_json(&File::from_checked(&written).ok()),
@@ -123,6 +131,7 @@ pub(in crate::config) fn compare(
         "",
         &mut diff.global,
     );
+    collect_upstream_changes(&old.written, &new.written, mode, &mut diff.global);
     collect_changed_files(old.files.get(&None), new.files.get(&None), &mut diff.global);
     diff.global.sort_by_key(|path| File::KEYS.iter().position(|key| key.name == first_key(path)));
     for &(name, old_index, new_index) in rules {
@@ -155,6 +164,38 @@ pub fn first_key(path: &str) -> &str {
     path.split(['.', '[']).next().unwrap_or(path)
 }
 
+/// Appends the paths at which the upstreams of two written files differ. Only edited upstreams are
+/// expanded with their defaults, one at a time.
+fn collect_upstream_changes(old: &Yaml, new: &Yaml, mode: CompareMode, paths: &mut Vec<String>) {
+    let expand = match mode {
+        CompareMode::FilesOnly => return,
+        CompareMode::Canonical => canonical_upstream,
+        CompareMode::Written => |upstream: &Yaml| to_json(upstream),
+    };
+    for i in edited_items(old, new, "upstreams", paths) {
+        let [old, new] = [old, new].map(|file| expand(&file["upstreams"][i]));
+        collect_changed_values(&old, &new, &format!("upstreams[{i}]"), paths);
+    }
+}
+
+fn canonical_upstream(written: &Yaml) -> Value {
+    let file = Mapping::from_iter([("upstreams".into(), Yaml::Sequence(vec![written.clone()]))]);
+    let file = File::from_checked(&Yaml::Mapping(file));
+    to_json(&file.ok().and_then(|mut file| file.upstreams.pop()))
+}
+
+/// The indexes at which the lists under `key` differ. If their lengths differ, the whole list counts
+/// as changed, and `key` is appended to `paths` instead.
+fn edited_items(old: &Yaml, new: &Yaml, key: &str, paths: &mut Vec<String>) -> Vec<usize> {
+    let [before, after] =
+        [old, new].map(|section| section[key].as_sequence().map_or(&[][..], Vec::as_slice));
+    if before.len() != after.len() {
+        paths.push(key.to_owned());
+        return Vec::new();
+    }
+    (0..after.len()).filter(|i| before[*i] != after[*i]).collect()
+}
+
 /// Appends the paths at which two written rules differ. Only edited routes are expanded with their
 /// defaults, because a rule can have thousands of routes.
 fn collect_rule_changes(old: &Yaml, new: &Yaml, mode: CompareMode, paths: &mut Vec<String>) {
@@ -164,25 +205,23 @@ fn collect_rule_changes(old: &Yaml, new: &Yaml, mode: CompareMode, paths: &mut V
     if mode == CompareMode::Written {
         return collect_changed_values(&to_json(old), &to_json(new), "", paths);
     }
-    let [before, after] =
-        [old, new].map(|rule| rule["routes"].as_sequence().map_or(&[][..], Vec::as_slice));
-    let mut edited = Vec::new();
-    if before.len() == after.len() {
-        edited.extend((0..after.len()).filter(|i| before[*i] != after[*i]));
-    } else {
-        paths.push("routes".to_owned());
-    }
-    let [(old, old_routes), (new, new_routes)] =
-        [old, new].map(|rule| canonical_rule(rule, &edited).unwrap_or_default());
-    collect_changed_values(&old, &new, "", paths);
-    for (i, (old, new)) in edited.iter().zip(old_routes.iter().zip(&new_routes)) {
-        collect_changed_values(&to_json(old), &to_json(new), &format!("routes[{i}]"), paths);
+    let edited = edited_items(old, new, "routes", paths);
+    // The settings of a disabled cache count only if the rule is expanded with a cached route.
+    let sample = &edited[..edited.len().min(ROUTE_BATCH_SIZE)];
+    let [before, after] = [old, new].map(|rule| canonical_rule(rule, sample).unwrap_or_default().0);
+    collect_changed_values(&before, &after, "", paths);
+    for batch in edited.chunks(ROUTE_BATCH_SIZE) {
+        let [before, after] =
+            [old, new].map(|rule| canonical_rule(rule, batch).unwrap_or_default().1);
+        for (i, (old, new)) in batch.iter().zip(before.iter().zip(&after)) {
+            collect_changed_values(&to_json(old), &to_json(new), &format!("routes[{i}]"), paths);
+        }
     }
 }
 
 /// The canonical settings of a `written` rule without its routes, and the routes at `route_indexes`.
 fn canonical_rule(written: &Yaml, route_indexes: &[usize]) -> Option<(Value, Items<Route>)> {
-    let mut rule = without_key(written, "routes");
+    let mut rule = without_keys(written, &["routes"]);
     rule.insert(
         "routes".into(),
         route_indexes.iter().map(|i| written["routes"][*i].clone()).collect(),
@@ -203,12 +242,6 @@ fn canonical_rule(written: &Yaml, route_indexes: &[usize]) -> Option<(Value, Ite
         }
     }
     Some((settings, routes))
-}
-
-fn without_key(section: &Yaml, omitted: &str) -> Mapping {
-    let entries = section.as_mapping().into_iter().flatten();
-    let kept = entries.filter(|(key, _)| key.as_str() != Some(omitted));
-    kept.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Appends the most specific paths at which the values differ. A missing key equals null.

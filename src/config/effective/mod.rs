@@ -3,6 +3,7 @@
 
 mod defaults;
 pub mod diff;
+mod expansion;
 mod mask;
 mod overridden;
 mod render;

@@ -16,8 +16,9 @@ use crate::traffic::Rates;
 /// Beyond this many errors, unknown names get no suggestion, because each one searches all names.
 const MAX_SUGGESTIONS: usize = 100;
 
-/// The upstreams of a configuration, by name.
-pub(super) type Upstreams = BTreeMap<Arc<str>, Definition>;
+/// The upstreams of a configuration, by name. They are boxed, because half of a B-tree's slots are
+/// empty.
+pub(super) type Upstreams = BTreeMap<Arc<str>, Box<Definition>>;
 
 /// One item of `upstreams:`.
 pub(super) struct Definition {
@@ -51,7 +52,7 @@ pub(super) fn define(
             PoolPlan { upstream: Some(Arc::clone(&name)), ..plan(context, tcp, diagnostics) };
         diagnostics
             .upstreams
-            .insert(Arc::clone(&name), Definition { path, plan, uses: Vec::new() });
+            .insert(Arc::clone(&name), Box::new(Definition { path, plan, uses: Vec::new() }));
         names.push(name);
     }
     names
@@ -71,7 +72,8 @@ pub(super) fn resolve(
         let hint = "keep one of them, and list shared backends in the upstream";
         diagnostics.error(&field, "cannot be combined with `backends`", hint);
     }
-    let Some(Definition { plan, uses, .. }) = diagnostics.upstreams.get_mut(name) else {
+    let Some(Definition { plan, uses, .. }) = diagnostics.upstreams.get_mut(name).map(Box::as_mut)
+    else {
         report_unknown(name, &field, diagnostics);
         return None;
     };
