@@ -266,12 +266,7 @@ impl<O: Operation> Handler<O> for FakeNode {
     fn handle(&self, request: O::Request) -> ApiFuture<'_, Reply<O>> {
         let json = self.respond(O::ID, &request);
         Box::pin(async move {
-            let mut response: O::Response = serde_json::from_str(&json?.to_string()).unwrap();
-            // The YAML text is not part of the JSON.
-            if let Some(config) = (&mut response as &mut dyn Any).downcast_mut::<RunningConfig>() {
-                let query = (&request as &dyn Any).downcast_ref::<ConfigQuery>().unwrap();
-                config.yaml = format!("{query:?}");
-            }
+            let response: O::Response = serde_json::from_str(&json?.to_string()).unwrap();
             Ok(response)
         })
     }
@@ -310,7 +305,10 @@ impl FakeNode {
                 if query.rule.as_ref().is_some_and(|rule| rule != "web") {
                     return Err(CommandError::NotFound("there is no such rule".to_owned()));
                 }
-                json!(RunningConfig::default())
+                match query.yaml {
+                    true => json!(format!("{query:?}")),
+                    false => json!(json!(RunningConfig::<Value>::default()).to_string()),
+                }
             }
             OperationId::TestPeers => {
                 let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };

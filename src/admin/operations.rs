@@ -25,8 +25,8 @@ use super::key_usage::{self, KeyRequest, KeyUsage};
 use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::Overview;
 use super::purge::{self, PurgeResult};
-use super::response::{HttpResponse, error, json, respond};
-use super::running_config::{ConfigQuery, RunningConfig};
+use super::response::{HttpResponse, json, respond};
+use super::running_config::ConfigQuery;
 use super::shared_config::{
     self, ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange, ConfigHistory,
 };
@@ -114,7 +114,7 @@ operations! {
         |input| TailRequest::from_body(input.body);
 
     /// Get the running configuration
-    GetConfig(ConfigQuery) -> RunningConfig: Read "/api/v1/config" { schema: "Config" }
+    GetConfig(ConfigQuery) -> String: Read "/api/v1/config" { schema: "Config" }
         |input| ConfigQuery::parse(input.query), config_response;
 
     /// Validate a bundle on all nodes and activate it everywhere
@@ -252,12 +252,10 @@ fn scoped<T>(input: &Input<'_>, request: T) -> Result<Scoped<T>, CommandError> {
     Ok((request, input.query.all_nodes()?))
 }
 
-fn config_response(input: &Input<'_>, config: RunningConfig) -> HttpResponse {
-    match input.query.get("format") {
-        None | Some("json") => json(StatusCode::OK, &config),
-        Some("yaml") => respond(StatusCode::OK, "application/yaml", config.yaml),
-        Some(_) => error(StatusCode::BAD_REQUEST, "`format` must be `json` or `yaml`"),
-    }
+/// The handler has encoded the `text` already, because that can take too long for the control thread.
+fn config_response(input: &Input<'_>, text: String) -> HttpResponse {
+    let is_yaml = input.query.get("format") == Some("yaml");
+    respond(StatusCode::OK, if is_yaml { "application/yaml" } else { "application/json" }, text)
 }
 
 fn report_response(_: &Input<'_>, report: ApplyReport) -> HttpResponse {

@@ -14,6 +14,8 @@ pub struct ConfigQuery {
     pub changed: bool,
     /// Only this rule.
     pub rule: Option<String>,
+    /// Return commented YAML instead of JSON.
+    pub yaml: bool,
 }
 
 impl ConfigQuery {
@@ -32,20 +34,24 @@ impl ConfigQuery {
             }
         };
         let rule = query.get("rule").filter(|rule| !rule.is_empty()).map(str::to_owned);
-        Ok(ConfigQuery { changed, rule })
+        let yaml = match query.get("format") {
+            None | Some("json") => false,
+            Some("yaml") => true,
+            Some(_) => {
+                return Err(CommandError::Invalid("`format` must be `json` or `yaml`".to_owned()));
+            }
+        };
+        Ok(ConfigQuery { changed, rule, yaml })
     }
 }
 
 /// `GET /api/v1/config`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct RunningConfig {
+pub struct RunningConfig<C = serde_json::Value> {
     /// The digest of the entire configuration, as in `GET /api/v1/status`.
     pub digest: String,
     /// The configuration, with its defaults and without secrets.
-    pub config: serde_json::Value,
+    pub config: C,
     /// The source of each non-default value, by path, such as `rules[0].listen`.
     pub origins: BTreeMap<String, String>,
-    /// The configuration as commented YAML, for `?format=yaml`.
-    #[serde(skip)]
-    pub yaml: String,
 }

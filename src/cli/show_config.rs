@@ -2,6 +2,7 @@
 //! revisions of the shared configuration.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::admin::operations::GetConfig;
 use crate::admin::running_config::RunningConfig;
@@ -12,6 +13,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::admin_api::{JsonArgs, NodeArgs, ViewArgs, admin_client, with_query};
 use super::apply::{self, RollbackArgs};
 use super::console::{CliError, block_on, failed, print};
+
+/// A large configuration takes seconds to render, and may first wait for a reload.
+const SHOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigCommand {
@@ -85,8 +89,8 @@ fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
     if args.format == Format::Yaml {
         return print(&effective.to_yaml());
     }
-    let (config, origins) = (effective.to_json(), effective.origins());
-    let output = RunningConfig { digest: plan.digest, config, origins, yaml: String::new() };
+    let output =
+        RunningConfig { digest: plan.digest, origins: effective.origins(), config: effective };
     print(&(serde_json::to_string(&output).map_err(failed)? + "\n"))
 }
 
@@ -95,6 +99,6 @@ fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let format = (args.format == Format::Yaml).then_some("yaml");
     let changed = args.changed.then_some("true");
     let query = [("changed", changed), ("rule", args.rule.as_deref()), ("format", format)];
-    let client = admin_client(&args.node)?;
+    let client = admin_client(&args.node)?.with_timeout(SHOW_TIMEOUT);
     print(&block_on(client.get_text(&with_query(GetConfig::PATH, &query)))?.map_err(failed)?)
 }

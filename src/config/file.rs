@@ -50,6 +50,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::max_memory::MaxMemory;
@@ -126,6 +127,11 @@ pub(super) fn to_json(section: &impl Serialize) -> serde_json::Value {
     serde_json::to_value(section).unwrap_or_default()
 }
 
+/// Round-trips a section of a valid configuration through its type `T` to fill in defaults.
+pub(super) fn fill_defaults<T: DeserializeOwned + Serialize>(checked: &Yaml) -> Yaml {
+    serde_yaml::to_value(T::deserialize(checked).ok()).unwrap_or_default()
+}
+
 /// A list in which rejected items are `None`, so that the others keep their index.
 pub(super) type Items<T> = Vec<Option<T>>;
 
@@ -193,19 +199,6 @@ impl File {
     pub(super) fn from_checked(checked: &Yaml) -> Result<File, String> {
         let file = File::deserialize(checked).map_err(|error| error.to_string())?;
         Ok(file.without_disabled().with_udp_defaults(checked))
-    }
-
-    /// Round-trips `checked` through the file types to fill in defaults. The result omits the HTTP
-    /// routes, because there can be thousands and each expands to many kilobytes.
-    pub(super) fn fill_defaults(checked: &Yaml) -> Result<Yaml, String> {
-        let mut file = File::deserialize(checked).map_err(|error| error.to_string())?;
-        file.rules.iter_mut().flatten().for_each(|rule| rule.routes.clear());
-        serde_yaml::to_value(&file).map_err(|error| error.to_string())
-    }
-
-    /// Fills in the defaults of one HTTP route of a file that [`File::fill_defaults`] has accepted.
-    pub(super) fn fill_route_defaults(checked: &Yaml) -> Yaml {
-        serde_yaml::to_value(Route::deserialize(checked).ok()).unwrap_or_default()
     }
 
     /// The defaults for an HTTP rule without `http:`.

@@ -1,27 +1,99 @@
 //! The running configuration of this node, with the backend overrides applied.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
 use super::backend_overrides::OverrideEntry;
 use super::changes::keys_requiring_restart;
 use super::instance::Node;
 use super::resolved_names::ResolvedNames;
+use crate::admin::commands::CommandError::{self, NotFound, Unavailable};
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::base::time;
 use crate::cluster::overrides::OverrideValue;
-use crate::config::effective::{BackendChange, OverriddenBackend, ShowOptions, show};
+use crate::config::effective::{
+    BackendChange, Format, OverriddenBackend, ShowOptions, memory_to_show, show_as,
+};
+use crate::net::release_free_memory;
+
+/// A configuration that needs less memory than this is shown at any time.
+const MIN_RESERVED_BYTES: u64 = 1 << 20;
+/// How long a request waits for memory, which the previous response may still hold.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Returns the part of the running configuration that `query` selects.
+    /// Returns the text of the part of the running configuration that `query` selects.
+    ///
+    /// A large configuration is rendered on another thread, so that health probes do not wait. It
+    /// takes turns with reloads and with other such requests, so that their memory does not add up.
     ///
     /// # Errors
-    /// There is no such rule.
-    pub(super) fn running_config(&self, query: &ConfigQuery) -> Result<RunningConfig, String> {
+    /// There is no such rule, or the node has too little free memory.
+    pub(super) async fn running_config(
+        self: Arc<Self>,
+        query: ConfigQuery,
+    ) -> Result<String, CommandError> {
+        let plan = self.plan();
+        let bytes = spawn_blocking(move || memory_to_show(&plan)).await.map_err(unavailable)?;
+        if bytes < MIN_RESERVED_BYTES {
+            return self.render_config(&query);
+        }
+        let (sender, receiver) = oneshot::channel();
+        // A separate task keeps the lock until the thread is done, even if the client disconnects.
+        tokio::spawn(async move {
+            let _guard = self.reload_lock.lock().await;
+            if !sender.is_closed() {
+                let _ = sender.send(self.render_large_config(query, bytes).await);
+            }
+        });
+        receiver.await.map_err(unavailable)?
+    }
+
+    /// Renders the configuration once the node can spare `bytes` of memory.
+    async fn render_large_config(
+        self: &Arc<Self>,
+        query: ConfigQuery,
+        bytes: u64,
+    ) -> Result<String, CommandError> {
+        let deadline = time::now() + MEMORY_TIMEOUT;
+        while !self.memory.has_room_for(bytes) {
+            if time::now() >= deadline {
+                return Err(Unavailable(format!(
+                    "showing this configuration needs about {} MiB of memory, which would make the \
+                     node reject requests; raise `max_memory`, or run `tidegate config show FILE`",
+                    bytes >> 20
+                )));
+            }
+            release_free_memory();
+            tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
+        }
+        let node = Arc::clone(self);
+        let render = move || {
+            let text = node.render_config(&query);
+            release_free_memory();
+            text
+        };
+        spawn_blocking(render).await.map_err(unavailable)?
+    }
+
+    fn render_config(&self, query: &ConfigQuery) -> Result<String, CommandError> {
         let plan = self.plan();
         let options = ShowOptions { changed: query.changed, rule: query.rule.clone() };
         let names = self.resolved_names();
         let overridden = self.backend_overrides().into_iter().filter_map(overridden_backend);
         let overridden: Vec<_> =
             overridden.map(|change| with_configured_name(change, &names)).collect();
-        let effective = show(&plan, &options, &overridden)?;
+        let format = if query.yaml { Format::Yaml } else { Format::Json };
+        let config = show_as(format, &plan, &options, &overridden).map_err(NotFound)?;
+        if format == Format::Json {
+            let response =
+                RunningConfig { digest: plan.digest.clone(), origins: config.origins(), config };
+            return Ok(serde_json::to_string(&response).map_err(unavailable)? + "\n");
+        }
         let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
         let restart_note = match restart_keys.is_empty() {
             true => String::new(),
@@ -44,13 +116,14 @@ impl Node {
             split_notes +=
                 &format!("# A split overrides the weights of {}: {}\n", split.rule, split.backend);
         }
-        Ok(RunningConfig {
-            digest: plan.digest.clone(),
-            config: effective.to_json(),
-            origins: effective.origins(),
-            yaml: header + &restart_note + &split_notes + &effective.to_yaml(),
-        })
+        let mut text = config.to_yaml();
+        text.insert_str(0, &(header + &restart_note + &split_notes));
+        Ok(text)
     }
+}
+
+fn unavailable(error: impl std::error::Error) -> CommandError {
+    Unavailable(error.to_string())
 }
 
 /// Converts an override for display. Returns `None` if it does not apply on this node.

@@ -157,7 +157,7 @@ async fn limited_clients_and_config_accept_query_parameters() {
 
     let yaml = get(&fake, "/api/v1/config?format=yaml&changed=true&rule=web");
     assert_eq!(yaml.headers()[CONTENT_TYPE], "application/yaml");
-    let query = ConfigQuery { changed: true, rule: Some("web".into()) };
+    let query = ConfigQuery { changed: true, rule: Some("web".into()), yaml: true };
     assert_eq!(read_body(yaml).await, format!("{query:?}").into_bytes());
     assert_eq!(get(&fake, "/api/v1/config?rule=other").status(), StatusCode::NOT_FOUND);
     for invalid in

@@ -18,15 +18,21 @@ use std::collections::{HashMap, HashSet};
 
 use super::error::ConfigErrors;
 use super::file::{File, Yaml};
+use super::load::release_after_step;
 use super::plan::Plan;
 use super::schema_check;
 use super::written::PlanSource;
 
 pub(crate) use mask::{SecretMask, secret_values};
 pub use overridden::{BackendChange, OverriddenBackend};
-pub use render::EffectiveConfig;
+pub use render::{EffectiveConfig, Format};
 use secrets::Secrets;
 use walk::{Mode, Walker};
+
+/// The memory that [`show_as`] needs for each colon, comma and line of the source text.
+const BYTES_PER_SEPARATOR: usize = 400;
+/// The additional memory for the defaults of one rule.
+const BYTES_PER_RULE: usize = 4096;
 
 /// Selects the parts of a configuration to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +54,27 @@ pub fn show(
     options: &ShowOptions,
     overrides: &[OverriddenBackend],
 ) -> Result<EffectiveConfig, String> {
-    show_with(plan, options, overrides, false, |_| {})
+    show_with(plan, options, overrides, false, None, |_| {})
+}
+
+/// Like [`show`], but needs a fraction of the memory. The result can be rendered only in `format`.
+pub(crate) fn show_as(
+    format: Format,
+    plan: &Plan,
+    options: &ShowOptions,
+    overrides: &[OverriddenBackend],
+) -> Result<EffectiveConfig, String> {
+    show_with(plan, options, overrides, false, Some(format), |_| {})
+}
+
+/// Estimates the peak memory of [`show_as`] and its output, in bytes, without parsing the text.
+pub(crate) fn memory_to_show(plan: &Plan) -> u64 {
+    let source = &plan.written.source;
+    let shared = source.shared_rules().into_iter().flat_map(|rules| &rules.texts);
+    let lines = source.texts().iter().chain(shared).flat_map(|(_, text)| text.lines());
+    let settings = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let separators: usize = settings.map(|line| line.split([':', ',']).count()).sum();
+    (separators * BYTES_PER_SEPARATOR + plan.rules.len() * BYTES_PER_RULE) as u64
 }
 
 /// The settings of `plan` that differ from their defaults, as JSON. An HTTP route is null unless it
@@ -56,7 +82,8 @@ pub fn show(
 /// of routes takes longer than loading them.
 pub(crate) fn settings_at(plan: &Plan, fields: &[String]) -> Result<serde_json::Value, String> {
     let options = ShowOptions { changed: true, rule: None };
-    let config = show_with(plan, &options, &[], false, |file| clear_other_routes(file, fields))?;
+    let config =
+        show_with(plan, &options, &[], false, None, |file| clear_other_routes(file, fields))?;
     Ok(config.to_json())
 }
 
@@ -91,6 +118,7 @@ fn show_with(
     options: &ShowOptions,
     overrides: &[OverriddenBackend],
     reveal_secrets: bool,
+    format: Option<Format>,
     prune: impl FnOnce(&mut Yaml),
 ) -> Result<EffectiveConfig, String> {
     let PlanSource { source, name, dir, .. } = &plan.written;
@@ -102,18 +130,22 @@ fn show_with(
     let (tree, files) = expanded.map_err(errors)?;
     let (mut checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
     drop(tree);
+    let field_count = positions.fields.len();
+    release_after_step(field_count);
     let walk = Walker {
         plan,
         positions: &positions,
         dir,
         secrets: Secrets::new(unexpanded, reveal_secrets).with_required_headers(&checked),
         overrides,
+        format,
     };
     prune(&mut checked);
-    let canonical = File::fill_defaults(&checked)?;
-    let defaults = File::fill_defaults(&walk::without_values(&checked))?;
     let mode = if options.changed { Mode::Changed } else { Mode::Full };
-    let mut root = walk.root_node(&checked, (&canonical, &defaults), mode);
+    let mut root = walk.root_node(&checked, mode);
+    drop(walk);
+    drop((checked, positions));
+    release_after_step(field_count);
     if let Some(name) = &options.rule {
         let index = plan.rules.iter().position(|rule| *rule.name.0 == **name);
         let index = index.ok_or_else(|| {

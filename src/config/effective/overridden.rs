@@ -46,7 +46,7 @@ pub(super) fn with_overrides(
     if overrides.is_empty() {
         return items;
     }
-    let Some(pool) = pool_at(field, plan) else { return items };
+    let Some(pool) = pool_at(field, plan, overrides) else { return items };
     let changes = overrides.iter().filter(|change| change.pool == pool.rule);
     let mut added = Vec::new();
     for OverriddenBackend { backend, change, attribution, .. } in changes {
@@ -80,11 +80,20 @@ pub(super) fn with_overrides(
     items
 }
 
-/// The pool whose backend list is `field`.
-fn pool_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
+/// The pool whose backend list is `field`. An upstream is looked up only if it has `overrides`,
+/// because that searches all pools.
+fn pool_at<'p>(
+    field: &str,
+    plan: &'p Plan,
+    overrides: &[OverriddenBackend],
+) -> Option<&'p PoolPlan> {
     let owner = field.strip_suffix(".backends")?;
     if let Some(index) = owner.strip_prefix("upstreams[") {
         let name = plan.rules.upstreams.get(index.strip_suffix(']')?.parse::<usize>().ok()?)?;
+        let key = PoolPlan::upstream_key(name);
+        if overrides.iter().all(|change| change.pool != key) {
+            return None;
+        }
         return plan.rules.pools().find(|pool| pool.upstream.as_ref() == Some(name));
     }
     let rule = rule_at(field, plan)?;

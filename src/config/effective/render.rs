@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::base::text::{masked, steers};
 use crate::config::file::{Yaml, is_plain_text};
@@ -12,6 +14,15 @@ use crate::config::yaml::Position;
 
 /// Comments start in this column unless the line is longer.
 const COMMENT_COLUMN: usize = 56;
+
+/// An output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// YAML with comments.
+    Yaml,
+    /// JSON, and the origins of its values.
+    Json,
+}
 
 /// A value with an optional comment.
 #[derive(Clone, Debug)]
@@ -42,10 +53,14 @@ pub(super) enum Content {
     Section(Vec<(String, Node)>),
     /// An explanation in place of a value, rendered as a comment in YAML.
     Comment(String),
+    /// A list item as indented YAML lines.
+    YamlItem(Box<str>),
+    /// A list item as JSON, and the origins of its fields, relative to the item.
+    JsonItem(Box<RawValue>, Vec<(String, String)>),
 }
 
 /// An effective configuration, ready to render.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 pub struct EffectiveConfig(Node);
 
 impl Node {
@@ -110,23 +125,44 @@ impl Node {
         }
     }
 
+    /// Replaces an item of the list at `field` with its text, which is much smaller than its nodes.
+    pub(super) fn into_rendered_item(self, field: &str, format: Format) -> Node {
+        Node::new(match format {
+            Format::Yaml => {
+                let mut text = self.yaml_buffer();
+                // Each enclosing list indents its items by four spaces.
+                write_item(&mut text, &self, 4 * field.matches('.').count());
+                Content::YamlItem(text.as_str().into())
+            }
+            Format::Json => {
+                let mut origins = BTreeMap::new();
+                self.collect_origins("", &mut origins);
+                Content::JsonItem(to_raw_value(&self).unwrap_or_default(), Vec::from_iter(origins))
+            }
+        })
+    }
+
+    /// A string that is unlikely to grow, which would copy megabytes. Unused capacity is not resident.
+    fn yaml_buffer(&self) -> String {
+        String::with_capacity(2 * self.rendered_len())
+    }
+
+    /// The length of the items that are already rendered as YAML.
+    fn rendered_len(&self) -> usize {
+        match &self.content {
+            Content::YamlItem(text) => text.len(),
+            Content::List(items) => items.iter().map(Node::rendered_len).sum(),
+            Content::Section(entries) => entries.iter().map(|(_, node)| node.rendered_len()).sum(),
+            _ => 0,
+        }
+    }
+
     fn is_scalar(&self) -> bool {
         matches!(self.content, Content::Scalar(_) | Content::Variable(_))
     }
 
-    fn to_json(&self) -> Option<Value> {
-        Some(match &self.content {
-            Content::Scalar(value) | Content::Derived(value) => serde_json::to_value(value).ok()?,
-            Content::Variable(text) => text.as_str().into(),
-            Content::List(items) => items.iter().filter_map(Node::to_json).collect(),
-            Content::Section(entries) => {
-                let entries = entries.iter();
-                let entries =
-                    entries.filter_map(|(key, node)| Some((key.clone(), node.to_json()?)));
-                Value::Object(entries.collect::<Map<_, _>>())
-            }
-            Content::Comment(_) => return None,
-        })
+    fn is_comment(&self) -> bool {
+        matches!(self.content, Content::Comment(_))
     }
 
     /// Collects the comment of each non-default value into `origins`, keyed by field.
@@ -139,16 +175,39 @@ impl Node {
                 }
             }
             Content::List(items) if !items.iter().all(Node::is_scalar) => {
-                let items =
-                    items.iter().filter(|item| !matches!(item.content, Content::Comment(_)));
+                let items = items.iter().filter(|item| !item.is_comment());
                 items
                     .enumerate()
                     .for_each(|(i, item)| item.collect_origins(&format!("{field}[{i}]"), origins));
+            }
+            Content::JsonItem(_, relative) => {
+                for (key, origin) in relative {
+                    origins.insert(format!("{field}.{key}"), origin.clone());
+                }
             }
             _ => {
                 let comment = self.comment.as_ref().filter(|_| self.origin != Origin::Default);
                 origins.extend(comment.map(|comment| (field.to_owned(), comment.clone())));
             }
+        }
+    }
+}
+
+/// Produces JSON with sorted keys and without comments.
+impl Serialize for Node {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.content {
+            Content::Scalar(value) | Content::Derived(value) => value.serialize(serializer),
+            Content::Variable(text) => text.serialize(serializer),
+            Content::List(items) => {
+                serializer.collect_seq(items.iter().filter(|item| !item.is_comment()))
+            }
+            Content::Section(entries) => {
+                let entries = entries.iter().filter(|(_, node)| !node.is_comment());
+                BTreeMap::from_iter(entries.map(|(key, node)| (key, node))).serialize(serializer)
+            }
+            Content::JsonItem(json, _) => json.serialize(serializer),
+            Content::Comment(_) | Content::YamlItem(_) => serializer.serialize_none(),
         }
     }
 }
@@ -160,7 +219,7 @@ impl EffectiveConfig {
 
     /// Renders a loadable configuration, with comments that give the origin of each value.
     pub fn to_yaml(&self) -> String {
-        let mut out = String::new();
+        let mut out = self.0.yaml_buffer();
         if let Content::Section(entries) = &self.0.content {
             write_section(&mut out, entries, 0, "");
         }
@@ -169,7 +228,7 @@ impl EffectiveConfig {
 
     /// Renders the configuration as JSON.
     pub fn to_json(&self) -> Value {
-        self.0.to_json().unwrap_or_default()
+        serde_json::to_value(self).unwrap_or_default()
     }
 
     /// The origin of each non-default value, keyed by field, such as `rules[0].listen`.
@@ -210,23 +269,24 @@ fn write_value(out: &mut String, key: &str, node: &Node, indent: usize) {
             write_line(out, key, &format!("[{}]", items.join(", ")), node);
         }
         Content::List(items) => {
-            let is_empty = items.iter().all(|item| matches!(item.content, Content::Comment(_)));
+            let is_empty = items.iter().all(Node::is_comment);
             _ = writeln!(out, "{key}{}", if is_empty { " []" } else { "" });
-            let dash = format!("{}- ", " ".repeat(indent + 2));
-            for item in items {
-                match &item.content {
-                    Content::Section(entries) if !entries.is_empty() => {
-                        write_section(out, entries, indent + 4, &dash);
-                    }
-                    Content::Comment(text) => {
-                        _ = writeln!(out, "{}# {}", " ".repeat(indent + 2), masked(text))
-                    }
-                    _ => write_value(out, dash.trim_end(), item, indent + 2),
-                }
-            }
+            items.iter().for_each(|item| write_item(out, item, indent));
         }
         Content::Comment(text) => _ = writeln!(out, "{}# {}", " ".repeat(indent), masked(text)),
         scalar => write_line(out, key, &format_scalar(scalar), node),
+    }
+}
+
+/// Writes one item of a list whose key is indented by `indent` spaces.
+fn write_item(out: &mut String, item: &Node, indent: usize) {
+    let dash = format!("{}- ", " ".repeat(indent + 2));
+    match &item.content {
+        Content::Section(entries) if !entries.is_empty() => {
+            write_section(out, entries, indent + 4, &dash);
+        }
+        Content::YamlItem(text) => out.push_str(text),
+        _ => write_value(out, dash.trim_end(), item, indent + 2),
     }
 }
 

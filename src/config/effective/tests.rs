@@ -12,7 +12,9 @@ pub(in crate::config) fn assert_effective_config_round_trips(loaded: &Loaded) {
         let options = ShowOptions { changed, rule: None };
         for reveal_secrets in [true, false] {
             let shown =
-                show_with(&loaded.plan, &options, &[], reveal_secrets, |_| {}).unwrap().to_yaml();
+                show_with(&loaded.plan, &options, &[], reveal_secrets, Some(Format::Yaml), |_| {})
+                    .unwrap()
+                    .to_yaml();
             let reloaded = parse(&shown, "shown.yaml", &dir)
                 .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
             if reveal_secrets {
@@ -56,7 +58,8 @@ fn routes_get_their_defaults_one_at_a_time() {
     assert_eq!(line(&effective_yaml(text, true), "weight"), "weight: 7 # line 6");
     let (tree, files) = plan(text).written.source.expand(|_, _| {}).unwrap();
     let (checked, ..) = schema_check::check(&tree, File::KEYS, files);
-    assert!(File::fill_defaults(&checked).unwrap()["rules"][0]["routes"][0].is_null());
+    let (rule, _) = expansion::Expander::for_list("rules").unwrap().expand(&checked["rules"][0]);
+    assert!(rule["routes"][0].is_null() && rule["idle_timeout"].is_string());
 }
 
 #[test]
@@ -282,5 +285,27 @@ fn only_the_requested_routes_are_expanded() {
         let settings = settings_at(&plan, &[field.to_owned()]).unwrap();
         let status = |i: usize| settings["rules"][0]["routes"][i]["respond"]["status"].as_u64();
         assert_eq!([status(0), status(1)], expected, "{field}");
+    }
+}
+
+#[test]
+fn rendering_items_early_does_not_change_the_output() {
+    let plan = plan(
+        "upstreams: [{ name: a, backends: ['127.0.0.1:1'] }, { name: b, backends: ['127.0.0.1:2'] }]
+rules:
+  - { listen: 8001, upstream: a }
+  - name: web
+    listen: 8002
+    protocol: http
+    routes: [{ match: { path: /b }, upstream: b }, { respond: { status: 200, body: \"a\\nb\" } }]
+",
+    );
+    for (changed, rule) in [(false, None), (true, None), (false, Some("web".to_owned()))] {
+        let options = ShowOptions { changed, rule };
+        let tree = show(&plan, &options, &[]).unwrap();
+        assert_eq!(show_as(Format::Yaml, &plan, &options, &[]).unwrap().to_yaml(), tree.to_yaml());
+        let json = show_as(Format::Json, &plan, &options, &[]).unwrap();
+        assert_eq!(serde_json::to_string(&json).unwrap(), tree.to_json().to_string());
+        assert_eq!(json.origins(), tree.origins());
     }
 }

@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use std::path::{Path, absolute};
 
 use super::defaults::{ShownDefault, shown_default};
+use super::expansion::Expander;
 use super::overridden::{OverriddenBackend, with_overrides};
-use super::render::{Content, Node, percentage};
+use super::render::{Content, Format, Node, percentage};
 use super::secrets::Secrets;
 use super::udp_defaults::udp_default;
 use crate::config::file::{File, Mapping, Yaml};
@@ -34,36 +35,19 @@ pub(super) struct Walker<'a> {
     pub(super) dir: &'a Path,
     pub(super) secrets: Secrets,
     pub(super) overrides: &'a [OverriddenBackend],
+    /// If set, each item of a long list is rendered in this format as soon as it is built.
+    pub(super) format: Option<Format>,
 }
 
 /// A value as serialized by the file types, and its default.
 type CanonicalAndDefault<'a> = (&'a Yaml, &'a Yaml);
 
-/// Keeps the sections and lists of `checked` and removes its scalar values.
-pub(super) fn without_values(checked: &Yaml) -> Yaml {
-    match checked {
-        Yaml::Mapping(map) => {
-            let sections =
-                map.iter().filter(|(_, value)| value.is_mapping() || value.is_sequence());
-            Yaml::Mapping(
-                sections.map(|(key, value)| (key.clone(), without_values(value))).collect(),
-            )
-        }
-        // Preserve item indexes.
-        Yaml::Sequence(items) => Yaml::Sequence(items.iter().map(without_values).collect()),
-        _ => Yaml::Null,
-    }
-}
-
 impl Walker<'_> {
-    /// Builds the root node of the effective configuration. `checked` has the explicit settings,
-    /// and `filled` has their canonical values and their defaults.
-    pub(super) fn root_node(
-        &self,
-        checked: &Yaml,
-        filled: CanonicalAndDefault<'_>,
-        mode: Mode,
-    ) -> Node {
+    /// Builds the root node of the effective configuration. `checked` has the explicit settings.
+    pub(super) fn root_node(&self, checked: &Yaml, mode: Mode) -> Node {
+        let mut expander = Expander::for_file();
+        let (canonical, defaults) = expander.expand(checked);
+        let filled = (&canonical, defaults);
         let empty = Mapping::new();
         let written = checked.as_mapping().unwrap_or(&empty);
         Node::new(Content::Section(self.section_entries(File::KEYS, written, filled, "", mode)))
@@ -158,23 +142,21 @@ impl Walker<'_> {
                 Yaml::Sequence(items),
             ) => {
                 let is_bare_item = items.len() == 1 && !self.positions.has(&format!("{field}[0]"));
-                let is_route_list = field.starts_with("rules")
-                    && field.split_once('.').is_some_and(|(_, key)| key == "routes");
-                // Consecutive routes tend to have the same sections, and thus the same defaults.
-                let (mut sections, mut route_defaults) = (Yaml::Null, Yaml::Null);
+                let mut expander = Expander::for_list(field);
                 let node = |(i, value): (usize, &Yaml)| {
                     let item_field =
                         if is_bare_item { field.to_owned() } else { format!("{field}[{i}]") };
-                    if !is_route_list || value.is_null() {
+                    let (Some(expander), Yaml::Mapping(_)) = (&mut expander, value) else {
                         let filled = (item_at(canonical, i), item_at(default, i));
                         return self.item_node(item, value, filled, &item_field, mode);
+                    };
+                    let (canonical, defaults) = expander.expand(value);
+                    let node =
+                        self.item_node(item, value, (&canonical, defaults), &item_field, mode);
+                    match self.format {
+                        Some(format) => node.into_rendered_item(field, format),
+                        None => node,
                     }
-                    let previous_sections = std::mem::replace(&mut sections, without_values(value));
-                    if sections != previous_sections {
-                        route_defaults = File::fill_route_defaults(&sections);
-                    }
-                    let filled = (&File::fill_route_defaults(value), &route_defaults);
-                    self.item_node(item, value, filled, &item_field, mode)
                 };
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
                 Content::List(with_overrides(items, field, self.plan, self.overrides))

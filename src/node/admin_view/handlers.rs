@@ -1,7 +1,7 @@
 //! The handlers of the admin operations that belong to no service.
 
 use super::{backends, bans, certificates, limits, members, rules, status};
-use crate::admin::commands::CommandError::{Conflict, Invalid, NotFound, Unavailable};
+use crate::admin::commands::CommandError::{Conflict, Invalid, Unavailable};
 use crate::admin::key_usage::KeyAction;
 use crate::admin::node_api::NODE_STOPPED;
 use crate::admin::operations::{Done, Leaving, ReloadStarted};
@@ -35,7 +35,7 @@ serve! {
         false => node.run_connection_operation(&operation, usize::MAX).await,
         true => node.run_connection_operation_on_all_nodes(operation).await,
     };
-    GetConfig => |node, query| node.running_config(&query).map_err(NotFound);
+    GetConfig => |node, query| node.running_config(query).await;
     Reload => |node, ()| Ok(ReloadStarted { reload: node.request_reload().map_err(Conflict)? });
     Upgrade => |node, timeout| node.request_upgrade(timeout).await.map_err(Conflict);
     Leave => |node, ()| {

@@ -101,6 +101,12 @@ impl MemoryMonitor {
         Budget::new(setting, self.first_sample).limit
     }
 
+    /// Whether the node can allocate `bytes` more without starting to reject requests.
+    pub(in crate::node) fn has_room_for(&self, bytes: u64) -> bool {
+        let budget = self.status.lock().budget;
+        !Budget { used: budget.used + bytes, ..budget }.starts(RejectRequests)
+    }
+
     pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {
         let Status { budget, pressure, starts } = *self.status.lock();
         let help = "Memory that counts against the memory limit.";
