@@ -15,6 +15,13 @@ impl Bf16 {
         Bf16((bits.saturating_add(0x7fff + ((bits >> 16) & 1)) >> 16) as u16)
     }
 
+    /// Like [`Bf16::new`], but never adds a whole token. Above 256, where values are at least two
+    /// apart, it rounds down.
+    pub(in crate::cluster) fn from_usage(tokens: f64) -> Self {
+        let nearest = Bf16::new(tokens);
+        if tokens > 256.0 && nearest.get() > tokens + 0.5 { Bf16(nearest.0 - 1) } else { nearest }
+    }
+
     pub(in crate::cluster) fn get(self) -> f64 {
         f64::from(f32::from_bits(u32::from(self.0) << 16))
     }
@@ -23,6 +30,13 @@ impl Bf16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn usage_is_not_rounded_up() {
+        for tokens in (0..70_000).map(f64::from) {
+            assert!((0.99 * tokens..=tokens).contains(&Bf16::from_usage(tokens).get()), "{tokens}");
+        }
+    }
 
     #[test]
     fn rounding_error_is_below_0_4_percent() {

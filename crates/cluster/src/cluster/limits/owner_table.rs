@@ -340,7 +340,7 @@ impl OwnerTable {
             let table_level = meter.level(entry.used, now.ticks);
             excess = excess.max(table_level - f64::from(reporter_level));
         }
-        entry.excess = Bf16::new(excess);
+        entry.excess = Bf16::from_usage(excess);
     }
 
     /// Ends the initial period in which a new key's level is estimated from its reporters, once

@@ -31,6 +31,7 @@ mod limit_tables;
 mod moves;
 mod outbox;
 mod plans;
+mod rate_shares;
 mod records;
 mod resets;
 mod resizes;
@@ -360,12 +361,14 @@ impl LimitSync {
         self.last_traffic = Some(now);
         let source =
             ReportSource { actor: from, seq: reports.seq, wants_response: reports.seq != 0 };
+        let offset = self.level_offset(limit, reports.withheld, levels);
         for row in reports.rows.iter().take(MAX_REPORT_ROWS) {
             let counter =
                 CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
             let key = KeyHash::from_be_bytes(row.key);
             if !self.is_outdated(from, key) {
-                self.apply_report(now, limit, &meter, &source, (key, counter, row.level), levels);
+                let level = row.level.map(|level| level + offset);
+                self.apply_report(now, limit, &meter, &source, (key, counter, level), levels);
             }
         }
         self.poll_soon(now);
@@ -389,11 +392,13 @@ impl LimitSync {
             link.record_response(now, message.seq);
             link.drop_superseded(limit, &keys, message.seq);
         }
+        let offset = self.level_offset(limit, message.withheld, levels);
         for (key, row) in keys.into_iter().zip(&message.rows) {
             // Accept levels only from the key's current responder. Another node's level may be
             // stale or incomplete.
             if self.responder(now, limit, key) == Some(from) && !self.is_outdated(from, key) {
-                let level = LevelUpdate { level: row.level, acked: row.acked, remote: row.remote };
+                let level =
+                    LevelUpdate { level: row.level + offset, acked: row.acked, remote: row.remote };
                 levels.apply_level(now, limit, key, level);
             }
         }
@@ -408,10 +413,11 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let limit = self.resolve_limit_id(low_keys.limit);
+        let offset = self.level_offset(limit, low_keys.withheld, levels);
         for LowKeyRow { key, level } in low_keys.rows.iter().take(MAX_LOW_KEY_ROWS).copied() {
             let key = KeyHash::from_be_bytes(key);
             if self.responder(now, limit, key) == Some(from) && !self.is_outdated(from, key) {
-                levels.apply_low_level(now, limit, key, level);
+                levels.apply_low_level(now, limit, key, level + offset);
                 self.last_traffic = Some(now);
             }
         }
@@ -508,7 +514,8 @@ impl LimitSync {
             let Some(spec) = levels.limit_spec(limit, self.started_at) else { return };
             vacant.insert(spec.algorithm.into());
         }
-        let row = ReportRow::from(*report);
+        let level = level.map(|level| self.outgoing_level(limit, level, levels));
+        let row = ReportRow { level, ..ReportRow::from(*report) };
         self.outbox.reports.entry((to, limit, wants_response)).or_default().push(row);
     }
 

@@ -114,7 +114,7 @@ impl GossipMachine {
                 self.push_pulls.schedule_soon(now);
             }
             self.cluster_size = cluster_size;
-            self.deps.levels.set_cluster_size(now, cluster_size);
+            self.limit_sync.set_cluster_size(now, cluster_size, &*self.deps.levels);
             self.outputs.push_back(Output::MembersChanged);
         }
     }

@@ -28,6 +28,9 @@ pub struct Reports {
     pub algorithm: WireAlgorithm,
     /// One row per key.
     pub rows: Vec<ReportRow>,
+    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withheld: Option<u32>,
 }
 
 /// A limit's algorithm and parameters.
@@ -73,6 +76,9 @@ pub struct Levels {
     pub limit: u64,
     /// One row per key.
     pub rows: Vec<LevelRow>,
+    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withheld: Option<u32>,
 }
 
 /// The level of one key.
@@ -95,6 +101,9 @@ pub struct LowKeys {
     pub limit: u64,
     /// One row per key.
     pub rows: Vec<LowKeyRow>,
+    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withheld: Option<u32>,
 }
 
 /// A key that has few tokens left.

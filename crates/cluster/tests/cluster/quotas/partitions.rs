@@ -1,6 +1,7 @@
 //! Partitions that heal under traffic, after which the usage of both sides must add up.
 
 use rand::seq::SliceRandom as _;
+use tidegate_core::traffic::{Consistency, OnIsolated};
 
 use super::*;
 
@@ -79,4 +80,61 @@ fn upgrade_of_an_isolated_node_keeps_its_latest_admissions() {
     harness.upgrade(0);
     harness.fabric.heal();
     assert_eq!(exhaust(&mut harness), [0; CLIENTS as usize]);
+}
+
+/// Sends a request of each client to each of `nodes`, and waits for their reports.
+fn send_round(harness: &mut Harness, nodes: &[usize]) {
+    for &node in nodes {
+        (0..CLIENTS).for_each(|client| harness.request(node, (0, client)));
+        harness.finish_requests();
+    }
+    (0..500).for_each(|_| harness.step());
+}
+
+/// Cuts off or kills node 2 until its peers have noticed. With `is_busy`, clients send requests
+/// during the outage and while it ends.
+fn interrupt_node(harness: &mut Harness, is_crash: bool, is_busy: bool) {
+    if is_crash {
+        harness.save(2);
+        harness.kill(2);
+    } else {
+        harness.fabric.partition(&[2], &[0, 1]);
+    }
+    let running = harness.serving_nodes();
+    harness.run_until("the failure is detected", |harness| {
+        running.iter().all(|node| harness.fabric.machine(*node).alive_count() == [2, 2, 1][*node])
+    });
+    let busy_nodes = if is_busy { &running[..] } else { &[] };
+    send_round(harness, busy_nodes);
+    if is_crash {
+        harness.start(2);
+    } else {
+        harness.fabric.heal();
+    }
+    (0..4).for_each(|_| send_round(harness, busy_nodes));
+    harness.run_until("the node is back", |harness| harness.is_fully_serving());
+    (0..1000).for_each(|_| harness.step());
+}
+
+#[test]
+fn reduced_shares_do_not_change_usage() {
+    let limits = [bucket(QUOTA.into(), 30.0 * DAY), daily_window(QUOTA)];
+    for (seed, mut limit) in cases((0..8).zip(limits.into_iter().cycle())) {
+        limit.sharing.on_partition = OnPartition::Proportional;
+        limit.sharing.on_isolated = OnIsolated::LocalShare;
+        limit.sharing.consistency =
+            if seed < 4 { Consistency::Strict } else { Consistency::Optimistic };
+        let mut harness = Harness::new(seed, LAN, 3, vec![vec![limit]]);
+        (0..5).for_each(|_| send_round(&mut harness, &[0, 1, 2]));
+        for (is_crash, is_busy) in [(false, false), (true, false), (false, true), (true, true)] {
+            interrupt_node(&mut harness, is_crash, is_busy);
+            for client in (0..CLIENTS).map(|client| (0, client)) {
+                let excess = harness.usage(client) - harness.reference_usage(client);
+                assert!(
+                    excess.abs() < 0.5,
+                    "seed {seed}, crash {is_crash}, busy {is_busy}: {excess}"
+                );
+            }
+        }
+    }
 }

@@ -157,18 +157,29 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 limit: 1,
                 algorithm: bucket,
                 rows: vec![report(None), report(Some(-1.5))],
+                withheld: None,
             }),
         ),
         (
             "reports-window",
-            Record::Reports(Reports { seq: 0, limit: 1, algorithm: window, rows: Vec::new() }),
+            Record::Reports(Reports {
+                seq: 0,
+                limit: 1,
+                algorithm: window,
+                rows: Vec::new(),
+                withheld: None,
+            }),
         ),
-        ("levels", Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level; 2] })),
+        (
+            "levels",
+            Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level; 2], withheld: None }),
+        ),
         (
             "hot",
             Record::LowKeys(LowKeys {
                 limit: 1,
                 rows: vec![LowKeyRow { key: KEY, level: 1.5 }; 2],
+                withheld: None,
             }),
         ),
         (

@@ -67,6 +67,13 @@ impl Claims {
         }
     }
 
+    /// Adds the `offset` of its limit to the cached level of each claim.
+    pub(super) fn shift_levels(&mut self, offset: impl Fn(LimitId) -> f32) {
+        for ((limit, _), (claim, _)) in &mut self.open {
+            claim.report.level = claim.report.level.map(|level| level + offset(*limit));
+        }
+    }
+
     /// Postpones the timeouts of all token requests by the time that this node was stalled.
     pub(super) fn postpone(&mut self, stall: Duration) {
         self.open.values_mut().for_each(|(claim, _)| claim.postpone(stall));

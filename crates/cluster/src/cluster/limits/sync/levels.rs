@@ -106,6 +106,7 @@ impl LimitSync {
             levels.apply_level(now, limit, key, LevelUpdate { level, acked, remote });
             return;
         }
+        let level = self.outgoing_level(limit, level, levels);
         let row = LevelRow { key: key.0.to_be_bytes(), level, acked, remote };
         self.outbox.levels.entry((to, limit, seq)).or_default().push(row);
     }
@@ -149,11 +150,14 @@ impl LimitSync {
     ) {
         let reporters: BTreeSet<Actor> =
             reporters.iter().filter_map(|reporter| self.reporters.actor(*reporter)).collect();
+        let row = LowKeyRow {
+            key: key.0.to_be_bytes(),
+            level: self.outgoing_level(limit, level, levels),
+        };
         for &member in self.owners.members() {
             if member == self.local {
                 levels.apply_low_level(now, limit, key, level);
             } else if !reporters.contains(&member) {
-                let row = LowKeyRow { key: key.0.to_be_bytes(), level };
                 self.outbox.low_keys.entry((member, limit)).or_default().push(row);
             }
         }

@@ -100,7 +100,7 @@ impl LimitTable {
     }
 
     /// Applies new parameters after a reload, or after lost members have reduced the rate.
-    fn set_algorithm(&mut self, now: TableTime, algorithm: WireAlgorithm, meter: Meter) {
+    pub(super) fn set_algorithm(&mut self, now: TableTime, algorithm: WireAlgorithm, meter: Meter) {
         if self.meter != meter {
             self.keys.convert_meter(now, &self.meter, &meter);
         }
@@ -249,9 +249,16 @@ impl LimitSync {
 
     /// The meter of a limit, from the local configuration or else from its table.
     pub(super) fn meter(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Meter> {
-        match levels.limit_spec(limit, self.started_at) {
-            Some(spec) => Some(spec.meter),
-            None => Some(self.tables.get(&limit)?.meter),
+        match (levels.limit_spec(limit, self.started_at), self.tables.get(&limit)) {
+            // A load may just have changed the share. A bucket is stored as a refill time, so
+            // reading it at another rate would multiply its usage.
+            (Some(spec), Some(table))
+                if table.meter.refills() && table.algorithm == spec.algorithm.into() =>
+            {
+                Some(table.meter)
+            }
+            (Some(spec), _) => Some(spec.meter),
+            (None, table) => Some(table?.meter),
         }
     }
 

@@ -26,6 +26,17 @@ pub(super) struct Outbox {
     pub(super) low_keys: BTreeMap<(Actor, LimitId), Vec<LowKeyRow>>,
     pub(super) copies: BTreeMap<(Actor, LimitId), Vec<KeyCopy>>,
     pub(super) algorithms: BTreeMap<LimitId, WireAlgorithm>,
+    /// The withheld tokens that the queued levels of each limit exclude.
+    withheld: BTreeMap<LimitId, u32>,
+}
+
+impl Outbox {
+    /// Converts a `level` that excludes `withheld` tokens for a row of `limit`. A record has one
+    /// such number for all its rows, but the share can change while rows are queued.
+    pub(super) fn row_level(&mut self, limit: LimitId, level: f32, withheld: u32) -> f32 {
+        let queued = *self.withheld.entry(limit).or_insert(withheld);
+        level + (withheld as f32 - queued as f32)
+    }
 }
 
 /// Queued requests and replies for one peer.
@@ -63,6 +74,7 @@ impl LimitSync {
                     limit: self.limit_id_for_peer(to, limit).0,
                     algorithm,
                     rows: rows.to_vec(),
+                    withheld: outbox.withheld.get(&limit).copied(),
                 };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
@@ -70,16 +82,23 @@ impl LimitSync {
         for ((to, limit, seq), rows) in outbox.levels {
             self.totals.levels += rows.len() as u64;
             for rows in rows.chunks(MAX_LEVEL_ROWS) {
-                let message =
-                    Levels { seq, limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
+                let message = Levels {
+                    seq,
+                    limit: self.limit_id_for_peer(to, limit).0,
+                    rows: rows.to_vec(),
+                    withheld: outbox.withheld.get(&limit).copied(),
+                };
                 records.entry(to).or_default().push(Record::Levels(message));
             }
         }
         for ((to, limit), rows) in outbox.low_keys {
             self.totals.low_keys += rows.len() as u64;
             for rows in rows.chunks(MAX_LOW_KEY_ROWS) {
-                let low_keys =
-                    LowKeys { limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
+                let low_keys = LowKeys {
+                    limit: self.limit_id_for_peer(to, limit).0,
+                    rows: rows.to_vec(),
+                    withheld: outbox.withheld.get(&limit).copied(),
+                };
                 records.entry(to).or_default().push(Record::LowKeys(low_keys));
             }
         }

@@ -22,6 +22,7 @@ struct MockLimiter {
     low_keys: Mutex<Vec<KeyHash>>,
     owner_silences: Mutex<Vec<(KeyHash, Duration)>>,
     lacks_limit: bool,
+    share: Option<f64>,
 }
 
 impl MockLimiter {
@@ -63,6 +64,7 @@ impl LevelSink for MockLimiter {
 
     fn limit_spec(&self, limit: LimitId, _: Instant) -> Option<LimitSpec> {
         let meter = Meter::new(ALGORITHM, 0);
+        let meter = self.share.map_or(meter, |share| meter.slowed(share));
         let known = limit == LIMIT && !self.lacks_limit;
         known.then_some(LimitSpec { algorithm: ALGORITHM, meter, keys: 1024 })
     }
@@ -185,9 +187,12 @@ fn ignores_levels_from_nodes_other_than_responder() {
     let mut node1 = Node::new(1, now);
     let key = key_owned_by(2, 3);
     let row = LevelRow { key: key.to_be_bytes(), level: -1e9, acked: 0, remote: 0.0 };
-    let levels = LevelRows { seq: 0, limit: LIMIT.0, rows: vec![row] };
-    let low_keys =
-        LowKeys { limit: LIMIT.0, rows: vec![LowKeyRow { key: key.to_be_bytes(), level: -1e9 }] };
+    let levels = LevelRows { seq: 0, limit: LIMIT.0, rows: vec![row], withheld: None };
+    let low_keys = LowKeys {
+        limit: LIMIT.0,
+        rows: vec![LowKeyRow { key: key.to_be_bytes(), level: -1e9 }],
+        withheld: None,
+    };
     for from in [3, 1, 77] {
         node1.sync.receive_levels(now, actor(from), &levels, &node1.limiter);
         node1.sync.receive_low_keys(now, actor(from), &low_keys, &node1.limiter);
@@ -308,7 +313,7 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
             recent: total,
             level: None,
         };
-        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row] };
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(at, actor(from), &reports, &node2.limiter);
         let table = &node2.sync.tables[&LimitId(5)];
         node2.sync.level(at, LimitId(5), key, &table.meter).unwrap().round()
@@ -335,12 +340,12 @@ fn foreign_limit_count_is_bounded() {
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
     for limit in (100..).take(MAX_FOREIGN_LIMITS + 10) {
-        let reports = Reports { seq: 1, limit, algorithm, rows: vec![row] };
+        let reports = Reports { seq: 1, limit, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
     assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
     // The limits with the oldest reports make room.
-    let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row] };
+    let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row], withheld: None };
     node2.sync.receive_reports(now + MS, actor(1), &reports, &node2.limiter);
     let now = now + 2 * FOREIGN_TABLE_RETENTION;
     node2.sync.sweep(now, &node2.limiter);
@@ -354,7 +359,7 @@ fn foreign_limit_count_is_bounded() {
         WireAlgorithm::Bucket { rate: 1.0, burst: -1.0 },
         WireAlgorithm::Window { limit: 0, window_ms: 1 },
     ] {
-        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row] };
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
     assert_eq!(node2.sync.tables.len(), table_count);
@@ -420,5 +425,22 @@ fn legacy_handover_keeps_usage_if_quotas_differ() {
         node.sync.receive_key_records(now, &records, &node.limiter);
         let level = node.sync.level(now, LIMIT, key, &Meter::new(ALGORITHM, 0));
         assert_eq!(level.map(f64::round), Some(194.0), "sender's burst {burst}");
+    }
+}
+
+#[test]
+fn nodes_with_different_shares_agree_on_usage() {
+    for (reporter_share, owner_share) in [(0.5, 1.0), (1.0, 0.5), (0.5, 0.5)] {
+        let (now, key) = (time::now(), key_owned_by(2, 3));
+        let (mut reporter, mut owner) = (Node::new(1, now), Node::new(2, now));
+        (reporter.limiter.share, owner.limiter.share) = (Some(reporter_share), Some(owner_share));
+        let level = 200.0 * reporter_share as f32 - 30.0;
+        reporter.limiter.spend(key, 30);
+        reporter.limiter.reports.lock()[0].level = Some(level);
+        owner.receive(now, 1, payload_to(&reporter.poll(now), 2).unwrap());
+        let used = owner.sync.tokens_used(now, (LIMIT, KeyHash(key)), &owner.limiter);
+        assert_eq!(used.round(), 30.0);
+        reporter.receive(now, 2, payload_to(&owner.sync.take_payloads(now), 1).unwrap());
+        assert_eq!(reporter.limiter.levels.lock()[0].1.level.round(), level);
     }
 }
