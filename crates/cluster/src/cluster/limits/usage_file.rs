@@ -118,6 +118,14 @@ impl UsageFile {
         };
         let table = if saved.node_period.is_some() { UNREPORTED } else { Table::Local as u8 };
         let period = saved.node_period.map(|id| Actor { node: NodeId(id), boot: BootId::new(0) });
+        if saved.used.is_empty() && period.is_none() {
+            // An upgrade also passes on the quotas of unused tiers.
+            self.push_block(
+                table,
+                unix_ms,
+                &UsageRecords { limit, actors: Vec::new(), rows: Vec::new() },
+            );
+        }
         for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
             let rows =
                 chunk.iter().map(|(key, used)| UsageRow::new(key.0.to_be_bytes(), *used, &[]));

@@ -5,7 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::Limiter;
+use super::tiers::tier_name;
 use crate::base::LimitId;
+use crate::traffic::plan::Algorithm;
 
 /// Limiters in configuration order. Each override quota is a limiter, so there can be tens of
 /// thousands, and a lookup must not scan them.
@@ -35,6 +37,12 @@ impl LimiterSet {
     /// The limiters that are not tiers.
     pub(super) fn limits(&self) -> impl Iterator<Item = &Arc<Limiter>> {
         self.with_parent(None)
+    }
+
+    /// The limit whose tier for `quota` would have the ID `tier`. That tier need not exist.
+    pub(super) fn parent_of(&self, tier: LimitId, quota: Algorithm) -> Option<&Arc<Limiter>> {
+        let name = tier_name(quota);
+        self.limits().find(|limiter| limiter.plan.id.part(&name) == tier)
     }
 
     pub(super) fn tiers_of(&self, limit: LimitId) -> impl Iterator<Item = &Arc<Limiter>> {

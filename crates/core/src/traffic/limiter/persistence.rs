@@ -14,6 +14,8 @@ use crate::traffic::cluster_api::SavedBuckets;
 
 /// Buckets that refill sooner than this are not saved, because a restart takes longer.
 pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
+/// An upper bound on the time from the export of an upgrade to its import.
+const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
 /// A 32-bit level represents every whole number of tokens up to this value.
 const MAX_EXACT_LEVEL: f64 = 16_777_216.0;
 
@@ -49,6 +51,19 @@ impl Limiter {
                     node_period: None,
                 });
             }
+        }
+    }
+
+    /// The ID and the quota of this limiter, without any bucket.
+    pub(super) fn saved_quota(&self, now: Instant) -> SavedBuckets {
+        SavedBuckets {
+            limit: self.plan.id,
+            algorithm: self.plan.algorithm,
+            at: now,
+            // A reader skips a block whose window has ended, but the quota must arrive.
+            window_left: duration(self.spec.meter.period()) + MAX_HANDOVER_TIME,
+            used: Vec::new(),
+            node_period: None,
         }
     }
 
@@ -105,8 +120,7 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
         limiter.restore(saved, &saved.used);
         find(limiter.family())
     } else {
-        let name = tier_name(saved.algorithm);
-        limiters.limits().find(|limiter| limiter.plan.id.part(&name) == saved.limit)
+        limiters.parent_of(saved.limit, saved.algorithm)
     };
     let Some(parent) = parent else {
         if let Some(limit) = current_id(limiters, saved).filter(|limit| *limit != saved.limit) {

@@ -24,7 +24,7 @@ use crate::traffic::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKeys,
     NodeUsage, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
-use crate::traffic::plan::LimitScope;
+use crate::traffic::plan::{Algorithm, LimitScope};
 
 /// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
 const TOTAL_MARGIN: u64 = 1 << 20;
@@ -64,6 +64,8 @@ struct InitialState {
     /// The limits of the previous process, until the limits are loaded.
     saved_identities: Vec<LimitIdentity>,
     renames: Renames,
+    /// The current parent and the quota of each tier that only the previous process had.
+    previous_tiers: HashMap<LimitId, (LimitId, Algorithm)>,
     former: FormerUsage,
     former_totals: FormerTotals,
     /// Set while another process decides for all limiters.
@@ -94,6 +96,7 @@ impl LimiterRegistry {
                 saved: Vec::new(),
                 saved_identities: Vec::new(),
                 renames: Renames::new(),
+                previous_tiers: HashMap::new(),
                 former: FormerUsage::default(),
                 former_totals: FormerTotals::default(),
                 delegate: None,
@@ -198,6 +201,17 @@ impl LimiterRegistry {
         self.all_limiters.lock().find(limit).cloned()
     }
 
+    /// Resolves the ID of a limit or tier in a request of an old process. Returns the ID of the
+    /// current limit that continues it, and the quota that `id` stands for.
+    #[doc(hidden)]
+    pub fn resolve_delegated(&self, id: LimitId) -> Option<(LimitId, Algorithm)> {
+        let initial = self.initial.lock();
+        match self.find(initial.renames.get(&id).copied().unwrap_or(id)) {
+            Some(limiter) => Some((limiter.family(), limiter.plan().algorithm)),
+            None => initial.previous_tiers.get(&id).copied(),
+        }
+    }
+
     /// Makes all current and future limiters request their tokens from `delegate`, or with `None`,
     /// decide locally again. Every call must pass the same delegate.
     #[doc(hidden)]
@@ -212,10 +226,15 @@ impl LimiterRegistry {
         initial.delegate = delegate;
     }
 
-    /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second.
+    /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second, and
+    /// the quota of every tier for [`LimiterRegistry::resolve_delegated`].
     #[doc(hidden)]
     pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
         self.save_limiters(now, Duration::ZERO, save);
+        let limiters = self.all_limiters.lock().clone();
+        for tier in limiters.iter().filter(|limiter| limiter.parent.is_some()) {
+            save(tier.saved_quota(now));
+        }
     }
 
     fn save_limiters(
@@ -431,10 +450,18 @@ impl LevelSink for LimiterRegistry {
 
     fn restore_buckets(&self, saved: SavedBuckets) {
         let mut initial = self.initial.lock();
-        match self.catalog() {
-            Some(_) => self.restore(&self.all_limiters.lock(), &rename(&initial.renames, saved)),
-            None => initial.saved.push(saved),
+        if self.catalog().is_none() {
+            initial.saved.push(saved);
+            return;
         }
+        let (limiters, previous_id) = (self.all_limiters.lock(), saved.limit);
+        let saved = rename(&initial.renames, saved);
+        if limiters.find(previous_id).is_none()
+            && let Some(parent) = limiters.parent_of(saved.limit, saved.algorithm)
+        {
+            initial.previous_tiers.insert(previous_id, (parent.plan().id, saved.algorithm));
+        }
+        self.restore(&limiters, &saved);
     }
 }
 

@@ -1,5 +1,6 @@
 //! One request limit: a named limiter, optionally keyed by values from the request.
 
+mod delegation;
 pub(super) mod overrides;
 mod versions;
 
