@@ -24,6 +24,10 @@ pub struct Listing {
     pub(super) ignored: Ignored,
     /// The addresses of the instances that are critical or not ready.
     pub(super) unhealthy: BTreeSet<SocketAddr>,
+    /// Whether the response had any entry, even an unusable one or one with another tag.
+    pub(super) has_entries: bool,
+    /// All instances have announced that they will stop, so an empty response is expected next.
+    pub(super) is_terminating: bool,
 }
 
 /// The entries that cannot be backends.
@@ -71,6 +75,6 @@ impl Listing {
     pub(super) fn of(addresses: &[&str]) -> Listing {
         let instance = |address| Instance { address, weight: 1, zone: None, draining: false };
         let instances = addresses.iter().map(|text| instance(text.parse().unwrap())).collect();
-        Listing { instances, ..Listing::default() }
+        Listing { instances, has_entries: !addresses.is_empty(), ..Listing::default() }
     }
 }

@@ -191,10 +191,11 @@ async fn prefetch(
     if feed.read(uses_fallback) {
         return Ok(());
     }
+    // An empty list also replaces the known one, whose addresses the API no longer lists.
+    watches.retain_list(&feed);
     if !feed.read(Tracker::has_usable_instance) {
         return Err((feed.service.to_string(), feed.read(cause)));
     }
-    watches.retain_list(&feed);
     Ok(())
 }
 

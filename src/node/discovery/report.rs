@@ -63,7 +63,8 @@ impl Watches {
         let mut services = self.view();
         services.sort_by_key(|service| service.ok);
         let mut problems = services.iter().filter_map(|service| {
-            let age = service.age_s.filter(|_| !service.ok).map(humanize::seconds);
+            let is_outdated = !service.ok && service.instances > 0;
+            let age = if is_outdated { service.age_s.map(humanize::seconds) } else { None };
             let effect = age.map(|age| format!("; using the list from {age} ago"));
             let (name, problem) = (&service.name, service.problem.as_ref()?);
             Some(format!("{name}: {problem}{}", effect.unwrap_or_default()))

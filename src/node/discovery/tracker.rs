@@ -11,7 +11,7 @@ use super::watch_health::WatchHealth;
 use crate::internal::upstream::{Instance, ServiceState};
 
 /// How long a saved list waits for the first response. Its addresses may have been reassigned, so
-/// it is never used if the API lists instances.
+/// the first response replaces it, even if that response is empty.
 const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 
 /// A list and the time at which the API last confirmed it.
@@ -54,6 +54,8 @@ pub(super) struct Tracker {
     failed: Arc<BTreeSet<SocketAddr>>,
     /// A saved list that is not in use yet.
     fallback: Option<KnownList>,
+    /// Whether `empty_grace` applies. It covers only a list that the running node got from the API.
+    is_protected: bool,
     started: Instant,
     latest: Latest,
     /// Why the service cannot be listed.
@@ -66,6 +68,7 @@ enum Latest {
     /// A saved or inherited list is in use, because the first result is late.
     Overdue,
     Accepted,
+    /// The response is entirely empty, and the previous list is in its grace period.
     EmptySince(Instant),
     Unusable(String),
 }
@@ -88,23 +91,29 @@ impl Tracker {
             watch: WatchHealth::Unverified,
             failed: Arc::default(),
             fallback,
+            is_protected: false,
             started: now,
             latest,
             failure: None,
         }
     }
 
+    /// Marks the service as one whose running list the previous process may hand over.
+    pub(super) fn expect_handover(&mut self) {
+        self.is_protected = true;
+    }
+
     pub(super) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
+        self.fallback = None;
         let listing = match result {
             Ok(listing) => listing,
             Err(error) => {
+                self.clear(now);
+                (self.ignored, self.failed) = Default::default();
                 self.latest = Latest::Unusable(error);
-                self.use_fallback();
                 return;
             }
         };
-        // The grace period also protects a saved list.
-        self.use_fallback();
         self.ignored = listing.ignored;
         let empty_since = match self.latest {
             // A grace period that ended during a failure starts again, because a restarted server
@@ -116,18 +125,14 @@ impl Tracker {
             }
             _ => now,
         };
-        // A restarted server reports instances as unhealthy until it has checked them, so only an
-        // uninterrupted watch proves that they have failed.
-        let is_uninterrupted = self.error().is_none() && matches!(self.latest, Latest::Accepted);
         self.failed = listing.unhealthy.into();
-        let mut current = self.list.iter().flat_map(|list| list.instances.iter());
-        let has_failed =
-            is_uninterrupted && current.any(|instance| self.failed.contains(&instance.address));
-        let is_held_back = listing.instances.is_empty() && !has_failed && !self.is_empty();
-        match is_held_back && now - empty_since < self.empty_grace {
-            true => self.latest = Latest::EmptySince(empty_since),
-            false => self.accept(listing.instances.into(), now),
+        if !listing.has_entries && self.is_protected && now - empty_since < self.empty_grace {
+            self.latest = Latest::EmptySince(empty_since);
+            return;
         }
+        let list = KnownList::new(listing.instances.into(), now);
+        self.is_protected = list.has_usable_instance() && !listing.is_terminating;
+        (self.list, self.latest) = (Some(list), Latest::Accepted);
     }
 
     /// Applies `filter` to the current and the saved list.
@@ -172,7 +177,7 @@ impl Tracker {
                 self.latest = Latest::Overdue;
                 self.use_fallback();
             }
-            _ => self.accept(Arc::default(), now),
+            _ => self.clear(now),
         }
     }
 
@@ -222,8 +227,9 @@ impl Tracker {
         self.list.as_ref().is_some_and(|list| list.instances.is_empty())
     }
 
-    fn accept(&mut self, instances: Arc<[Instance]>, now: Instant) {
-        (self.list, self.latest) = (Some(KnownList::new(instances, now)), Latest::Accepted);
+    fn clear(&mut self, now: Instant) {
+        self.list = Some(KnownList::new(Arc::default(), now));
+        (self.latest, self.is_protected) = (Latest::Accepted, false);
     }
 
     fn use_fallback(&mut self) {
@@ -253,7 +259,7 @@ mod tests {
         let start = time::now();
         let mut tracker = Tracker::new(None, GRACE, start);
         tracker.update(Ok(Listing::default()), start);
-        assert_eq!(count_at(&mut tracker, start), None);
+        assert_eq!(count_at(&mut tracker, start), Some(0));
         tracker.update(Ok(one()), start);
         for now in [start + GRACE, start + GRACE * 3 / 2] {
             tracker.update(Ok(Listing::default()), now);
@@ -312,21 +318,18 @@ mod tests {
     }
 
     #[test]
-    fn errors_keep_the_list_and_let_it_age() {
+    fn failures_keep_the_list_and_let_it_age() {
         let (start, outage) = (time::now(), GRACE * 100);
         let mut tracker = Tracker::new(None, GRACE, start);
         tracker.update(Ok(one()), start);
         tracker.update(Ok(Listing::default()), start);
         tracker.fail("down".to_owned());
         assert_eq!(count_at(&mut tracker, start + outage), Some(1));
-        tracker.update(Err("no port".to_owned()), start + outage);
-        tracker.confirm(start + outage);
-        assert_eq!(tracker.error(), Some("no port"));
         assert_eq!(tracker.list.unwrap().age(start + outage), outage);
     }
 
     #[test]
-    fn saved_list_applies_only_if_the_api_fails_or_is_slow_or_empty() {
+    fn saved_list_applies_only_if_the_api_fails_or_is_slow() {
         let start = time::now();
         let saved = KnownList::new(one().instances.into(), start);
         let [mut slow, mut failed, mut unusable, mut empty] =
@@ -335,28 +338,29 @@ mod tests {
         assert_eq!(count_at(&mut slow, start + FALLBACK_DELAY), Some(1));
         failed.fail("down".to_owned());
         assert_eq!(count_at(&mut failed, start), Some(1));
-        unusable.update(Err("a.test cannot be resolved".to_owned()), start);
-        assert_eq!(count_at(&mut unusable, start), Some(1));
-        empty.update(Ok(Listing::default()), start);
-        assert_eq!(count_at(&mut empty, start), Some(1));
-        assert_eq!(count_at(&mut empty, start + GRACE), Some(0));
+        unusable.update(Err("no port".to_owned()), start);
+        assert_eq!(count_at(&mut unusable, start), Some(0));
+        for tracker in [&mut empty, &mut slow, &mut failed] {
+            tracker.update(Ok(Listing::default()), start + FALLBACK_DELAY);
+            assert_eq!(count_at(tracker, start + FALLBACK_DELAY), Some(0));
+        }
     }
 
     #[test]
-    fn grace_period_is_skipped_only_if_a_watch_reports_that_a_backend_has_failed() {
-        for (was_down, unhealthy, expected) in
-            [(false, "192.0.2.1:80", 0), (true, "192.0.2.1:80", 1), (false, "192.0.2.9:80", 1)]
-        {
+    fn grace_period_applies_only_to_an_unexpected_and_entirely_empty_response() {
+        let empty = Listing::default;
+        for (first, second, expected) in [
+            (one(), Ok(empty()), 1),
+            (one(), Ok(Listing { has_entries: true, ..empty() }), 0),
+            (one(), Err("no port".to_owned()), 0),
+            (Listing { is_terminating: true, ..one() }, Ok(empty()), 0),
+        ] {
             let start = time::now();
             let mut tracker = Tracker::new(None, GRACE, start);
-            tracker.update(Ok(one()), start);
-            if was_down {
-                tracker.fail("down".to_owned());
-            }
-            let unhealthy = [unhealthy.parse().unwrap()].into();
-            tracker.update(Ok(Listing { unhealthy, ..Listing::default() }), start);
+            tracker.update(Ok(first), start);
+            tracker.fail("down".to_owned());
+            tracker.update(second, start);
             assert_eq!(count_at(&mut tracker, start), Some(expected));
-            assert_eq!(tracker.state().failed.len(), 1, "`on_down` applies after any removal");
         }
     }
 }

@@ -147,7 +147,10 @@ impl Discovery for Watches {
         let api = table.plan.api(service).cloned();
         let saved = table.unused.remove(&list_id(service, api.as_ref()));
         let saved = saved.filter(|(_, expiry)| *expiry > now).map(|(list, _)| list);
-        let tracker = Tracker::new(saved, table.plan.empty_grace, now);
+        let mut tracker = Tracker::new(saved, table.plan.empty_grace, now);
+        if self.deps.awaits_handover.load(Relaxed) {
+            tracker.expect_handover();
+        }
         let feed = Arc::new(Feed::new(service.clone(), api, tracker, Arc::clone(&self.deps)));
         feed.set_rule_listeners(table.rule_listeners.get(service).cloned().unwrap_or_default());
         let receiver = feed.state.subscribe();

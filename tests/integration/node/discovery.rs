@@ -3,6 +3,7 @@
 mod broken_watches;
 mod idle_groups;
 mod replacements;
+mod unlisted;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -57,6 +58,12 @@ impl Api {
         self.respond(HEALTH, 200, &addresses.iter().map(entry).collect());
     }
 
+    /// Makes the response for the service `web` entirely empty.
+    fn deregister(&self) {
+        self.respond("/v1/catalog/services", 200, &json!({}));
+        self.register(&[]);
+    }
+
     fn consul_config(&self, host: Ipv4Addr, grace: &str) -> String {
         let consul = format!("consul: {{ address: 'http://{}' }}", self.server.address);
         format!("discovery: {{ {consul}, empty_grace: {grace} }}\n{}", web_rule(host, CONSUL))
@@ -70,6 +77,11 @@ async fn view(node: &TestNode) -> Backends {
 /// Waits until the output of `tidegate backends` contains `text`.
 async fn wait_for_text(node: &TestNode, text: &str) {
     wait_until_async(text, async || render_backends(&view(node).await, None).contains(text)).await;
+}
+
+async fn wait_for_instances(node: &TestNode, count: u64) {
+    let has_count = async || view(node).await.services[0].instances == count;
+    wait_until_async(&format!("the service has {count} instances"), has_count).await;
 }
 
 async fn wait_for_traffic(node: &TestNode) {

@@ -39,7 +39,7 @@ impl Health {
         let ips_of = |entry: &Entry| {
             hosts.get(entry.host()).cloned().unwrap_or_else(|| Vec::from_iter(entry.ip()))
         };
-        let mut listing = Listing::default();
+        let mut listing = Listing { has_entries: !self.is_unregistered, ..Listing::default() };
         for entry in &self.critical {
             listing.unhealthy.extend(ips_of(entry).iter().map(|ip| entry.instance(*ip).address));
         }
@@ -206,7 +206,8 @@ mod tests {
             let found: Vec<_> = instances.iter().map(|each| (each.weight, each.draining)).collect();
             assert_eq!(found, expected.as_slice(), "{checks:?}");
         }
-        assert_eq!(listing(&json!({ "Tags": null }), &[]), Ok(Listing::default()));
+        let untagged = Listing { has_entries: true, ..Listing::default() };
+        assert_eq!(listing(&json!({ "Tags": null }), &[]), Ok(untagged));
     }
 
     #[test]

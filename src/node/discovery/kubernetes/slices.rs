@@ -31,6 +31,7 @@ pub struct Slices {
 struct SliceSummary {
     endpoints: Vec<(SocketAddr, Readiness)>,
     ignored: Ignored,
+    has_entries: bool,
     lacks_port: bool,
     unhealthy: Vec<SocketAddr>,
 }
@@ -87,8 +88,13 @@ impl Slices {
             draining: *readiness != active,
         });
         let unhealthy = self.slices.values().flat_map(|slice| &slice.unhealthy).copied().collect();
-        let mut listing =
-            Listing { instances: instances.collect(), unhealthy, ignored: Ignored::default() };
+        let mut listing = Listing {
+            instances: instances.collect(),
+            unhealthy,
+            ignored: Ignored::default(),
+            has_entries: self.slices.values().any(|slice| slice.has_entries),
+            is_terminating: !has_ready,
+        };
         listing.instances.dedup_by_key(|instance| instance.address);
         self.slices.values().for_each(|slice| listing.ignored.merge(&slice.ignored));
         Ok(listing)
@@ -150,6 +156,7 @@ impl Slices {
         // Endpoints share their zone names, which makes lists faster to copy and compare.
         let mut zones = BTreeMap::new();
         for endpoint in slice.endpoints.iter().flatten() {
+            summary.has_entries = true;
             let readiness = endpoint.conditions.unwrap_or_default().readiness();
             // The API defines no meaning for further addresses.
             let Some(host) = endpoint.addresses.first() else { continue };

@@ -9,10 +9,11 @@ async fn retained_list_permits_a_switch_back_only_if_the_api_fails() {
     let config = api.consul_config(host, "1h");
     let node = TestNode::start(host, &config).await;
     wait_for_traffic(&node).await;
-    node.reload(&config.replace(CONSUL, &format!("backends: ['{}']", backend.address))).await;
-    wait_until_async("the watch ends", async || view(&node).await.services.is_empty()).await;
+    let fixed = config.replace(CONSUL, &format!("backends: ['{}']", backend.address));
     api.respond("/v1/catalog/services", 200, &json!({}));
-    for (status, outcome) in [(200, ReloadOutcome::Rejected), (500, ReloadOutcome::Applied)] {
+    for (status, outcome) in [(500, ReloadOutcome::Applied), (200, ReloadOutcome::Rejected)] {
+        node.reload(&fixed).await;
+        wait_until_async("the watch ends", async || view(&node).await.services.is_empty()).await;
         api.respond(HEALTH, status, &json!([]));
         assert_eq!(node.reload(&config).await, outcome);
         wait_for_traffic(&node).await;

@@ -1,0 +1,35 @@
+//! Addresses that the API no longer lists.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn saved_list_ends_with_the_first_response_even_if_it_is_empty() {
+    let (api, backend) = (Api::start().await, Backend::echo().await);
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let file = |index: usize| dirs[index].path().join("discovery.json");
+    let start = async |index: usize| {
+        let (host, dir) = (unique_host(), dirs[index].path());
+        let config = format!("state_dir: {dir:?}\n{}", api.consul_config(host, "1h"));
+        TestNode::start(host, &config).await
+    };
+    api.register(&[backend.address]);
+    let _first = start(0).await;
+    wait_until("the list is saved", || file(0).exists()).await;
+    std::fs::copy(file(0), file(1)).unwrap();
+    api.respond(HEALTH, 500, &json!([]));
+    let node = start(1).await;
+    wait_for_traffic(&node).await;
+    api.deregister();
+    wait_until_async("the pool is empty", async || !is_served(node.address(8001)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_tagged_instance_has_no_grace_period_while_others_are_registered() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let config = api.consul_config(host, "1h").replace("consul: web", "consul: web, tag: canary");
+    let node = TestNode::start(host, &config).await;
+    wait_for_instances(&node, 1).await;
+    api.respond(HEALTH, 200, &json!([{ "Node": {}, "Service": { "Tags": ["stable"] } }]));
+    wait_for_instances(&node, 0).await;
+}
