@@ -1,8 +1,10 @@
 //! Lists and watches the EndpointSlices of a Kubernetes Service.
 
+mod ports;
 pub(super) mod slices;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
@@ -10,9 +12,11 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Frame, Incoming};
 use tokio::time::sleep_until;
 
+use self::ports::{PortSelector, ServicePort};
 use self::slices::Slices;
 use super::client::{Client, run_blocking};
 use super::feed::Feed;
+use super::tracker::Tracker;
 use super::watch_health::WatchOutcome;
 use crate::base::time;
 use crate::config::plan::DiscoveryApi;
@@ -38,11 +42,61 @@ pub(super) async fn follow(
     let client = Client::load(api, &feed.deps.resolver).await?;
     let response = client.get(&query, Duration::ZERO).await?;
     check_status(response.status())?;
-    let slices = run_blocking(move || Slices::from_list(response.body(), port)).await?;
-    feed.update(slices.listing());
+    let port = PortSelector {
+        wanted: port,
+        previous: feed.read(Tracker::last_port),
+        ..PortSelector::default()
+    };
+    let mut slices = run_blocking(move || Slices::with_port(response.body(), port)).await?;
+    let service_path = format!("/api/v1/namespaces/{namespace}/services/{name}");
+    let publisher = Publisher { feed, api, service_path };
+    publisher.publish(&mut slices).await?;
     feed.confirm();
-    feed.record_watch(watch(feed, api, &query, slices).await.unwrap_or_else(WatchOutcome::Failed));
+    feed.record_watch(watch(&publisher, &query, slices).await.unwrap_or_else(WatchOutcome::Failed));
     Ok(())
+}
+
+/// Passes the slices to a feed, with a Service port translated to its target ports.
+struct Publisher<'a> {
+    feed: &'a Feed,
+    api: &'a DiscoveryApi,
+    service_path: String,
+}
+
+impl Publisher<'_> {
+    async fn publish(&self, slices: &mut Slices) -> Result<(), String> {
+        if slices.lacks_port() {
+            self.refresh_service_port(slices).await?;
+        }
+        match slices.listing() {
+            // The previous process may know the port, so the pools keep their inherited instances.
+            Err(error) if self.feed.deps.awaits_handover.load(Relaxed) => return Err(error),
+            result => self.feed.update(result),
+        }
+        Ok(())
+    }
+
+    /// Reads the Service if the slices depend on it. Returns whether its port has changed.
+    async fn refresh_service_port(&self, slices: &mut Slices) -> Result<bool, String> {
+        let Some(number) = slices.service_port_number() else { return Ok(false) };
+        let port = Box::pin(self.fetch_service_port(number)).await;
+        slices.set_service_port(port.unwrap_or_else(ServicePort::Unreadable))
+    }
+
+    async fn fetch_service_port(&self, number: u16) -> Result<ServicePort, String> {
+        let client = Client::load(self.api, &self.feed.deps.resolver).await?;
+        let response = client.get(&self.service_path, Duration::ZERO).await?;
+        match response.status() {
+            StatusCode::NOT_FOUND => Ok(ServicePort::Missing),
+            StatusCode::FORBIDDEN => Err("the API returned 403 Forbidden (grant `get` on \
+                                          `services`, or use the port's name)"
+                .to_owned()),
+            status => {
+                check_status(status)?;
+                run_blocking(move || ServicePort::parse(response.body(), number)).await
+            }
+        }
+    }
 }
 
 /// Runs consecutive watches, and returns the outcome of the last one.
@@ -50,11 +104,11 @@ pub(super) async fn follow(
 /// Only a watch that ran for its full duration is continued. After etcd is restored from a backup,
 /// the server accepts a version from the future, but sends no events for it.
 async fn watch(
-    feed: &Feed,
-    api: &DiscoveryApi,
+    publisher: &Publisher<'_>,
     query: &str,
     mut slices: Slices,
 ) -> Result<WatchOutcome, String> {
+    let Publisher { feed, api, .. } = publisher;
     let mut last_progress = time::now();
     loop {
         let (duration, version) = (feed.watch_duration(), slices.version().to_owned());
@@ -64,7 +118,7 @@ async fn watch(
         );
         let client = Client::load(api, &feed.deps.resolver).await?;
         let started = time::now();
-        let read = |response| read_events(response, slices, feed);
+        let read = |response| read_events(response, slices, publisher);
         let Some(updated) = client.stream(&target, duration, read).await? else {
             tracing::info!(service = %feed.service, "watch expired, listing again");
             return Ok(WatchOutcome::Ended(
@@ -82,6 +136,10 @@ async fn watch(
         if now - last_progress > MAX_SILENCE {
             return Ok(WatchOutcome::Completed);
         }
+        // A new Service port number does not change the slices, so no event reports it.
+        if publisher.refresh_service_port(&mut slices).await? {
+            publisher.publish(&mut slices).await?;
+        }
         feed.confirm();
         feed.record_watch(WatchOutcome::Completed);
     }
@@ -91,7 +149,7 @@ async fn watch(
 async fn read_events(
     response: Response<Incoming>,
     mut slices: Slices,
-    feed: &Feed,
+    publisher: &Publisher<'_>,
 ) -> Result<Option<Slices>, String> {
     if response.status() == StatusCode::GONE {
         return Ok(None);
@@ -112,11 +170,11 @@ async fn read_events(
         let now = time::now();
         if next_batch <= now && std::mem::take(&mut has_changes) {
             next_batch = now + BATCH_INTERVAL_PER_ENDPOINT * slices.endpoint_count() as u32;
-            feed.update(slices.listing());
+            publisher.publish(&mut slices).await?;
         }
     }
     if has_changes {
-        feed.update(slices.listing());
+        publisher.publish(&mut slices).await?;
     }
     result?;
     slices.discard_partial_event();

@@ -28,6 +28,8 @@ pub struct Listing {
     pub(super) has_entries: bool,
     /// All instances have announced that they will stop, so an empty response is expected next.
     pub(super) is_terminating: bool,
+    /// A problem that the operator must fix, although the instances are current.
+    pub(super) error: Option<String>,
 }
 
 /// The entries that cannot be backends.

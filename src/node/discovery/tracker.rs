@@ -56,6 +56,8 @@ pub(super) struct Tracker {
     fallback: Option<KnownList>,
     /// Whether `empty_grace` applies. It covers only a list that the running node got from the API.
     is_protected: bool,
+    /// The port of the most recent instances, which persists while the list is empty.
+    last_port: Option<u16>,
     started: Instant,
     latest: Latest,
     /// Why the service cannot be listed.
@@ -70,6 +72,7 @@ enum Latest {
     Accepted,
     /// The response is entirely empty, and the previous list is in its grace period.
     EmptySince(Instant),
+    /// The configuration does not fit the response. The list has the instances that still do.
     Unusable(String),
 }
 
@@ -92,6 +95,7 @@ impl Tracker {
             failed: Arc::default(),
             fallback,
             is_protected: false,
+            last_port: None,
             started: now,
             latest,
             failure: None,
@@ -104,7 +108,7 @@ impl Tracker {
     }
 
     pub(super) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
-        self.fallback = None;
+        (self.last_port, self.fallback) = (self.last_port(), None);
         let listing = match result {
             Ok(listing) => listing,
             Err(error) => {
@@ -132,7 +136,8 @@ impl Tracker {
         }
         let list = KnownList::new(listing.instances.into(), now);
         self.is_protected = list.has_usable_instance() && !listing.is_terminating;
-        (self.list, self.latest) = (Some(list), Latest::Accepted);
+        self.list = Some(list);
+        self.latest = listing.error.map_or(Latest::Accepted, Latest::Unusable);
     }
 
     /// Applies `filter` to the current and the saved list.
@@ -149,7 +154,8 @@ impl Tracker {
     /// A list or a watch has completed, so the latest result is current.
     pub(super) fn confirm(&mut self, now: Instant) {
         self.failure = None;
-        if let (Latest::Accepted, Some(list)) = (&self.latest, &mut self.list) {
+        if let (Latest::Accepted | Latest::Unusable(_), Some(list)) = (&self.latest, &mut self.list)
+        {
             (list.added, list.age_when_added) = (now, Duration::ZERO);
         }
     }
@@ -206,6 +212,12 @@ impl Tracker {
         let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
         let failed = Arc::clone(&self.failed);
         ServiceState { instances, failed, error: self.problem().map(str::to_owned) }
+    }
+
+    /// The port to which the service's traffic last went.
+    pub(super) fn last_port(&self) -> Option<u16> {
+        let first = self.list_to_save().and_then(|list| list.instances.first());
+        first.map(|instance| instance.address.port()).or(self.last_port)
     }
 
     pub(super) fn list_to_save(&self) -> Option<&KnownList> {

@@ -2,6 +2,7 @@
 
 mod broken_watches;
 mod idle_groups;
+mod ports;
 mod replacements;
 mod unlisted;
 

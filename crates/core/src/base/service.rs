@@ -17,7 +17,7 @@ pub enum Service {
         namespace: Arc<str>,
         /// The Service's name.
         name: Arc<str>,
-        /// A port name, or the number of a target port. `None` selects the only port.
+        /// A port name, a target port or a Service port. `None` selects the only port.
         port: Option<Arc<str>>,
     },
     /// `consul:NAME[:TAG]`.
@@ -51,7 +51,7 @@ impl ServiceError {
     pub fn hint(self) -> &'static str {
         match self {
             Self::KubernetesName => "write `NAMESPACE/NAME` in lowercase, such as `default/web`",
-            Self::Port => "write the name of a Service port, or the number of its target port",
+            Self::Port => "write the name or the number of a Service port",
             Self::ConsulName => "write up to 110 letters, digits, `-`, `_` and `.`, with a letter",
             Self::Tag => {
                 "write ASCII without spaces, quotes or backslashes; `NAME:TAG` may have 110 bytes"

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::ports::{Port, PortSelector, ServicePort};
 use crate::internal::upstream::Instance;
 use crate::node::discovery::listing::{
     Ignored, Listing, MAX_RESPONSE_BYTES, check_count, parse_json, zone_name,
@@ -16,8 +17,7 @@ const MAX_NAME_BYTES: usize = 253;
 /// The slices of a service at one resource version.
 #[derive(Default)]
 pub struct Slices {
-    /// A port name or number. `None` selects the only port.
-    port: Option<Arc<str>>,
+    port: PortSelector,
     version: String,
     is_expired: bool,
     slices: BTreeMap<Arc<str>, SliceSummary>,
@@ -33,6 +33,9 @@ struct SliceSummary {
     ignored: Ignored,
     has_entries: bool,
     lacks_port: bool,
+    uses_previous_port: bool,
+    /// The complete slice, if its port depends on the Service.
+    source: Option<Object>,
     unhealthy: Vec<SocketAddr>,
 }
 
@@ -47,6 +50,10 @@ enum Readiness {
 impl Slices {
     /// Parses the response to a list request.
     pub fn from_list(body: &[u8], port: Option<Arc<str>>) -> Result<Slices, String> {
+        Slices::with_port(body, PortSelector { wanted: port, ..PortSelector::default() })
+    }
+
+    pub(super) fn with_port(body: &[u8], port: PortSelector) -> Result<Slices, String> {
         let list: SliceList = parse_json(body)?;
         let mut slices = Slices { port, ..Slices::default() };
         slices.set_version(&list.metadata)?;
@@ -74,11 +81,9 @@ impl Slices {
     /// The current instances. It fails if there are endpoints, but none has the port.
     pub fn listing(&self) -> Result<Listing, String> {
         if self.endpoints.is_empty() && self.slices.values().any(|slice| slice.lacks_port) {
-            return Err(match &self.port {
-                Some(port) => format!("the service has no port name or target port `{port}`"),
-                None => "the service does not have exactly one port (set `port`)".to_owned(),
-            });
+            return Err(self.port.error());
         }
+        let uses_previous_port = self.slices.values().any(|slice| slice.uses_previous_port);
         let has_ready = self.endpoints.keys().any(|key| key.1 == Readiness::Ready);
         let active = if has_ready { Readiness::Ready } else { Readiness::Serving };
         let instances = self.endpoints.iter().map(|((address, readiness, _), zone)| Instance {
@@ -94,10 +99,34 @@ impl Slices {
             ignored: Ignored::default(),
             has_entries: self.slices.values().any(|slice| slice.has_entries),
             is_terminating: !has_ready,
+            error: uses_previous_port.then(|| self.port.error()),
         };
         listing.instances.dedup_by_key(|instance| instance.address);
         self.slices.values().for_each(|slice| listing.ignored.merge(&slice.ignored));
         Ok(listing)
+    }
+
+    /// The configured number, if a slice does not have it as a target port.
+    pub(super) fn service_port_number(&self) -> Option<u16> {
+        let number = self.port.number()?;
+        self.slices.values().any(|slice| slice.source.is_some()).then_some(number)
+    }
+
+    /// Whether the Service must be read before a listing, because a slice has no known port.
+    pub(super) fn lacks_port(&self) -> bool {
+        self.slices.values().any(|slice| slice.lacks_port)
+    }
+
+    /// Selects the ports again with the latest Service. Returns whether its port has changed.
+    pub(super) fn set_service_port(&mut self, port: ServicePort) -> Result<bool, String> {
+        if self.port.service_port == port {
+            return Ok(false);
+        }
+        self.port.service_port = port;
+        let sources: Vec<_> =
+            self.slices.values_mut().filter_map(|slice| slice.source.take()).collect();
+        sources.iter().try_for_each(|slice| self.insert(slice))?;
+        Ok(true)
     }
 
     pub(super) fn endpoint_count(&self) -> usize {
@@ -151,12 +180,12 @@ impl Slices {
         }
         let name: Arc<str> = slice.metadata.name.as_str().into();
         self.remove(&name);
-        let port = select_port(slice.ports.as_deref().unwrap_or_default(), self.port.as_deref());
-        let mut summary = SliceSummary::default();
+        let has_entries = slice.endpoints.iter().flatten().next().is_some();
+        let mut summary = SliceSummary { has_entries, ..SliceSummary::default() };
+        let port = if has_entries { self.select_port(slice, &mut summary) } else { None };
         // Endpoints share their zone names, which makes lists faster to copy and compare.
         let mut zones = BTreeMap::new();
         for endpoint in slice.endpoints.iter().flatten() {
-            summary.has_entries = true;
             let readiness = endpoint.conditions.unwrap_or_default().readiness();
             // The API defines no meaning for further addresses.
             let Some(host) = endpoint.addresses.first() else { continue };
@@ -176,8 +205,7 @@ impl Slices {
                     }
                 }
                 (Ok(_), None) => {
-                    summary.lacks_port = true;
-                    let reason = match self.port {
+                    let reason = match self.port.wanted {
                         Some(_) => "does not have the configured port",
                         None => "does not have exactly one port (set `port`)",
                     };
@@ -190,24 +218,29 @@ impl Slices {
         check_count(self.endpoints.len().max(self.slices.len()))
     }
 
+    /// Returns the port of `slice`, and records in `summary` how it was found.
+    fn select_port(&mut self, slice: &Object, summary: &mut SliceSummary) -> Option<u16> {
+        let ports = slice.ports.as_deref().unwrap_or_default();
+        let mut port = self.port.select_directly(ports);
+        if port.is_none() && self.port.number().is_some() {
+            summary.source = Some(slice.clone());
+            port = self.port.select_by_service(ports);
+        }
+        if port.is_none() {
+            port = self.port.select_previous(ports);
+            summary.uses_previous_port = port.is_some();
+        }
+        summary.lacks_port = port.is_none();
+        self.port.previous = port.or(self.port.previous);
+        port
+    }
+
     fn remove(&mut self, name: &str) {
         let Some((name, summary)) = self.slices.remove_entry(name) else { return };
         for (address, readiness) in summary.endpoints {
             self.endpoints.remove(&(address, readiness, Arc::clone(&name)));
         }
     }
-}
-
-/// A headless service may declare no ports, and then accepts any number.
-fn select_port(ports: &[Port], wanted: Option<&str>) -> Option<u16> {
-    let numbers = || ports.iter().filter_map(|port| port.port);
-    let Some(wanted) = wanted else {
-        // TCP and UDP can share a number.
-        return numbers().next().filter(|first| numbers().all(|number| number == *first));
-    };
-    let is_offered = |wanted: &u16| numbers().next().is_none() || numbers().any(|n| n == *wanted);
-    let named = || ports.iter().find(|port| port.name.as_deref() == Some(wanted))?.port;
-    wanted.parse().ok().filter(is_offered).or_else(named)
 }
 
 #[derive(Deserialize)]
@@ -234,7 +267,7 @@ enum EventType {
 }
 
 /// An EndpointSlice, or the Status in an error event. The server writes empty lists as `null`.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Object {
     metadata: Metadata,
@@ -243,26 +276,14 @@ struct Object {
     code: u16,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Metadata {
     name: String,
     resource_version: String,
 }
 
-#[derive(Deserialize)]
-struct Port {
-    name: Option<String>,
-    #[serde(default, deserialize_with = "port_number")]
-    port: Option<u16>,
-}
-
-/// One slice with an invalid port must not invalidate the others. Port 0 is reported as ignored.
-fn port_number<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u16>, D::Error> {
-    Ok(Option::<i64>::deserialize(input)?.map(|number| number.try_into().unwrap_or(0)))
-}
-
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct SliceEndpoint {
     addresses: Vec<String>,
     conditions: Option<Conditions>,

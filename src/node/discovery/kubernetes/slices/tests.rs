@@ -47,20 +47,9 @@ fn endpoint_moves_between_slices_without_a_gap() {
 }
 
 #[test]
-fn selects_a_port_by_name_or_number() {
-    let ports = [("udp", 53), ("tcp", 53), ("http", 80)]
-        .map(|(name, port)| Port { name: Some(name.to_owned()), port: Some(port) });
-    for (count, wanted, expected) in [
-        (3, Some("http"), Some(80)),
-        (3, Some("80"), Some(80)),
-        (3, Some("81"), None),
-        (3, None, None),
-        (2, None, Some(53)),
-        (0, Some("81"), Some(81)),
-    ] {
-        assert_eq!(select_port(&ports[..count], wanted), expected, "{count} {wanted:?}");
-    }
-    let mut slices = Slices { port: Some("grpc".into()), ..Slices::default() };
+fn missing_port_is_an_error() {
+    let mut slices = Slices::default();
+    slices.port.wanted = Some("grpc".into());
     send(&mut slices, "ADDED", "a", &[(1, &json!({}))]);
     assert!(slices.listing().unwrap_err().contains("`grpc`"));
 }
