@@ -14,6 +14,7 @@ mod kubernetes;
 mod lifecycle;
 mod listing;
 mod preflight;
+mod readiness;
 mod replacements;
 mod report;
 mod store;

@@ -187,7 +187,7 @@ impl Node {
                 );
             }
         }
-        reasons.extend(self.services.discovery.not_ready_reason(&self.snapshot.current()));
+        reasons.extend(self.services.discovery.not_ready_reason());
         let shared = self.services.shared_config.as_ref();
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.plan())));
         reasons.extend(self.state_owner.as_ref().and_then(StateOwner::not_ready_reason));

@@ -44,9 +44,15 @@ impl Service for Arc<Watches> {
         done()
     }
 
-    fn prepare(&self, _node: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+    fn prepare(&self, node: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         if step == Prepare::Reserve {
             self.stage(plan);
+            // Reloads and upgrades must not take a serving node out of service. With shared
+            // configuration, the first rules can arrive after startup.
+            let is_first = !node.is_successor && node.snapshot.current().rules.is_empty();
+            if is_first && node.check_ready().is_err() {
+                self.await_first_lists();
+            }
         }
         Ok(())
     }

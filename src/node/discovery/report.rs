@@ -1,17 +1,12 @@
 //! The state of the watches in the admin API, the metrics and the node's problems.
 
-use std::sync::Arc;
-
 use super::feed::Feed;
-use super::tracker::{Stage, Tracker};
+use super::tracker::Stage;
 use super::watches::Watches;
 use crate::admin::api_types::{DiscoveredService, ProblemKind};
 use crate::admin::humanize;
 use crate::base::metrics::Sink;
 use crate::base::time;
-use crate::internal::proxy::Snapshot;
-use crate::internal::upstream::Pool;
-use crate::node::pool_group::is_usable;
 use crate::node::problems::ProblemCause;
 
 const CAUSE_LABELS: [(Stage, &str); 3] = [
@@ -45,18 +40,6 @@ impl Watches {
                 out.gauge("tidegate_discovery_instances", help, &labels, count as f64);
             }
         }
-    }
-
-    /// Why a node with this `snapshot` is not ready: it has no backend, and no list to find one.
-    pub(in crate::node) fn not_ready_reason(&self, snapshot: &Snapshot) -> Option<String> {
-        let feeds = self.feeds();
-        let is_unlisted =
-            |tracker: &Tracker| !tracker.has_result() && !tracker.has_usable_instance();
-        let has_backend = |pool: &Arc<Pool>| pool.snapshot().backends.iter().any(is_usable);
-        let is_unusable = !feeds.is_empty()
-            && feeds.iter().all(|feed| feed.read(is_unlisted))
-            && !snapshot.rules.iter().flat_map(|rule| rule.serving_pools()).any(has_backend);
-        is_unusable.then(|| "service discovery has not listed any backends yet".to_owned())
     }
 
     pub(super) fn problem_causes(&self) -> Vec<ProblemCause> {

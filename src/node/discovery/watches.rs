@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::feed::{Feed, FeedDeps};
 use super::filter::{AddressFilter, RuleListeners, rule_listeners};
+use super::readiness::FirstLists;
 use super::store::{SavedList, list_id};
 use super::tracker::{KnownList, Tracker};
 use super::watcher;
@@ -40,6 +41,7 @@ struct Table {
     /// The settings for new watches.
     plan: DiscoveryPlan,
     rule_listeners: RuleListeners,
+    first_lists: Option<FirstLists>,
     feeds: BTreeMap<Service, Arc<Feed>>,
     /// The lists without a watch by [`list_id`], with the time at which they expire.
     unused: HashMap<String, (KnownList, Instant)>,
@@ -81,6 +83,20 @@ impl Watches {
             let Some(api) = plan.api(&feed.service) else { continue };
             feed.api.send_if_modified(|current| current.replace(api.clone()).as_ref() != Some(api));
         }
+    }
+
+    /// Makes the node's readiness wait for the services of the staged plan.
+    pub(super) fn await_first_lists(&self) {
+        let mut table = self.table.lock();
+        let services = table.rule_listeners.keys().cloned().collect();
+        table.first_lists = Some(FirstLists::new(services, time::now()));
+    }
+
+    pub(in crate::node) fn not_ready_reason(&self) -> Option<String> {
+        let Table { first_lists, feeds, .. } = &*self.table.lock();
+        first_lists.as_ref()?.not_ready_reason(time::now(), |service| {
+            feeds.get(service).is_some_and(|feed| feed.read(|tracker| tracker.list.is_none()))
+        })
     }
 
     pub(super) fn feeds(&self) -> Vec<Arc<Feed>> {

@@ -155,14 +155,19 @@ async fn on_down_resets_the_connections_of_critical_but_not_of_deregistered_inst
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_backends_is_not_ready_until_the_api_responds() {
-    let (api, host) = (Api::start().await, unique_host());
-    let node = TestNode::start(host, &api.consul_config(host, "0s")).await;
+async fn only_a_starting_node_waits_for_the_list_of_each_service() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    let both = format!("'{}', {{ consul: web }}", backend.address);
+    let config = api.consul_config(host, "0s").replace("{ consul: web }", &both);
+    let node = TestNode::start(host, &config).await;
     assert!(node.node.check_ready().unwrap_err()[0].contains("service discovery"));
     // An empty service is the same on every node, so it must not take all of them out of service.
     api.respond("/v1/catalog/services", 200, &json!({ "consul": [] }));
     api.register(&[]);
     wait_until("the node is ready", || node.node.check_ready().is_ok()).await;
+    let added = config.replace("{ consul: web }", "{ consul: web }, { consul: other }");
+    assert_eq!(node.reload(&added).await, ReloadOutcome::Applied);
+    assert_eq!(node.node.check_ready(), Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
