@@ -7,6 +7,7 @@
 
 mod client;
 mod consul;
+mod drains;
 mod feed;
 mod filter;
 mod hosts;

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::drains::end_obsolete_drains;
 use super::watches::Watches;
 use crate::base::metrics::Sink;
 use crate::config::Plan;
@@ -38,6 +40,12 @@ impl Service for Arc<Watches> {
             }
             (Startup::Serving, Some(dir)) => {
                 node.spawn("discovery store", save_changes(Arc::clone(self), dir.clone()));
+            }
+            (Startup::Complete, _) => {
+                let changed = Arc::new(Notify::new());
+                let task = end_obsolete_drains(Arc::downgrade(node), Arc::clone(&changed));
+                node.overrides.on_change(move || changed.notify_one());
+                node.spawn("discovery drains", task);
             }
             _ => {}
         }

@@ -84,6 +84,15 @@ pub(super) enum Stage {
     Watch,
 }
 
+/// Whether the API lists an address. For several services, the greatest value applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Presence {
+    Unlisted,
+    Unknown,
+    /// The instance may be unready or terminating.
+    Listed,
+}
+
 impl Tracker {
     pub(super) fn new(fallback: Option<KnownList>, empty_grace: Duration, now: Instant) -> Tracker {
         let (latest, ignored) = (Latest::Pending, Ignored::default());
@@ -212,6 +221,20 @@ impl Tracker {
         let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
         let failed = Arc::clone(&self.failed);
         ServiceState { instances, failed, error: self.problem().map(str::to_owned) }
+    }
+
+    pub(super) fn presence(&self, address: SocketAddr) -> Presence {
+        let instances = self.list.as_ref().map_or(&[][..], |list| &list.instances);
+        let is_listed = self.failed.contains(&address)
+            || instances.binary_search_by_key(&address, |instance| instance.address).is_ok();
+        match self.latest {
+            _ if self.failure.is_some() || !self.has_result() => Presence::Unknown,
+            Latest::EmptySince(_) => Presence::Unlisted,
+            _ if is_listed => Presence::Listed,
+            // Without a port, the entries of the response have no addresses to compare.
+            Latest::Unusable(_) if instances.is_empty() => Presence::Unknown,
+            _ => Presence::Unlisted,
+        }
     }
 
     /// The port to which the service's traffic last went.

@@ -99,6 +99,10 @@ impl Watches {
         })
     }
 
+    pub(super) fn feed(&self, service: &Service) -> Option<Arc<Feed>> {
+        self.table.lock().feeds.get(service).cloned()
+    }
+
     pub(super) fn feeds(&self) -> Vec<Arc<Feed>> {
         self.table.lock().feeds.values().cloned().collect()
     }

@@ -33,3 +33,23 @@ async fn last_tagged_instance_has_no_grace_period_while_others_are_registered() 
     api.respond(HEALTH, 200, &json!([{ "Node": {}, "Service": { "Tags": ["stable"] } }]));
     wait_for_instances(&node, 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_ends_for_an_unlisted_instance_but_not_for_a_critical_one() {
+    let (api, host) = (Api::start().await, unique_host());
+    let (gone, critical) = (Backend::echo().await, Backend::echo().await);
+    api.register(&[gone.address, critical.address]);
+    let node = TestNode::start(host, &api.consul_config(host, "1ms")).await;
+    wait_for_traffic(&node).await;
+    for address in [critical.address, gone.address] {
+        expect_output(&node, &format!("drain {address} --force"), "drained").await;
+    }
+    let service = json!({ "Address": critical.address.ip(), "Port": critical.address.port() });
+    let entry = json!({ "Node": {}, "Service": service, "Checks": [{ "Status": "critical" }] });
+    api.respond(HEALTH, 200, &json!([entry]));
+    let has_one_drain = async || node.metrics().await.contains("{kind=\"drain\"} 1");
+    wait_until_async("one drain ends", has_one_drain).await;
+    api.register(&[gone.address, critical.address]);
+    wait_for_traffic(&node).await;
+    expect_output(&node, &format!("undrain {}", critical.address), "back in service").await;
+}
