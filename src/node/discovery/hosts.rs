@@ -2,15 +2,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::base::Host;
+use crate::base::{Host, time};
 use crate::net::Resolver;
+use crate::net::resolver::CacheUse;
 
 const CONCURRENT_LOOKUPS: usize = 32;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,6 +28,8 @@ pub(super) struct Hosts {
     addresses: Mutex<HostAddresses>,
     /// The names in the latest response.
     names: Mutex<HashSet<String>>,
+    /// When DNS began to report that a name does not exist.
+    denied_since: Mutex<HashMap<String, Instant>>,
     requested: Notify,
     finished: Notify,
 }
@@ -53,6 +56,7 @@ impl Hosts {
     pub(super) async fn refresh(&self, names: HashSet<String>) {
         let has_new_name = !names.is_subset(&self.names.lock());
         self.addresses.lock().retain(|name, _| names.contains(name));
+        self.denied_since.lock().retain(|name, _| names.contains(name));
         *self.names.lock() = names;
         let finished = self.finished.notified();
         self.requested.notify_one();
@@ -61,17 +65,23 @@ impl Hosts {
         }
     }
 
-    /// Runs the requested lookups. A name keeps its addresses if its lookup fails. Never returns.
-    pub(super) async fn run_lookups(&self, resolver: &Resolver) {
+    /// Runs the requested lookups. A name keeps its addresses if its lookup fails, but only for
+    /// `grace` if the name no longer exists. Never returns.
+    pub(super) async fn run_lookups(&self, resolver: &Resolver, grace: impl Fn() -> Duration) {
         loop {
             self.requested.notified().await;
             let names = self.names.lock().clone();
             let look_up = |name: String| async move {
-                (resolver.resolve(&Host::Name(name.as_str().into())).await, name)
+                (resolver.lookup(&Host::Name(name.as_str().into()), CacheUse::Allow).await, name)
             };
             let lookups = stream::iter(names).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS);
             let mut lookups = lookups.take_until(sleep(LOOKUP_TIMEOUT)).boxed();
             while let Some((result, name)) = lookups.next().await {
+                if result.as_ref().is_err_and(|failure| failure.is_denied) {
+                    self.record_denial(&name, grace(), time::now());
+                } else {
+                    self.denied_since.lock().remove(&name);
+                }
                 let Ok(resolved) = result else { continue };
                 let previous = self.addresses.lock().insert(name, resolved.addresses.clone());
                 if previous != Some(resolved.addresses) {
@@ -81,6 +91,13 @@ impl Hosts {
             self.finished.notify_waiters();
         }
     }
+
+    fn record_denial(&self, name: &str, grace: Duration, now: Instant) {
+        let since = *self.denied_since.lock().entry(name.to_owned()).or_insert(now);
+        if now - since >= grace && self.addresses.lock().remove(name).is_some() {
+            self.changed.notify_one();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -88,6 +105,16 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn deleted_name_loses_its_addresses_after_the_grace_period() {
+        let (hosts, start, grace) = (Hosts::default(), time::now(), Duration::from_secs(30));
+        hosts.inherit(HashMap::from([("a.test".to_owned(), vec![IpAddr::from([192, 0, 2, 1])])]));
+        for (now, count) in [(start, 1), (start + grace / 2, 1), (start + grace, 0)] {
+            hosts.record_denial("a.test", grace, now);
+            assert_eq!(hosts.addresses().len(), count);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn unfinished_lookups_do_not_delay_changes_or_drop_inherited_addresses() {

@@ -15,11 +15,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Never returns.
 pub(super) async fn run(feed: &Feed) {
     let mut apis = feed.api.subscribe();
+    let grace = || feed.read(|tracker| tracker.empty_grace);
     loop {
         let api = apis.borrow_and_update().clone();
         tokio::select! {
             () = reconnect(feed, api.as_ref()) => {}
-            () = feed.hosts.run_lookups(&feed.deps.resolver) => {}
+            () = feed.hosts.run_lookups(&feed.deps.resolver, grace) => {}
             () = feed.run_timers() => {}
             _ = apis.changed() => {}
         }
