@@ -19,7 +19,7 @@ use crate::http::log_options::LogOptions;
 use crate::internal::proxy::AccessLogPlan;
 use crate::internal::proxy::otlp::TracingPlan;
 use crate::net::TcpOptions;
-use crate::net::tls::Certificate;
+use crate::net::tls::{Certificate, CertificateFiles};
 
 /// A valid configuration. It dereferences to its node settings.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,6 +120,10 @@ pub struct DiscoveryApi {
     pub ca: Option<PathBuf>,
     /// The file with the bearer token.
     pub token_file: Option<PathBuf>,
+    /// The client certificate.
+    pub certificate: Option<CertificateFiles>,
+    /// The Consul datacenter, which is safe in a URL. `None` for the agent's own.
+    pub datacenter: Option<String>,
 }
 
 /// The `log:` settings.

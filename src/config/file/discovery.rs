@@ -1,6 +1,7 @@
 //! The `discovery:` section.
 
 use super::*;
+use crate::config::schema::parsers::non_empty;
 use crate::config::url::Url;
 
 section! {
@@ -16,6 +17,8 @@ section! {
         server: Option<Scalar<Url>> => optional(Text(any::<Url>));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
+        cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        key: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
     }
 }
 
@@ -24,5 +27,8 @@ section! {
         address: Option<Scalar<Url>> => optional(Text(any::<Url>));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
+        cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        key: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        datacenter: Option<String> => optional(Text(non_empty)), omit_if "Option::is_none";
     }
 }

@@ -20,7 +20,13 @@ fn reports_unprotected_and_unreadable_credentials() {
     let loaded = load_valid(&config("consul: { address: 'http://a.test', token_file: missing }"));
     let warnings = format!("{:?}", loaded.warnings);
     assert!(warnings.contains("plaintext") && warnings.contains("cannot be read"), "{warnings}");
-    for (keys, error) in [("ca: ca.crt", "HTTPS"), ("address: 'http://a.test/?token=b'", "query")] {
+    for (keys, error) in [
+        ("ca: ca.crt", "HTTPS"),
+        ("cert: a.crt", "HTTPS"),
+        ("key: a.key", "requires `cert`"),
+        ("datacenter: 'a&b'", "datacenter name"),
+        ("address: 'http://a.test/?token=b'", "query"),
+    ] {
         assert!(error_lines(&config(&format!("consul: {{ {keys} }}")))[0].contains(error));
     }
 }
@@ -33,6 +39,7 @@ fn warns_about_credentials_with_invalid_contents() {
         ("token_file", "a b", true),
         ("token_file", "a\r\n", false),
         ("ca", "", true),
+        ("cert", "", true),
     ] {
         std::fs::write(&file, text).unwrap();
         let keys = format!("consul: {{ address: 'https://a.test', {key}: {:?} }}", file.path());

@@ -8,10 +8,11 @@ use crate::config::discovery_token::read_token;
 use crate::config::file::File;
 use crate::config::plan::{DiscoveryApi, DiscoveryPlan};
 use crate::internal::proxy::RuleSpec;
-use crate::net::tls::Roots;
+use crate::net::tls::{Certificate, CertificateFiles, FileRole, Roots};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const LOCAL_CONSUL_AGENT: &str = "http://127.0.0.1:8500";
+const INVALID_FILE_HINT: &str = "discovery fails until this file is readable and valid";
 
 pub(super) fn plan(
     file: &File,
@@ -23,7 +24,15 @@ pub(super) fn plan(
     let path = |path: Option<PathBuf>| path.map(|path| resolve(dir, &path));
     let kubernetes = section.kubernetes.map(|keys| {
         let server = keys.server.map(|url| url.0);
-        let mut api = DiscoveryApi { server, ca: path(keys.ca), token_file: path(keys.token_file) };
+        let certificate =
+            certificate(path(keys.cert), path(keys.key), "discovery.kubernetes", diagnostics);
+        let mut api = DiscoveryApi {
+            server,
+            ca: path(keys.ca),
+            token_file: path(keys.token_file),
+            certificate,
+            datacenter: None,
+        };
         check_api(&api, "discovery.kubernetes", "server", diagnostics);
         // By default, the pod's token goes only to the pod's API server.
         if api.server.is_none() {
@@ -34,7 +43,21 @@ pub(super) fn plan(
     });
     let consul = section.consul.map(|keys| {
         let server = keys.address.map(|url| url.0).or_else(|| LOCAL_CONSUL_AGENT.parse().ok());
-        let api = DiscoveryApi { server, ca: path(keys.ca), token_file: path(keys.token_file) };
+        let certificate =
+            certificate(path(keys.cert), path(keys.key), "discovery.consul", diagnostics);
+        if !keys.datacenter.as_deref().is_none_or(is_datacenter) {
+            let hint = "write letters, digits, `-` and `_`, such as `dc1`";
+            diagnostics.error("discovery.consul.datacenter", "is not a datacenter name", hint);
+        }
+        // Consul converts the name of a datacenter to lowercase at startup, but not in queries.
+        let datacenter = keys.datacenter.map(|name| name.to_ascii_lowercase());
+        let api = DiscoveryApi {
+            server,
+            ca: path(keys.ca),
+            token_file: path(keys.token_file),
+            certificate,
+            datacenter,
+        };
         check_api(&api, "discovery.consul", "address", diagnostics);
         api
     });
@@ -43,14 +66,36 @@ pub(super) fn plan(
     plan
 }
 
+fn is_datacenter(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn certificate(
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    section: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<CertificateFiles> {
+    if cert.is_none() && key.is_some() {
+        diagnostics.error(&format!("{section}.key"), "requires `cert`", "add the certificate file");
+    }
+    let cert = cert?;
+    let files = CertificateFiles { key: key.unwrap_or_else(|| cert.clone()), cert, ocsp: None };
+    if let Err(error) = Certificate::read(files.clone()) {
+        let is_key_file = error.which == FileRole::Key && files.key != files.cert;
+        let field = format!("{section}.{}", if is_key_file { "key" } else { "cert" });
+        diagnostics.warn(&field, error.what, INVALID_FILE_HINT);
+    }
+    Some(files)
+}
+
 fn check_api(api: &DiscoveryApi, section: &str, url_key: &str, diagnostics: &mut Diagnostics<'_>) {
     // Another program may create the files later, which must not block startup.
     let ca_error = api.ca.clone().and_then(|path| Roots::read(path).err()).map(|error| error.what);
     let token_error = api.token_file.as_deref().and_then(|path| read_token(path).err());
     for (key, error) in [("ca", ca_error), ("token_file", token_error)] {
         if let Some(message) = error {
-            let hint = "discovery fails until this file is readable and valid";
-            diagnostics.warn(&format!("{section}.{key}"), message, hint);
+            diagnostics.warn(&format!("{section}.{key}"), message, INVALID_FILE_HINT);
         }
     }
     let Some(server) = &api.server else { return };
@@ -59,6 +104,8 @@ fn check_api(api: &DiscoveryApi, section: &str, url_key: &str, diagnostics: &mut
         diagnostics.error(&field, "has a query", "remove it; a token belongs in `token_file`");
     } else if !server.tls && api.ca.is_some() {
         diagnostics.error(&field, "must be an HTTPS URL if `ca` is set", "write `https://`");
+    } else if !server.tls && api.certificate.is_some() {
+        diagnostics.error(&field, "must be an HTTPS URL if `cert` is set", "write `https://`");
     } else if !server.tls && !server.is_loopback() && api.token_file.is_some() {
         diagnostics.warn(&field, "the token is sent in plaintext", "write `https://`");
     }

@@ -18,7 +18,7 @@ use crate::config::discovery_token::read_token;
 use crate::config::plan::DiscoveryApi;
 use crate::http_client;
 use crate::net::Resolver;
-use crate::net::tls::{OriginatePlan, Originator, Roots, Trust};
+use crate::net::tls::{Certificate, OriginatePlan, Originator, Roots, Trust};
 
 /// The time that a request may take in addition to the wait that it specifies.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,7 +32,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Reads the token and the CA. Both rotate, so callers load a client for each query.
+    /// Reads the token and the TLS files. They rotate, so callers load a client for each query.
     pub(super) async fn load(api: &DiscoveryApi, resolver: &Resolver) -> Result<Client, String> {
         let (api, resolver) = (api.clone(), resolver.clone());
         run_blocking(move || {
@@ -41,7 +41,9 @@ impl Client {
                 Some(ca) => Trust::Roots(Arc::new(Roots::read(ca).map_err(|e| e.to_string())?)),
                 None => Trust::System,
             };
-            let plan = OriginatePlan { trust, server_name: None, certificate: None };
+            let certificate = api.certificate.map(Certificate::read).transpose();
+            let certificate = certificate.map_err(|error| error.to_string())?.map(Arc::new);
+            let plan = OriginatePlan { trust, server_name: None, certificate };
             let tls = server.tls.then(|| Originator::new(&plan, &server.endpoint));
             let token = api.token_file.as_deref().map(read_token).transpose()?;
             Ok(Client { resolver, server, tls, token })

@@ -84,6 +84,7 @@ async fn query(
     let (started, client) = (time::now(), Client::load(api, &feed.deps.resolver).await?);
     let wait = feed.watch_duration();
     let target = format!("/v1/health/service/{name}?index={index}&wait={}s", wait.as_secs());
+    let target = with_datacenter(&target, api);
     let response = client.get(&target, if index == 0 { Duration::ZERO } else { wait }).await?;
     check_status(response.status())?;
     let received = header(&response, "x-consul-index").and_then(|text| text.parse().ok());
@@ -92,7 +93,7 @@ async fn query(
     let cost = Duration::from_secs_f64(response.body().len() as f64 / BYTES_PER_SECOND);
     let tag = tag.map(str::to_owned);
     let health = run_blocking(move || Health::parse(response.body(), tag.as_deref())).await?;
-    if health.is_unregistered() && (is_filtered || !may_read(&client, name).await?) {
+    if health.is_unregistered() && (is_filtered || !may_read(&client, api, name).await?) {
         return Err("the token lacks `service:read` or `node:read`".to_owned());
     }
     let interval = if next == index { UNCHANGED_INTERVAL } else { MIN_INTERVAL };
@@ -119,16 +120,22 @@ fn next_index(previous: u64, received: u64) -> u64 {
 /// Consul hides the instances that a token may not read, and reports that only in recent versions.
 /// However, the agent's endpoint returns 403 without `service:read`, and the catalog lists a
 /// service even if all its nodes are hidden. Call this only after an empty result.
-async fn may_read(client: &Client, name: &str) -> Result<bool, String> {
+async fn may_read(client: &Client, api: &DiscoveryApi, name: &str) -> Result<bool, String> {
     let target = format!("/v1/agent/health/service/name/{name}");
     if client.get(&target, Duration::ZERO).await?.status() == StatusCode::FORBIDDEN {
         return Ok(false);
     }
-    let catalog = client.get("/v1/catalog/services", Duration::ZERO).await?;
+    let catalog = client.get(&with_datacenter("/v1/catalog/services", api), Duration::ZERO).await?;
     check_status(catalog.status())?;
     let services: HashMap<String, Option<IgnoredAny>> =
         run_blocking(move || parse_json(catalog.body())).await?;
     Ok(!services.keys().any(|service| service.eq_ignore_ascii_case(name)))
+}
+
+fn with_datacenter(target: &str, api: &DiscoveryApi) -> String {
+    let Some(datacenter) = &api.datacenter else { return target.to_owned() };
+    let separator = if target.contains('?') { '&' } else { '?' };
+    format!("{target}{separator}dc={datacenter}")
 }
 
 fn header<'a>(response: &'a Response<Bytes>, name: &str) -> Option<&'a str> {
@@ -139,7 +146,7 @@ fn check_status(status: StatusCode) -> Result<(), String> {
     let hint = match status {
         StatusCode::OK => return Ok(()),
         StatusCode::FORBIDDEN => " (the token is invalid or expired)",
-        StatusCode::INTERNAL_SERVER_ERROR => " (Consul may have no leader)",
+        StatusCode::INTERNAL_SERVER_ERROR => " (Consul may have no leader, or no such datacenter)",
         _ => "",
     };
     Err(format!("the API returned {status}{hint}"))

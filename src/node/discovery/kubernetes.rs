@@ -184,7 +184,7 @@ async fn read_events(
 fn check_status(status: StatusCode) -> Result<(), String> {
     let hint = match status {
         StatusCode::OK => return Ok(()),
-        StatusCode::UNAUTHORIZED => " (the token is missing, invalid or expired)",
+        StatusCode::UNAUTHORIZED => " (the token or certificate is missing, invalid or expired)",
         StatusCode::FORBIDDEN => " (grant `list` and `watch` on `endpointslices` in the namespace)",
         _ => "",
     };

@@ -22,11 +22,16 @@ pub(in crate::node) struct SavedList {
     hosts: HostAddresses,
 }
 
-/// Includes the server, so that a node never starts with the list of another environment.
+/// Includes the server and the datacenter, so that a node never starts with the list of another
+/// environment.
 pub(super) fn list_id(service: &Service, api: Option<&DiscoveryApi>) -> String {
-    match api.and_then(|api| api.server.as_ref()) {
+    let id = match api.and_then(|api| api.server.as_ref()) {
         Some(server) => format!("{service} {}{}", server.origin(), server.target),
         None => service.to_string(),
+    };
+    match api.and_then(|api| api.datacenter.as_ref()) {
+        Some(datacenter) => format!("{id} {datacenter}"),
+        None => id,
     }
 }
 

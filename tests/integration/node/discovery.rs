@@ -373,3 +373,16 @@ async fn tagged_service_sets_the_weight_of_a_shared_instance() {
     expect_output(&node, "backend weight consul:web:canary 0 --force", "has weight 0").await;
     wait_until_async("weight 0", async || !is_served(node.address(8001)).await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn datacenter_applies_to_the_instances_and_the_catalog() {
+    let (api, host) = (Api::start().await, unique_host());
+    let entry = json!({ "Node": { "Address": "127.0.0.9" }, "Service": { "Port": 1 } });
+    api.respond("&dc=west ", 200, &json!([entry]));
+    let config = api.consul_config(host, "0s").replace("address:", "datacenter: west, address:");
+    let node = TestNode::start(host, &config).await;
+    wait_for_instances(&node, 1).await;
+    api.respond("/v1/catalog/services?dc=west ", 200, &json!({}));
+    api.respond("&dc=west ", 200, &json!([]));
+    wait_for_instances(&node, 0).await;
+}
