@@ -123,7 +123,7 @@ impl Feed {
             Some(error) => tracing::warn!(%service, error, "cannot discover backends"),
             None => tracing::info!(%service, "service discovery recovered"),
         }
-        if is_new_list || next.error != previous.error {
+        if is_new_list || next.is_unlisted != previous.is_unlisted || next.error != previous.error {
             self.state.send_replace(next);
         }
     }

@@ -220,7 +220,8 @@ impl Tracker {
     pub(super) fn state(&self) -> ServiceState {
         let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
         let failed = Arc::clone(&self.failed);
-        ServiceState { instances, failed, error: self.problem().map(str::to_owned) }
+        let is_unlisted = matches!(self.latest, Latest::EmptySince(_));
+        ServiceState { instances, failed, is_unlisted, error: self.problem().map(str::to_owned) }
     }
 
     pub(super) fn presence(&self, address: SocketAddr) -> Presence {

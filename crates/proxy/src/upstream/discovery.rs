@@ -24,6 +24,9 @@ pub struct ServiceState {
     pub instances: Option<Arc<[Instance]>>,
     /// The addresses that the provider's health checks exclude from the list.
     pub failed: Arc<BTreeSet<SocketAddr>>,
+    /// The API lists nothing, perhaps because it has just restarted. The previous instances receive
+    /// traffic only if no other backend or group can.
+    pub is_unlisted: bool,
     /// Why the list is missing or may be outdated.
     pub error: Option<String>,
 }

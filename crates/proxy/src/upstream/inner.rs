@@ -298,6 +298,7 @@ impl PoolInner {
             eligibility: eligibility.clone(),
             standings,
             unresolved: state.unresolved_names(),
+            relies_on_unlisted: state.relies_on_unlisted(&eligibility),
             zone_demand: self.zone_demand.clone(),
         });
         if let Some(sampler) = &self.sampler {

@@ -123,6 +123,7 @@ impl Pool {
             eligibility: Vec::new(),
             standings: Vec::new(),
             unresolved: Vec::new(),
+            relies_on_unlisted: false,
             zone_demand: None,
         }));
         let mut inherited =
@@ -423,6 +424,13 @@ impl Pool {
     /// 0.
     pub(crate) fn has_available_backend(&self) -> bool {
         self.view.load().has_available_backend()
+    }
+
+    /// Whether the pool leaves its requests to the other `groups` of a route, because it has only
+    /// instances that service discovery no longer lists.
+    pub(crate) fn yields_to<'a>(&self, mut groups: impl Iterator<Item = &'a Pool>) -> bool {
+        let is_unlisted = |pool: &Pool| pool.view.load().inputs().relies_on_unlisted;
+        is_unlisted(self) && groups.any(|pool| pool.has_available_backend() && !is_unlisted(pool))
     }
 
     /// Whether all backends are down and connections to them are attempted anyway.

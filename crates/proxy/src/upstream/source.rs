@@ -61,6 +61,8 @@ struct Report {
     srv_records: Vec<SrvRecord>,
     /// Used instead of `backends` for a service.
     instances: Arc<[Instance]>,
+    /// See [`ServiceState::is_unlisted`].
+    is_unlisted: bool,
     /// The name under which the SRV records were found, including its search domain.
     srv_owner: Option<String>,
     /// The start of an unbroken series of lookups that denied the name's records.
@@ -93,13 +95,23 @@ impl Sources {
         let is_first = self.is_pending(name);
         let report = self.0.entry(Source::Lookup(name.clone())).or_default();
         let changed = state.instances.filter(|instances| *instances != report.instances);
-        let has_changed = changed.is_some();
+        let has_changed = changed.is_some() || report.is_unlisted != state.is_unlisted;
+        report.is_unlisted = state.is_unlisted;
         if let Some(instances) = changed {
             report.instances = instances;
         }
         let no_instances = || "the service has no instances".to_owned();
         report.error = state.error.or_else(|| report.instances.is_empty().then(no_instances));
         is_first || has_changed
+    }
+
+    /// The services whose instances the API no longer lists.
+    pub(super) fn unlisted_services(&self) -> HashSet<&Endpoint> {
+        let names = self.0.iter().filter_map(|(source, report)| match source {
+            Source::Lookup(name) if report.is_unlisted => Some(name),
+            _ => None,
+        });
+        names.collect()
     }
 
     /// The last known instances of the service `name`.

@@ -2,6 +2,7 @@
 //! and publishes the result.
 
 mod rotation;
+mod unlisted;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -38,6 +38,8 @@ pub(super) struct SetInputs {
     pub(super) standings: Vec<Standing>,
     /// Listed host names that have no backend in this set.
     pub(super) unresolved: Vec<Endpoint>,
+    /// Only instances that service discovery no longer lists can serve.
+    pub(super) relies_on_unlisted: bool,
     /// Set with `prefer_zone`.
     pub(super) zone_demand: Option<Arc<ZoneDemand>>,
 }

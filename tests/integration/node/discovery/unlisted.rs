@@ -1,6 +1,9 @@
 //! Addresses that the API no longer lists.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::node::raw_http::{header, send};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn saved_list_ends_with_the_first_response_even_if_it_is_empty() {
@@ -52,4 +55,47 @@ async fn drain_ends_for_an_unlisted_instance_but_not_for_a_critical_one() {
     api.register(&[gone.address, critical.address]);
     wait_for_traffic(&node).await;
     expect_output(&node, &format!("undrain {}", critical.address), "back in service").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn instance_in_its_grace_period_serves_only_where_nothing_else_can() {
+    let named = |name: &'static str| {
+        http_backend(move |_| format!("HTTP/1.1 204 -\r\nX-Name: {name}\r\n\r\n"))
+    };
+    let (stable, canary) = (named("stable").await, named("canary").await);
+    let (api, host, address) = (Api::start().await, unique_host(), stable.address);
+    let keys = format!(
+        "protocol: http, upstream: canary, routes: [\
+         {{ match: {{ path: /pool }}, backends: ['{address}', {{ consul: web }}] }}, \
+         {{ match: {{ path: /split }}, groups: [{{ backends: ['{address}'], weight: 1 }}, \
+         {{ upstream: canary, weight: 1 }}] }}]"
+    );
+    let config = api.consul_config(host, "1h").replace(CONSUL, &keys)
+        + &format!("upstreams: [{{ name: canary, {CONSUL} }}]\n");
+    api.register(&[canary.address]);
+    let node = TestNode::start(host, &config).await;
+    for path in ["/pool", "/split"] {
+        wait_for_responders(&node, path, &["canary", "stable"]).await;
+    }
+    api.deregister();
+    for (path, name) in [("/pool", "stable"), ("/split", "stable"), ("/", "canary")] {
+        wait_for_responders(&node, path, &[name]).await;
+    }
+    expect_output(&node, &format!("drain {address} --force"), "drained").await;
+    for path in ["/pool", "/split"] {
+        wait_for_responders(&node, path, &["canary"]).await;
+    }
+}
+
+/// Waits until exactly the `expected` backends respond to 20 consecutive requests.
+async fn wait_for_responders(node: &TestNode, path: &str, expected: &[&str]) {
+    wait_until_async(&format!("{expected:?} serve {path}"), async || {
+        let mut names = BTreeSet::new();
+        for _ in 0..20 {
+            let response = send(node, 1, &format!("GET {path}"), &[]).await;
+            names.insert(header(&response, "x-name").unwrap_or_default().to_owned());
+        }
+        Vec::from_iter(names) == expected
+    })
+    .await;
 }

@@ -22,7 +22,10 @@ pub(in crate::proxy) fn add_groups<'p>(
     // A failed connect check predicts that a connection fails, but datagrams need no connection.
     let is_udp = rule.plan.udp.is_some();
     let mut has_last_resort = false;
-    for (weight, pool) in pools {
+    let pools = Vec::from_iter(pools);
+    for &(weight, pool) in &pools {
+        let weighted = pools.iter().filter(|(weight, _)| *weight > 0).map(|(_, pool)| *pool);
+        let weight = if pool.yields_to(weighted) { 0 } else { weight };
         has_last_resort |= weight > 0 && pool.is_last_resort();
         let statuses = pool.snapshot().backends;
         let has_names = !run.is_live && statuses.iter().any(|status| status.address.is_none());

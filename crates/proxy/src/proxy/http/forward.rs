@@ -122,7 +122,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         let binding = self.cx.request.binding.as_ref().filter(|_| groups.pools().len() > 1);
         login_backend
             .and_then(|backend| {
-                groups.pools().find(|pool| pool.contains(backend) && pool.has_available_backend())
+                groups.pools().find(|pool| pool.contains(backend) && groups.can_serve(pool))
             })
             .or_else(|| sticky_pool(binding?, route, groups))
             .or_else(|| groups.pick(|bound| self.random_below(bound)))

@@ -103,6 +103,7 @@ impl PoolState {
                 }
             }
         }
+        self.exclude_unlisted(&mut eligibilities);
         eligibilities
     }
 

@@ -82,7 +82,7 @@ pub(in crate::proxy::http) fn sticky_pool<'r>(
     }
     if let Some(group) = binding.split_group() {
         let pool = groups.pools().find(|pool| route.group_index(pool) == group)?;
-        return pool.has_available_backend().then_some(pool);
+        return groups.can_serve(pool).then_some(pool);
     }
     placement_pool(binding.placement()?, route, groups)
 }
@@ -117,5 +117,5 @@ fn placement_pool<'r>(
     let pools_with_backend = || groups.pools().filter(|pool| pool.contains(backend));
     // The backend may be in two groups, may have moved to another group, or may be gone.
     let pool = pools_with_backend().find(is_same_group).or_else(|| pools_with_backend().next());
-    pool.or_else(|| groups.pools().find(is_same_group)).filter(|pool| pool.has_available_backend())
+    pool.or_else(|| groups.pools().find(is_same_group)).filter(|pool| groups.can_serve(pool))
 }

@@ -35,6 +35,11 @@ impl Groups {
             })
     }
 
+    /// Whether `pool` takes its share of the requests.
+    pub(in crate::proxy::http) fn can_serve(&self, pool: &Pool) -> bool {
+        pool.has_available_backend() && !pool.yields_to(self.pools().map(Arc::as_ref))
+    }
+
     /// Picks the pool for one request, or `None` if there is no group. The share of a group whose
     /// backends are all down goes to the others by weight. `random_below` returns a number below its
     /// argument, and is called only if there is a choice.
@@ -46,7 +51,7 @@ impl Groups {
             return Some(only);
         }
         let chosen = pick_by_weight(self.weighted.iter(), &mut random_below)?;
-        match chosen.has_available_backend() {
+        match self.can_serve(chosen) {
             true => Some(chosen),
             false => self.pick_except(&[], random_below).or(Some(chosen)),
         }
@@ -59,10 +64,8 @@ impl Groups {
         random_below: impl FnMut(u32) -> u32,
     ) -> Option<&Arc<Pool>> {
         // Collected, because health can change between two passes.
-        let usable = self
-            .weighted
-            .iter()
-            .filter(|(_, pool)| !contains(tried, pool) && pool.has_available_backend());
+        let usable =
+            self.weighted.iter().filter(|(_, pool)| !contains(tried, pool) && self.can_serve(pool));
         pick_by_weight(Vec::from_iter(usable).into_iter(), random_below)
     }
 
