@@ -16,6 +16,7 @@ mod lifecycle;
 mod listing;
 mod preflight;
 mod readiness;
+mod relay;
 mod replacements;
 mod report;
 mod store;
@@ -25,8 +26,10 @@ mod watcher;
 mod watches;
 
 pub use self::consul::health::Health;
+pub(super) use self::feed::ServiceStates;
 pub use self::kubernetes::slices::Slices;
 pub use self::listing::Listing;
+pub(super) use self::relay::RELAY_INTERVAL;
 pub(super) use self::replacements::EmptyServices;
 pub(super) use self::store::SavedList;
 pub(super) use self::watches::Watches;

@@ -1,6 +1,6 @@
 //! Publishes the state of one service to its pools, and logs its problems.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -20,11 +20,17 @@ use crate::config::plan::DiscoveryApi;
 use crate::internal::upstream::ServiceState;
 use crate::net::Resolver;
 
+/// The states of services by name.
+pub(in crate::node) type ServiceStates = HashMap<String, Arc<ServiceState>>;
+
 /// The resources that all feeds of a node share.
 pub(super) struct FeedDeps {
     pub(super) resolver: Resolver,
     pub(super) filter: AddressFilter,
     pub(super) list_changed: Notify,
+    pub(super) state_changed: watch::Sender<()>,
+    /// In an old process, the states that the current process has sent.
+    pub(super) relayed: watch::Sender<ServiceStates>,
     /// This is the new process of an upgrade, and it has not imported the lists yet.
     pub(super) awaits_handover: AtomicBool,
 }
@@ -125,6 +131,7 @@ impl Feed {
         }
         if is_new_list || next.is_unlisted != previous.is_unlisted || next.error != previous.error {
             self.state.send_replace(next);
+            self.deps.state_changed.send_replace(());
         }
     }
 

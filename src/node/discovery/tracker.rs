@@ -149,6 +149,15 @@ impl Tracker {
         self.latest = listing.error.map_or(Latest::Accepted, Latest::Unusable);
     }
 
+    /// Takes over the `state` that another process's tracker has published.
+    pub(super) fn adopt(&mut self, state: &ServiceState, now: Instant) {
+        let Some(instances) = &state.instances else { return };
+        let list = KnownList::new(Arc::clone(instances), now);
+        self.is_protected = list.has_usable_instance();
+        (self.list, self.failed) = (Some(list), Arc::clone(&state.failed));
+        self.latest = if state.is_unlisted { Latest::EmptySince(now) } else { Latest::Accepted };
+    }
+
     /// Applies `filter` to the current and the saved list.
     pub(super) fn filter_lists(&mut self, filter: impl Fn(Listing) -> Listing) {
         for list in self.list.iter_mut().chain(&mut self.fallback) {

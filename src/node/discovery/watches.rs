@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::feed::{Feed, FeedDeps};
+use super::feed::{Feed, FeedDeps, ServiceStates};
 use super::filter::{AddressFilter, RuleListeners, rule_listeners};
 use super::readiness::FirstLists;
+use super::relay::watch_or_follow;
 use super::store::{SavedList, list_id};
 use super::tracker::{KnownList, Tracker};
-use super::watcher;
 use crate::base::tasks::spawn_supervised;
 use crate::base::{Service, time};
 use crate::config::plan::DiscoveryPlan;
@@ -55,6 +55,8 @@ impl Watches {
                 resolver,
                 filter,
                 list_changed: Notify::new(),
+                state_changed: watch::Sender::default(),
+                relayed: watch::Sender::default(),
                 awaits_handover: AtomicBool::new(false),
             }),
             writes: DiskWriteStats::default(),
@@ -135,6 +137,29 @@ impl Watches {
         table.feeds.values().for_each(|feed| feed.hosts.changed.notify_one());
     }
 
+    /// Signals each change of a service's state.
+    pub(in crate::node) fn state_changes(&self) -> watch::Receiver<()> {
+        self.deps.state_changed.subscribe()
+    }
+
+    /// Brings `sent` up to date, and returns the states that have changed.
+    pub(in crate::node) fn export_changes(&self, sent: &mut ServiceStates) -> ServiceStates {
+        let mut changes = ServiceStates::new();
+        for feed in self.feeds() {
+            let (name, state) = (feed.service.to_string(), feed.state.borrow().clone());
+            if sent.get(&name).is_none_or(|previous| **previous != state) {
+                changes.insert(name, Arc::new(state));
+            }
+        }
+        sent.extend(changes.clone());
+        changes
+    }
+
+    /// Applies the `changes` of the current process, which suspends this process's watches.
+    pub(in crate::node) fn import_changes(&self, changes: ServiceStates) {
+        self.deps.relayed.send_modify(|states| states.extend(changes));
+    }
+
     /// Whether a pool that subscribes to `service` gets a usable instance even if the API fails.
     pub(super) fn has_fallback(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
         let table = self.table.lock();
@@ -183,7 +208,7 @@ impl Discovery for Watches {
 async fn run_while_used(feed: Arc<Feed>, table: Weak<Mutex<Table>>) {
     loop {
         tokio::select! {
-            () = watcher::run(&feed) => {}
+            () = watch_or_follow(&feed) => {}
             () = feed.state.closed() => {}
         }
         let Some(table) = table.upgrade() else { return };

@@ -189,6 +189,7 @@ impl Node {
                 () = process.poll_reports(&node) => {}
                 () = process.send_rules(&node) => {}
                 () = process.send_jwt_keys(&node) => {}
+                () = process.send_services(&node) => {}
                 () = process.enforce_deadline(&node) => {}
             }
             committed.notify_one();

@@ -18,6 +18,7 @@ use crate::config::ExportedSource;
 use crate::internal::proxy::{FlowState, QuicRoute};
 use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
+use crate::node::discovery::ServiceStates;
 use crate::node::jwt_keys::SavedKeySet;
 use crate::node::moved_pools::PoolLayout;
 use crate::node::services::{InheritedState, LoadedState};
@@ -67,6 +68,9 @@ pub(super) enum Request {
     Configure(Box<ExportedSource>),
     /// To an old process: use these fetched keys, unless it has newer ones. The reply is empty.
     JwtKeys(Vec<SavedKeySet>),
+    /// To an old process: use these changed services instead of watching the discovery APIs. The
+    /// reply is empty.
+    Services(ServiceStates),
 
     /// From an old process: take `cost` tokens of a rate limit, by default one. Returns a
     /// [`TokenReply`].

@@ -163,6 +163,10 @@ impl Retired {
                 node.services.jwt_keys.import(&sets);
                 tokio::spawn(responder.reply(()));
             }
+            Request::Services(changes) => {
+                node.services.discovery.import_changes(changes);
+                tokio::spawn(responder.reply(()));
+            }
             Request::AddressReleased(address) => {
                 let close_sessions = node.workers.datagram_session_closer();
                 close_sessions(address);

@@ -14,6 +14,7 @@ use super::old_processes::OldProcesses;
 use super::protocol::Request;
 use crate::config::ExportedSource;
 use crate::internal::upstream::Carryover;
+use crate::node::discovery::{RELAY_INTERVAL, ServiceStates};
 use crate::node::instance::Node;
 use crate::node::{build, cache};
 
@@ -25,6 +26,8 @@ const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an old process with outdated rules still serves the requests that are in transit.
 const OUTDATED_GRACE: Duration = Duration::from_millis(500);
+/// Changes of discovered services that follow each other closely are sent together.
+const SERVICE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 impl OldProcesses {
     /// Sends the node's overrides to all old processes, and waits until they apply them.
@@ -71,6 +74,23 @@ impl OldProcess {
             self.rules_version.send_replace(Some(version));
             // This fails only if the node is gone, which also ends the loop.
             let _ = versions.changed().await;
+        }
+        std::future::pending().await
+    }
+
+    /// Sends the discovered services to the process, now and after every change. Never returns.
+    pub(super) async fn send_services(&self, node: &Weak<Node>) {
+        let mut sent = ServiceStates::new();
+        while let Some(node) = node.upgrade() {
+            let mut updates = node.services.discovery.state_changes();
+            let request = Request::Services(node.services.discovery.export_changes(&mut sent));
+            drop(node);
+            // An earlier version rejects the request, and keeps its own watches.
+            if !sent.is_empty() && self.link.call::<()>(&request).await.is_err() {
+                break;
+            }
+            sleep(SERVICE_BATCH_INTERVAL).await;
+            let _ = timeout(RELAY_INTERVAL, updates.changed()).await;
         }
         std::future::pending().await
     }

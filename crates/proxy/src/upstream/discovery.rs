@@ -18,7 +18,9 @@ pub trait Discovery: Send + Sync {
 }
 
 /// The latest knowledge about a service. The default means that the first response is pending.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Other versions read the serialized form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ServiceState {
     /// The complete list, sorted by address. With `None`, a pool keeps the instances that it has.
     pub instances: Option<Arc<[Instance]>>,
