@@ -44,6 +44,7 @@ impl Node {
     pub async fn reload(&self, path: &Path) -> ReloadOutcome {
         let _guard = self.reload_lock.lock().await;
         self.reload_status.record_start();
+        self.services.discovery.cancel_reload_retry();
         let outcome = self.read_and_apply(path).await;
         match outcome {
             // An error elsewhere in the configuration must not block certificate rotation.
@@ -126,7 +127,7 @@ impl Node {
             self.plan.store(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }
-        if let Err(error) = self.check_new_services(&plan).await {
+        if let Err(error) = self.check_file_services(&plan).await {
             return self.reject_reload(&error);
         }
         let ChangeWarnings { routing, unresolved_names } = self.change_warnings(&plan).await;

@@ -363,6 +363,7 @@ async fn serve(
             name = reload_signals.recv() => RunEvent::Reload(name),
             () = node.reload_requested() => RunEvent::Reload("`tidegate reload`"),
             () = wait_for_change(&mut config.watcher) => RunEvent::Reload("the file changed"),
+            () = node.awaited_services_ready() => RunEvent::Reload("a service has instances now"),
             () = wait_for_change(&mut keys) => match node.rejected_files().is_empty() {
                 true => RunEvent::KeysChanged,
                 false => RunEvent::Reload("the keys changed"),

@@ -14,7 +14,7 @@ use super::replacements::{BackendScopes, EmptyServices};
 use super::store::list_id;
 use super::tracker::Tracker;
 use super::watcher;
-use super::watches::Watches;
+use super::watches::{AwaitedServices, Watches};
 use crate::base::{Service, time};
 use crate::config::Plan;
 use crate::config::plan::DiscoveryPlan;
@@ -25,13 +25,19 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of services that get a warning of their own.
 const MAX_WARNINGS: usize = 10;
+/// The pause between two queries for the services of a rejected file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Fetches the first list of each service that replaces running backends in `next`.
     pub(in crate::node) async fn check_new_services(&self, next: &Plan) -> Result<(), String> {
+        self.check_services(self.replacement_services(next), next).await
+    }
+
+    async fn check_services(&self, services: BTreeSet<Service>, next: &Plan) -> Result<(), String> {
         let listeners = rule_listeners(next);
         let mut queries = Vec::new();
-        for service in self.replacement_services(next) {
+        for service in services {
             queries.push(Box::pin(prefetch(
                 &self.services.discovery,
                 service,
@@ -41,6 +47,37 @@ impl Node {
         }
         try_join_all(queries).await.map_err(|(service, cause)| rejection(&service, &cause))?;
         Ok(())
+    }
+
+    /// Like [`Node::check_new_services`] for the node's own file, which is retried after a rejection.
+    pub(in crate::node) async fn check_file_services(&self, next: &Plan) -> Result<(), String> {
+        let services = self.replacement_services(next);
+        let Err(error) = self.check_services(services.clone(), next).await else { return Ok(()) };
+        *self.services.discovery.awaited.lock() = Some(Arc::new(AwaitedServices {
+            services,
+            plan: next.discovery.clone(),
+            listeners: rule_listeners(next),
+        }));
+        Err(format!("{error} (the node retries this file automatically)"))
+    }
+
+    /// Resolves when the APIs list a usable instance of each service for which the last reload was
+    /// rejected. Never resolves if that reload had another outcome.
+    pub(in crate::node) async fn awaited_services_ready(&self) {
+        let watches = &self.services.discovery;
+        let awaited = watches.awaited.lock().clone();
+        let Some(awaited) = awaited else { return std::future::pending().await };
+        let settings = (&awaited.plan, &awaited.listeners);
+        // One service at a time, so that a long wait puts little load on the API.
+        for service in &awaited.services {
+            while Box::pin(prefetch(watches, service.clone(), settings, TIMEOUT)).await
+                != Ok(ListOrigin::Api)
+            {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        // This also paces the reloads for a service that keeps losing its instances.
+        sleep(RETRY_INTERVAL).await;
     }
 
     /// Warns about each service without a usable instance that `next` adds, or uses in another
@@ -164,6 +201,12 @@ fn services_by_name(plan: &Plan) -> BTreeMap<String, Service> {
     names.filter_map(|name| name.service().map(|service| (name.to_string(), service))).collect()
 }
 
+#[derive(PartialEq)]
+enum ListOrigin {
+    Api,
+    Fallback,
+}
+
 /// Uses a temporary watch, so that `plan` has no effect if it is rejected. An error contains the
 /// name of the service and the cause.
 async fn prefetch(
@@ -171,7 +214,7 @@ async fn prefetch(
     service: Service,
     (plan, listeners): (&DiscoveryPlan, &RuleListeners),
     max_wait: Duration,
-) -> Result<(), (String, String)> {
+) -> Result<ListOrigin, (String, String)> {
     // A known list may be outdated, so it counts only if the query fails.
     let has_fallback = watches.has_fallback(&service, plan);
     let uses_fallback = |tracker: &Tracker| has_fallback && !tracker.has_result();
@@ -189,14 +232,14 @@ async fn prefetch(
         () = sleep(max_wait) => {}
     }
     if feed.read(uses_fallback) {
-        return Ok(());
+        return Ok(ListOrigin::Fallback);
     }
     // An empty list also replaces the known one, whose addresses the API no longer lists.
     watches.retain_list(&feed);
     if !feed.read(Tracker::has_usable_instance) {
         return Err((feed.service.to_string(), feed.read(cause)));
     }
-    Ok(())
+    Ok(ListOrigin::Api)
 }
 
 /// An error can be temporary, and the hostname of an ignored instance may still resolve.

@@ -1,6 +1,6 @@
 //! The watches of a node. A watch runs for as long as a pool subscribes to it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -33,7 +33,15 @@ pub(in crate::node) struct Watches {
     pub(super) write_lock: Mutex<()>,
     /// Another process owns `state_dir` after an upgrade.
     pub(super) is_replaced: AtomicBool,
+    pub(super) awaited: Mutex<Option<Arc<AwaitedServices>>>,
     table: Arc<Mutex<Table>>,
+}
+
+/// The services for which the last reload was rejected, with the settings of the rejected file.
+pub(super) struct AwaitedServices {
+    pub(super) services: BTreeSet<Service>,
+    pub(super) plan: DiscoveryPlan,
+    pub(super) listeners: RuleListeners,
 }
 
 #[derive(Default)]
@@ -62,6 +70,7 @@ impl Watches {
             writes: DiskWriteStats::default(),
             write_lock: Mutex::default(),
             is_replaced: AtomicBool::new(false),
+            awaited: Mutex::default(),
             table: Arc::default(),
         })
     }
@@ -85,6 +94,11 @@ impl Watches {
             let Some(api) = plan.api(&feed.service) else { continue };
             feed.api.send_if_modified(|current| current.replace(api.clone()).as_ref() != Some(api));
         }
+    }
+
+    /// Cancels the retry of a rejected file, because the file is being read again.
+    pub(in crate::node) fn cancel_reload_retry(&self) {
+        *self.awaited.lock() = None;
     }
 
     /// Makes the node's readiness wait for the services of the staged plan.
