@@ -1,12 +1,14 @@
-//! A Consul agent with ACLs.
+//! A Consul agent with ACLs or mutual TLS.
 
 use std::fs;
 
 use serde_json::{Value, json};
 
+use super::rollout::{Phase, roll_out};
 use super::{
     CURL, IP, config, retry, start_backend, start_server, wait_for_backends, wait_for_problem,
 };
+use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::temp_dir;
@@ -68,5 +70,41 @@ fn follows_maintenance_a_revoked_permission_and_a_restart() {
         register(4, "passing");
         wait_for_backends(&node, &[(4, "up")]);
         assert!(!node.log().contains("s3cret"));
+    });
+}
+
+#[test]
+#[ignore = "needs root and Consul"]
+fn rollout_with_a_client_certificate_and_a_datacenter_loses_no_request() {
+    let consul = Requirement::Tool("consul", "consul");
+    let Some(_permit) = acquire_permit(&[Requirement::Root, consul, CURL, IP]) else { return };
+    isolated(|| {
+        let (directory, certs) = (temp_dir(), Certs::generate());
+        let (dir, ca) = (directory.path(), certs.path("ca.crt"));
+        let settings = json!({
+            "datacenter": "west", "disable_update_check": true, "ports": { "https": 8501 },
+            "verify_incoming_https": true, "ca_file": ca,
+            "cert_file": certs.path("server.crt"), "key_file": certs.path("server.key"),
+        });
+        fs::write(dir.join("agent.json"), settings.to_string()).unwrap();
+        let agent = "consul agent -dev -bind 127.0.0.1 -node test -config-file agent.json";
+        let _agent = start_server(dir, 8501, agent);
+        let discovery = format!(
+            "consul: {{ address: 'https://127.0.0.1:8501', datacenter: west, ca: {ca:?}, {} }}",
+            certs.yaml_pair("client.a")
+        );
+        roll_out(dir, &config(&discovery, "consul: web"), |octet, phase| {
+            let service = json!({
+                "Name": "web", "ID": octet.to_string(), "Address": format!("192.0.2.{octet}"),
+                "Port": 80, "Check": { "TTL": "1h" },
+            });
+            let request = match phase {
+                Phase::Starting => format!("service/register -d '{service}'"),
+                Phase::Ready => format!("check/pass/service:{octet}"),
+                Phase::Terminating => format!("service/maintenance/{octet}?enable=true"),
+                Phase::Gone => format!("service/deregister/{octet}"),
+            };
+            retry(dir, &format!("curl -sf -X PUT http://127.0.0.1:8500/v1/agent/{request}"));
+        });
     });
 }

@@ -5,10 +5,12 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::rollout::{Phase, roll_out};
 use super::{
     CURL, IP, TIMEOUT, config, retry, shell, start_backend, start_server, wait_for_backends,
     wait_for_problem,
 };
+use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{NGINX, Server, temp_dir};
@@ -30,9 +32,15 @@ const EXPIRING_PROXY: &str = "http { server { listen 127.0.0.1:6080; location / 
     if ($arg_watch) { set $args resourceVersion=1&$args; }
     proxy_pass https://127.0.0.1:6443;
 } } }";
+const TOOLS: [Requirement; 4] = [
+    Requirement::Tool("kube-apiserver", "kubernetes-server"),
+    Requirement::Tool("kubectl", "kubernetes-client"),
+    Requirement::Tool("etcd", "etcd-server"),
+    Requirement::Tool("openssl", "openssl"),
+];
 
-fn start_api_server(dir: &Path) -> Server {
-    let server = start_server(dir, 6443, API_SERVER);
+fn start_api_server(dir: &Path, options: &str) -> Server {
+    let server = start_server(dir, 6443, &format!("{API_SERVER} {options}"));
     for path in ["readyz", "api/v1/namespaces/default"] {
         retry(dir, &format!("curl -skf --oauth2-bearer admin https://127.0.0.1:6443/{path}"));
     }
@@ -52,13 +60,7 @@ fn apply_slice(dir: &Path, octet: u8, conditions: &Value) {
 #[test]
 #[ignore = "needs root, kube-apiserver, etcd and nginx"]
 fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
-    let tools = [
-        Requirement::Tool("kube-apiserver", "kubernetes-server"),
-        Requirement::Tool("kubectl", "kubernetes-client"),
-        Requirement::Tool("etcd", "etcd-server"),
-        Requirement::Tool("openssl", "openssl"),
-    ];
-    let requirements = [&tools[..], &NGINX, &[Requirement::Root, CURL, IP]].concat();
+    let requirements = [&TOOLS[..], &NGINX, &[Requirement::Root, CURL, IP]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };
     isolated(|| {
         let directory = temp_dir();
@@ -67,7 +69,7 @@ fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
         sh(&format!("mount -t tmpfs tmpfs /var/run; mkdir -p {ACCOUNT_DIR}"));
         sh("openssl genrsa -out key 2048; echo admin,test,1,system:masters >tokens");
         let _etcd = start_server(dir, 2379, ETCD);
-        let (api_server, _backend) = (start_api_server(dir), start_backend(dir));
+        let (api_server, _backend) = (start_api_server(dir, ""), start_backend(dir));
         let manifests = repo_root().join("deploy/kubernetes");
         // The server rejects Services until it has initialized its address range.
         retry(dir, &format!("{KUBECTL} create service clusterip web --tcp=80 --dry-run=server"));
@@ -93,7 +95,7 @@ fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
         // A new service account invalidates the token.
         sh(&format!("{KUBECTL} delete sa tidegate; {KUBECTL} create sa tidegate"));
         drop(api_server);
-        let _api_server = start_api_server(dir);
+        let _api_server = start_api_server(dir, "");
         wait_for_problem(&node, "401 Unauthorized", || {});
         wait_for_backends(&node, &[(1, "drain"), (2, "up")]);
         sh(&format!("{issue_token}; {KUBECTL} delete endpointslice web-1"));
@@ -106,5 +108,46 @@ fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
         node.wait_for_log("watch expired");
         apply_slice(dir, 3, &json!({}));
         wait_for_backends(&node, &[(2, "up"), (3, "up")]);
+    });
+}
+
+#[test]
+#[ignore = "needs root, kube-apiserver and etcd"]
+fn rollout_with_a_client_certificate_and_a_service_port_loses_no_request() {
+    let requirements = [&TOOLS[..], &[Requirement::Root, CURL, IP]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    isolated(|| {
+        let (directory, certs) = (temp_dir(), Certs::generate());
+        let dir = directory.path();
+        let sh = |script: &str| run(&mut shell(dir, script), TIMEOUT);
+        sh("mount -t tmpfs tmpfs /var/run");
+        sh("openssl genrsa -out key 2048; echo admin,test,1,system:masters >tokens");
+        let _etcd = start_server(dir, 2379, ETCD);
+        let _api_server =
+            start_api_server(dir, &format!("--client-ca-file={}", certs.path("ca.crt")));
+        let service = json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" },
+            "spec": { "ports": [{ "name": "http", "port": 8000, "targetPort": 80 }] },
+        });
+        retry(dir, &format!("echo '{service}' | {KUBECTL} apply --validate=false -f -"));
+        for (resource, verbs) in [("endpointslices", "list,watch"), ("services", "get")] {
+            sh(&format!(
+                "{KUBECTL} create role {resource} --resource={resource} --verb={verbs}
+                 {KUBECTL} create rolebinding {resource} --role={resource} --group=system:authenticated"
+            ));
+        }
+        let discovery = format!(
+            "kubernetes: {{ server: 'https://127.0.0.1:6443', ca: {:?}, {} }}",
+            dir.join("apiserver.crt"),
+            certs.yaml_pair("client.a")
+        );
+        let terminating = json!({ "ready": false, "serving": true, "terminating": true });
+        let config = config(&discovery, "kubernetes: default/web, port: 8000");
+        roll_out(dir, &config, |octet, phase| match phase {
+            Phase::Starting => apply_slice(dir, octet, &json!({ "ready": false })),
+            Phase::Ready => apply_slice(dir, octet, &json!({ "ready": true })),
+            Phase::Terminating => apply_slice(dir, octet, &terminating),
+            Phase::Gone => _ = sh(&format!("{KUBECTL} delete endpointslice web-{octet}")),
+        });
     });
 }

@@ -2,6 +2,7 @@
 
 mod consul;
 mod kubernetes;
+mod rollout;
 
 use std::path::Path;
 use std::process::Command;
