@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::policy::{Budget, MIN_CLOSED_BYTES, PressureState, count_to_close};
+use super::policy::{Budget, MIN_CLOSED_BYTES, MIN_IDLE_TIME, PressureState, count_to_close};
 use super::source::{MemorySample, MemorySource};
 use crate::base::metrics::Sink;
 use crate::base::{NodeName, time};
 use crate::config::MaxMemory;
 use crate::internal::events::{EventKind, EventSink};
-use crate::internal::proxy::MemoryControl;
 use crate::internal::proxy::MemoryPressure::{self, *};
+use crate::internal::proxy::{IdleMemory, MemoryControl};
 use crate::net::raise_thread_priority;
 
 /// How often freed memory is returned to the system while no connections are being closed.
@@ -156,15 +156,22 @@ impl MonitorThread {
         // Read before sampling. Otherwise, a connection that ends in between would count as used but
         // not as closing.
         let closing = self.control.closing_bytes() as u64;
+        let mut idle = self.control.idle_memory();
         let budget = self.measure(now);
         self.control.set_limit(budget.limit);
         let previous = self.state.pressure();
+        if previous >= CloseConnections || budget.starts(CloseConnections) {
+            idle = self.close_idle(idle, budget.without(closing), now);
+        }
+        let closing = closing + idle.closing;
         let pressure = self.state.update(budget, closing, now);
         if pressure != previous {
             self.control.set_pressure(pressure);
         }
         if pressure >= CloseConnections && now >= self.next_search {
-            self.close_largest(budget.excess(CloseConnections).saturating_sub(closing), budget);
+            // No transfer is cut for memory that idle connections are going to free.
+            let remaining = budget.without(closing + budget.closable_idle(idle.open));
+            self.close_largest(remaining.excess(CloseConnections), budget);
         }
         self.report(budget, pressure);
         match pressure == previous {
@@ -181,12 +188,31 @@ impl MonitorThread {
         let is_closing = self.state.pressure() >= CloseConnections;
         let may_close = is_closing || budget.starts(CloseConnections);
         let is_near_limit = self.state.pressure() > Normal || budget.starts(StopCompressing);
-        if may_close && now >= self.next_search || is_near_limit && now >= self.next_release {
+        let may_reject = self.state.pressure() < RejectRequests && budget.starts(RejectRequests);
+        if may_reject
+            || may_close && now >= self.next_search
+            || is_near_limit && now >= self.next_release
+        {
             self.next_release = now + RELEASE_INTERVAL;
             self.source.release();
             return Budget::new(self.setting, self.source.sample(now));
         }
         budget
+    }
+
+    /// Closes HTTP connections without a request in flight, oldest first. Returns the updated `idle`.
+    fn close_idle(&mut self, idle: IdleMemory, budget: Budget, now: Instant) -> IdleMemory {
+        let budget = budget.without(idle.closing);
+        let mut selected =
+            self.control.close_idle(budget.excess(CloseConnections), now - MIN_IDLE_TIME);
+        let urgent = budget.without(selected).urgent_excess(idle.open.saturating_sub(selected));
+        selected += self.control.close_idle(urgent, now);
+        let closing = idle.closing + selected;
+        if closing > 0 {
+            // The next sample must show what they have freed, or too many would be closed.
+            self.next_release = now;
+        }
+        IdleMemory { open: idle.open.saturating_sub(selected), closing }
     }
 
     /// Closes the largest connections, to free up to `excess` bytes.
@@ -234,7 +260,7 @@ impl MonitorThread {
                 return self.events.tell(EventKind::MemoryRecovered, node, text);
             }
             StopCompressing => "has stopped compressing responses",
-            CloseConnections => "is closing its largest connections",
+            CloseConnections => "is closing idle and large connections",
             RejectRequests => "is rejecting new requests",
         };
         tracing::warn!(step = pressure.label(), used, limit, "memory usage is near the limit");

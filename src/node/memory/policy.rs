@@ -6,14 +6,24 @@ use super::source::MemorySample;
 use crate::config::MaxMemory;
 use crate::internal::proxy::MemoryPressure::{self, *};
 
-/// A connection that holds less than this is never closed.
+/// A connection that holds less than this is never closed for its size.
 pub(super) const MIN_CLOSED_BYTES: usize = 64 * 1024;
+/// A connection that has waited less than this for a request is likely to receive one, so it is closed
+/// only if such connections are filling the node.
+pub(super) const MIN_IDLE_TIME: Duration = Duration::from_secs(2);
 
 /// The automatic limit, in percent of the capacity. The rest is left for the binary, the page cache
 /// and growth between two samples.
 const AUTO_PERCENT: u64 = 90;
 /// How far usage must fall below a step's threshold to end it, in percent of the limit.
 const HYSTERESIS_PERCENT: u64 = 5;
+/// The usage above which [`MIN_IDLE_TIME`] no longer applies, in percent of the limit.
+const URGENT_PERCENT: u64 = 85;
+/// The newest idle connections keep this much memory even then, in percent of the limit. Otherwise no
+/// client could send its first request.
+const SPARED_IDLE_PERCENT: u64 = 5;
+/// How long idle connections get to report their state before requests are rejected below the limit.
+const IDLE_REPORT_TIME: Duration = Duration::from_millis(250);
 /// How long usage must stay low before compression resumes.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 /// The fastest rate at which one worker fills new memory, in bytes per second.
@@ -56,6 +66,22 @@ impl Budget {
         self.limit.map_or(0, |limit| self.used.saturating_sub(percent(limit, end_percent)))
     }
 
+    /// The budget once `bytes` are freed.
+    pub(super) fn without(self, bytes: u64) -> Budget {
+        Budget { used: self.used.saturating_sub(bytes), ..self }
+    }
+
+    /// How many of the `idle` bytes belong to connections that may be closed regardless of their age.
+    pub(super) fn closable_idle(&self, idle: u64) -> u64 {
+        self.limit.map_or(0, |limit| idle.saturating_sub(percent(limit, SPARED_IDLE_PERCENT)))
+    }
+
+    /// How many of the `idle` bytes to free without waiting for [`MIN_IDLE_TIME`].
+    pub(super) fn urgent_excess(&self, idle: u64) -> u64 {
+        let Some(limit) = self.limit else { return 0 };
+        self.used.saturating_sub(percent(limit, URGENT_PERCENT)).min(self.closable_idle(idle))
+    }
+
     /// The time until the next sample, in which `workers` cannot allocate enough to pass the
     /// threshold for closing connections by much.
     pub(super) fn sample_interval(&self, workers: usize) -> Duration {
@@ -73,6 +99,8 @@ pub(super) struct PressureState {
     pressure: MemoryPressure,
     /// Since when usage has been low enough to resume compression.
     low_since: Option<Instant>,
+    /// When the first step last started.
+    started_at: Option<Instant>,
 }
 
 impl PressureState {
@@ -85,11 +113,16 @@ impl PressureState {
     pub(super) fn update(&mut self, budget: Budget, closing: u64, now: Instant) -> MemoryPressure {
         let is_low = budget.excess(self.pressure) == 0;
         let low_since = self.low_since.take().unwrap_or(now);
-        let after_closing = Budget { used: budget.used.saturating_sub(closing), ..budget };
+        let awaits_reports = self.started_at.is_some_and(|start| now < start + IDLE_REPORT_TIME)
+            && budget.limit.is_some_and(|limit| budget.used < limit);
+        let must_reject = budget.without(closing).starts(RejectRequests) && !awaits_reports;
         self.pressure = match self.pressure {
-            Normal if budget.starts(StopCompressing) => StopCompressing,
+            Normal if budget.starts(StopCompressing) => {
+                self.started_at = Some(now);
+                StopCompressing
+            }
             StopCompressing if budget.starts(CloseConnections) => CloseConnections,
-            CloseConnections if after_closing.starts(RejectRequests) => RejectRequests,
+            CloseConnections if must_reject => RejectRequests,
             RejectRequests if is_low => CloseConnections,
             CloseConnections if is_low => StopCompressing,
             StopCompressing if is_low && now >= low_since + RECOVERY_DELAY => Normal,
@@ -185,9 +218,25 @@ mod tests {
 
     #[test]
     fn requests_are_admitted_if_closing_connections_frees_enough() {
-        let mut state = PressureState { pressure: CloseConnections, low_since: None };
+        let mut state = PressureState { pressure: CloseConnections, ..PressureState::default() };
         assert_eq!(state.update(budget(99), 5, time::now()), CloseConnections);
         assert_eq!(state.update(budget(99), 4, time::now()), RejectRequests);
+    }
+
+    #[test]
+    fn sudden_rise_leaves_time_to_close_idle_connections() {
+        let (mut state, start) = (PressureState::default(), time::now());
+        let steps = [0, 1, 249, 250]
+            .map(|ms| state.update(budget(99), 0, start + Duration::from_millis(ms)));
+        assert_eq!(steps, [StopCompressing, CloseConnections, CloseConnections, RejectRequests]);
+    }
+
+    #[test]
+    fn new_connections_are_closed_only_if_they_fill_the_node() {
+        assert_eq!(budget(85).urgent_excess(50), 0);
+        assert_eq!(budget(99).urgent_excess(50), 14);
+        assert_eq!(budget(99).urgent_excess(8), 3);
+        assert_eq!(budget(99).urgent_excess(5), 0);
     }
 
     #[test]

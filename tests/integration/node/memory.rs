@@ -19,6 +19,8 @@ use crate::support::http3::H3Client;
 use crate::support::tls::{TLS13, TestCa};
 use tidegate_test_support::grpc::GrpcClient;
 
+mod idle;
+
 const MIB: u64 = 1024 * 1024;
 
 /// Reports whatever the test stores in it, in MiB.
@@ -49,7 +51,7 @@ impl Fixture {
         let (site, echo) = (Backend::start(serve_text).await, Backend::echo().await);
         let rules = format!(
             "rules:\n  - {{ name: web, listen: \"{host}:8001\", protocol: http, compression: true, \
-             http: {{ request_buffer: 8MiB }}, \
+             http: {{ request_buffer: 8MiB, header_timeout: 60s }}, \
              health_check: {{ type: none }}, backends: [\"{}\"] }}\n  \
              - {{ name: tcp, listen: \"{host}:8002\", backends: [\"{}\"] }}\n",
             site.address, echo.address
@@ -57,6 +59,17 @@ impl Fixture {
         let config = format!("max_memory: 100MiB\n{rules}");
         let node = TestNode::start_with_memory(host, &config, Some(Box::new(usage.clone()))).await;
         Fixture { node, usage, rules, _backends: [site, echo] }
+    }
+
+    async fn start_with_http3() -> (Fixture, TestCa) {
+        let (fixture, ca) = (Fixture::start().await, TestCa::new());
+        let cert = ca.issue(&["localhost"]);
+        let files = format!("cert: {:?}, key: {:?}", cert.cert_file(), cert.key_file());
+        let keys = format!("http3: true, tls: {{ {files}, handshake_timeout: 60s }}");
+        let config =
+            format!("max_memory: 100MiB\n{}", fixture.rules.replace("compression: true", &keys));
+        assert_eq!(fixture.node.reload(&config).await, ReloadOutcome::Applied);
+        (fixture, ca)
     }
 
     /// The value of the series `tidegate_memory_SERIES`.
@@ -89,11 +102,20 @@ impl Fixture {
 }
 
 /// Responds with 2000 bytes of text. For `/endless`, they are the start of a much longer body.
+/// `/socket` switches protocols and echoes.
 async fn serve_text(socket: TcpStream) {
     let mut socket = BufReader::new(socket);
     let mut head = String::new();
     while let Ok(1..) = socket.read_line(&mut head).await {
         if head.ends_with("\r\n\r\n") {
+            if head.starts_with("GET /socket") {
+                let response =
+                    b"HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+                let _ = socket.write_all(response).await;
+                let (mut reader, mut writer) = socket.get_mut().split();
+                let _ = tokio::io::copy(&mut reader, &mut writer).await;
+                return;
+            }
             let length =
                 if std::mem::take(&mut head).contains("/endless") { 1 << 30 } else { 2000 };
             let response = format!(
@@ -110,6 +132,13 @@ async fn get(client: &SendRequest<Bytes>, path: &str) -> Response<RecvStream> {
     let request = Request::get(format!("http://a{path}")).header("accept-encoding", "gzip");
     let mut client = client.clone().ready().await.unwrap();
     client.send_request(request.body(()).unwrap(), true).unwrap().0.await.unwrap()
+}
+
+/// Starts a response that stays incomplete. Without an encoder, it holds little memory.
+async fn start_small_stream(client: &SendRequest<Bytes>) -> Response<RecvStream> {
+    let request = Request::get("http://a/endless").body(()).unwrap();
+    let mut client = client.clone().ready().await.unwrap();
+    client.send_request(request, true).unwrap().0.await.unwrap()
 }
 
 /// Whether the response is compressed. Its other headers must match that.
@@ -153,6 +182,7 @@ async fn steps_apply_in_order_and_end_when_usage_falls() {
     let client = fixture.connect().await;
     let mut idle = EchoClient::connect(fixture.node.address(8002)).await.unwrap();
     assert!(is_compressed(&get(&client, "/").await) && idle.echoes().await);
+    let _keeps_client_busy = start_small_stream(&client).await;
     let mut large = fixture.open_streams(10).await;
 
     fixture.usage.0.store(72, SeqCst);
@@ -298,13 +328,7 @@ async fn cache_fill_keeps_a_small_window_under_pressure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http3_streams_and_handshakes_count_toward_the_limit() {
-    let (fixture, ca) = (Fixture::start().await, TestCa::new());
-    let cert = ca.issue(&["localhost"]);
-    let files = format!("cert: {:?}, key: {:?}", cert.cert_file(), cert.key_file());
-    let keys = format!("http3: true, tls: {{ {files}, handshake_timeout: 20s }}");
-    let config =
-        format!("max_memory: 100MiB\n{}", fixture.rules.replace("compression: true", &keys));
-    assert_eq!(fixture.node.reload(&config).await, ReloadOutcome::Applied);
+    let (fixture, ca) = Fixture::start_with_http3().await;
     let connect =
         || H3Client::try_connect(fixture.node.address(8001), ca.client_config(TLS13, None));
     let (mut client, mut streams) = (connect().await.unwrap(), Vec::new());

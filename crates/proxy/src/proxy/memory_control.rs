@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 use crate::base::metrics::Sink;
 
 use super::memory_pressure::{MemoryPressure, WorkerMemory};
+use super::registry::IdleMemory;
 use super::worker_context::WorkerContext;
 
 /// Controls the memory use of all workers. No method waits for a worker.
@@ -31,8 +33,41 @@ impl MemoryControl {
 
     /// Tells the workers which steps apply.
     pub fn set_pressure(&self, pressure: MemoryPressure) {
-        self.0.iter().for_each(|worker| worker.memory.set_pressure(pressure));
+        let is_under_pressure = pressure > MemoryPressure::Normal;
+        for worker in &self.0 {
+            let was_under_pressure = worker.memory.is_under_pressure();
+            worker.memory.set_pressure(pressure);
+            if is_under_pressure != was_under_pressure {
+                worker.registry.track_idle(is_under_pressure);
+                if is_under_pressure {
+                    worker.registry.wake_all();
+                }
+            }
+        }
         self.update_span_budget();
+    }
+
+    /// The memory of the HTTP connections without a request in flight. It is known only under pressure.
+    pub fn idle_memory(&self) -> IdleMemory {
+        let mut total = IdleMemory::default();
+        for idle in self.0.iter().map(|worker| worker.registry.idle_memory()) {
+            total.open += idle.open;
+            total.closing += idle.closing;
+        }
+        total
+    }
+
+    /// Closes HTTP connections that have had no request in flight since `cutoff`, to free about `bytes`.
+    /// Each worker closes its oldest connections, in proportion to its idle memory. Returns the bytes
+    /// that the selected connections hold.
+    pub fn close_idle(&self, bytes: u64, cutoff: Instant) -> u64 {
+        let share = bytes as f64 / self.idle_memory().open.max(1) as f64;
+        let mut selected_bytes = 0;
+        for worker in &self.0 {
+            let bytes = (worker.registry.idle_memory().open as f64 * share) as u64;
+            selected_bytes += worker.registry.close_idle(bytes, cutoff);
+        }
+        selected_bytes
     }
 
     /// The connections that hold at least `min_bytes` and are not closing yet. `with_sockets`
@@ -82,6 +117,9 @@ impl MemoryControl {
         let help = "Connections closed because they held the most memory near the memory limit.";
         let closed = sum(|memory| &memory.closed_connections);
         out.counter("tidegate_memory_closed_connections_total", help, &[], closed);
+        let help = "HTTP connections without a request in flight closed near the memory limit.";
+        let closed = sum(|memory| &memory.closed_idle_connections);
+        out.counter("tidegate_memory_closed_idle_connections_total", help, &[], closed);
         let help = "HTTP requests and TCP connections rejected at the memory limit.";
         let rejected = sum(|memory| &memory.rejected);
         out.counter("tidegate_memory_rejected_requests_total", help, &[], rejected);

@@ -10,7 +10,7 @@ pub enum MemoryPressure {
     Normal,
     /// New responses are not compressed.
     StopCompressing,
-    /// The connections that hold the most memory are closed.
+    /// Idle HTTP connections are closed, and then the connections that hold the most memory.
     CloseConnections,
     /// New HTTP requests and new connections of TCP rules are rejected.
     RejectRequests,
@@ -39,6 +39,7 @@ pub(super) struct WorkerMemory {
     /// Responses that were not compressed because their connection holds too much memory.
     pub(super) uncompressed_for_connection: AtomicU64,
     pub(super) closed_connections: AtomicU64,
+    pub(super) closed_idle_connections: AtomicU64,
     /// Rejected HTTP requests and TCP connections.
     pub(super) rejected: AtomicU64,
 }

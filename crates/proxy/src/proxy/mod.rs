@@ -83,6 +83,8 @@ pub use quic::{
     QuicListener, QuicRoute, QuicRouter, QuicSockets, ResetPolicy, reencode_connection_id,
     reencode_forwarded,
 };
+#[doc(hidden)]
+pub use registry::IdleMemory;
 pub use rule::{Rule, RuleTls, Snapshot};
 pub(crate) use rule::{SnapshotSource, SnapshotView};
 pub use stats::{Phase, RuleCounts, RuleStats};

@@ -20,16 +20,20 @@ use crate::base::time;
 use super::live_connection::LiveConnection;
 use super::outcome::{Outcome, Reason, Side};
 use super::survey::Survey;
+use idle::IdleConnections;
 use local_addresses::LocalAddresses;
 use memory::MemorySlots;
 use round::Round;
 
 mod alarms;
+mod idle;
 mod local_addresses;
 mod memory;
 mod round;
 
 pub(super) use alarms::Tick;
+pub use idle::IdleMemory;
+pub(super) use idle::IdleState;
 
 /// The generation in which every session is cut.
 const SHUTDOWN_GENERATION: u32 = u32::MAX;
@@ -121,6 +125,8 @@ struct Slots {
     alarms: Vec<Tick>,
     free: Vec<u32>,
     memory: MemorySlots,
+    /// Set under memory pressure.
+    idle: Option<IdleConnections>,
     local_addresses: LocalAddresses,
     /// The survey round in progress.
     round: Option<Round>,
@@ -402,6 +408,9 @@ impl Drop for ConnectionHandle {
         slots.alarms[index as usize] = Tick::NEVER;
         slots.free.push(index);
         slots.memory.remove(index);
+        if let Some(idle) = &mut slots.idle {
+            idle.remove(index);
+        }
         slots.local_addresses.remove(index);
         slots.mark_reported(index, None);
         // Drop outside the lock, because a waker may own the task that is being dropped.

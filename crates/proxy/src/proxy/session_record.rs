@@ -23,6 +23,7 @@ use super::outcome::{Level, Outcome, Reason, Side};
 use super::rule::Rule;
 use super::stats::Phase;
 
+mod idle;
 mod live;
 
 /// The log target, which `log.level` filters can name.

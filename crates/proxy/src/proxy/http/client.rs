@@ -11,6 +11,7 @@ use crate::net::{MaybeTlsStream, MessageStream};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
+use crate::proxy::registry::IdleState;
 use crate::proxy::session_record::SessionRecord;
 
 use super::client_info::ClientInfo;
@@ -127,6 +128,9 @@ impl HttpClient {
                 Timer::new(deadline.unwrap_or_else(|| time::now() + http.options.header_timeout));
             let outcome = loop {
                 let next = self.next_request(session, &mut http, &mut timer).await;
+                if !matches!(next, Ok(NextMessage::Idle)) {
+                    session.report_busy();
+                }
                 let mut request = match next {
                     Ok(NextMessage::Request(request)) => request,
                     // Boxed, because HTTP/1 connections should not pay for its size.
@@ -289,6 +293,16 @@ impl HttpClient {
                 };
                 timer.set(now + grace);
             }
+            if session.is_under_pressure() {
+                let timeout = match bytes_seen > 0 || parking.is_new() {
+                    true => http.options.header_timeout,
+                    false => http.options.keep_alive,
+                };
+                let since = timer.deadline().checked_sub(timeout).unwrap_or_else(time::now);
+                if let Some(outcome) = report_idle(stream, session, since) {
+                    return Poll::Ready(Err(outcome));
+                }
+            }
             let registry = &session.listener.worker.registry;
             if bytes_seen == 0
                 && !is_last_request
@@ -328,6 +342,17 @@ impl HttpClient {
         outcome.reason == Reason::Ok
             && (!self.stream.is_flushed() || sent >= MIN_BACKLOG_BYTES && self.stream.has_backlog())
     }
+}
+
+/// Reports a connection that waits for a request head under memory pressure. Returns the outcome if
+/// it must close.
+#[cold]
+fn report_idle(stream: &MessageStream, session: &SessionRecord, since: Instant) -> Option<Outcome> {
+    let bytes = stream.read_ahead().len();
+    let outcome =
+        session.report_idle(IdleState { since, has_incomplete_head: bytes > 0, bytes })?;
+    // Only a normal close waits for the client to receive the previous response.
+    Some(if stream.has_backlog() { Outcome::new(Reason::Ok, Side::Proxy) } else { outcome })
 }
 
 /// Whether `stream` can be rebuilt from its underlying connection alone.

@@ -17,6 +17,7 @@ use crate::http::message::Version;
 use crate::proxy::live_connection::Protocol;
 use crate::proxy::outcome::Outcome;
 use crate::proxy::quic::QuicConnection;
+use crate::proxy::registry::IdleState;
 use crate::proxy::session_record::SessionRecord;
 
 use super::client_info::ClientInfo;
@@ -68,6 +69,27 @@ pub(in crate::proxy) async fn serve_http3(
     client.run(&mut http3).await
 }
 
+impl Http3<'_> {
+    /// Reports whether the connection is idle under memory pressure. Returns the outcome if it must
+    /// close.
+    #[cold]
+    fn report_idle(
+        &self,
+        connection: &Connection,
+        has_served: bool,
+        client: &MultiplexedClient<'_>,
+    ) -> Option<Outcome> {
+        let head_since = connection.only_incomplete_heads_since();
+        let since = head_since.or(self.lifecycle.idle_since(&client.http.options));
+        if has_served || since.is_none() {
+            client.session.report_busy();
+        }
+        // All memory of a QUIC connection is charged to its account.
+        let idle = IdleState { since: since?, has_incomplete_head: head_since.is_some(), bytes: 0 };
+        client.session.report_idle(idle)
+    }
+}
+
 impl Multiplexer for Http3<'_> {
     const PROTOCOL: Protocol = Protocol::Http3;
 
@@ -117,6 +139,12 @@ impl Multiplexer for Http3<'_> {
                 Step::Wait(deadline) => break deadline,
             }
         };
+        if client.session.is_under_pressure()
+            && let Some(outcome) = self.report_idle(&connection, has_served, client)
+        {
+            connection.reject_new_requests();
+            return Poll::Ready(outcome);
+        }
         let deadlines = [
             deadline,
             connection.head_deadline(options.header_timeout),

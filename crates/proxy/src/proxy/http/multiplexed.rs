@@ -120,6 +120,7 @@ impl<'c> MultiplexedClient<'c> {
             connection.poll_end_turn(cx, now, has_served, self)
         })
         .await;
+        self.session.report_busy();
         // The remaining requests see their streams fail, and end.
         connection.disconnect();
         let mut poll_next_request = |cx: &mut Context<'_>| {

@@ -313,7 +313,11 @@ impl Admitted {
             eviction,
             &mut partial,
         );
-        let result = record.with_activity(Activity::Handshake, pin!(result)).await;
+        let result = {
+            let handshake = pin!(result);
+            let handshake = pin!(record.run_handshake(handshake));
+            record.with_activity(Activity::Handshake, handshake).await
+        };
         record.add_handshake_time(started_at);
         let client_tls = match result {
             Ok(client_tls) => Box::new(client_tls),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Handshake ─▶ Serving ─ idle, shutdown or rule removed ─▶ Draining ─▶ Closing ─▶ outcome
-//!       └───────────┴─ protocol error, flood or header timeout ──────────────▲
+//!       └───────────┴─ protocol error, flood, header timeout or memory ──────▲
 //! ```
 
 use std::io;
@@ -19,6 +19,10 @@ use crate::proxy::http::multiplexed::MultiplexedClient;
 use crate::proxy::http::reload::LAST_REQUEST_TIMEOUT;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::registry::IdleState;
+
+/// The approximate size of a connection's HTTP/2 state, without its buffers.
+const STATE_BYTES: usize = 2048;
 
 /// The results of one turn of the connection's task.
 pub(super) struct Turn {
@@ -88,6 +92,9 @@ impl Lifecycle {
         };
         if let Some(outcome) = self.advance(&turn, connection, client) {
             return Poll::Ready(outcome);
+        }
+        if client.session.is_under_pressure() {
+            self.close_if_idle(&turn, connection, client);
         }
         let state = connection.state();
         client.session.set_delivering(self.is_stalled(&state));
@@ -175,6 +182,39 @@ impl Lifecycle {
                 (is_expired || state.has_shut_down()).then(|| Outcome::new(Reason::Ok, Side::Proxy))
             }
             _ => None,
+        }
+    }
+
+    /// Reports whether the connection is idle, and closes it if the node needs its memory. The GOAWAY
+    /// names the last request that was received, so the client can repeat a request that is in transit.
+    #[cold]
+    fn close_if_idle(
+        &mut self,
+        turn: &Turn,
+        connection: &ServerConnection,
+        client: &MultiplexedClient<'_>,
+    ) {
+        let (session, options, mut state) =
+            (client.session, &client.http.options, connection.state());
+        let timeout = match self.phase {
+            Phase::Handshake => options.header_timeout,
+            Phase::Serving => options.keep_alive,
+            Phase::Draining { .. } | Phase::Closing(_) => return session.report_busy(),
+        };
+        if !state.is_idle() || self.blocked_since.is_some() {
+            return session.report_busy();
+        }
+        if turn.has_served {
+            // A request can start and end within one turn.
+            session.report_busy();
+        }
+        let head_since = state.incomplete_head_since();
+        let since = head_since.or(self.deadline.checked_sub(timeout)).unwrap_or(turn.now);
+        let idle =
+            IdleState { since, has_incomplete_head: head_since.is_some(), bytes: STATE_BYTES };
+        if let Some(outcome) = session.report_idle(idle) {
+            state.abort(ErrorCode::NO_ERROR);
+            self.enter(Phase::Closing(outcome), turn.now + LAST_REQUEST_TIMEOUT);
         }
     }
 

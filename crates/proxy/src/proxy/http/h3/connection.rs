@@ -102,6 +102,15 @@ impl Connection {
         }
     }
 
+    /// When the oldest incomplete head started, if the connection has no other requests and no
+    /// unacknowledged responses.
+    pub(super) fn only_incomplete_heads_since(&self) -> Option<Instant> {
+        let (since, count) = (*self.incomplete.values().next()?, self.incomplete.len());
+        let send_streams = self.quic.lock().streams().send_streams();
+        (self.streams.len() == count && send_streams <= self.control.local_count() + count)
+            .then_some(since)
+    }
+
     /// When the oldest incomplete head times out.
     pub(super) fn head_deadline(&self, header_timeout: Duration) -> Option<Instant> {
         self.incomplete.values().next().map(|opened_at| *opened_at + header_timeout)

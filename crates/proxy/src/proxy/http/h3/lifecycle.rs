@@ -103,6 +103,14 @@ impl Lifecycle {
         }
     }
 
+    /// When the connection became idle, if it is idle and still accepts requests.
+    pub(super) fn idle_since(&self, options: &HttpOptions) -> Option<Instant> {
+        match (self.phase, self.load) {
+            (Phase::Serving, Load::Idle) => self.deadline?.checked_sub(options.keep_alive),
+            _ => None,
+        }
+    }
+
     fn restart_deadline(&mut self, turn: &Turn, options: &HttpOptions) {
         self.deadline = match (turn.load, self.phase) {
             (Load::Busy, _) => None,

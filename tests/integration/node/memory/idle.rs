@@ -1,0 +1,108 @@
+//! Connections without a request in flight give way under memory pressure.
+
+use super::*;
+
+/// The HTTP/2 preface with an empty SETTINGS frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// A HEADERS frame with `GET http://a/` on stream 1.
+const HEADERS: &[u8] = b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a";
+/// A HEADERS frame without END_HEADERS.
+const INCOMPLETE_HEADERS: &[u8] = b"\0\0\x01\x01\x01\0\0\0\x01\x82";
+
+impl Fixture {
+    async fn send(&self, bytes: &[u8]) -> TcpStream {
+        let mut socket = TcpStream::connect(self.node.address(8001)).await.unwrap();
+        socket.write_all(bytes).await.unwrap();
+        socket
+    }
+
+    /// Raises the usage until `count` idle connections have closed.
+    async fn close_idle(&self, count: u64) {
+        self.usage.0.store(85, SeqCst);
+        wait_until("the idle connections are closed", async || {
+            self.metric("closed_idle_connections_total").await == count
+        })
+        .await;
+    }
+}
+
+async fn read_until(socket: &mut TcpStream, end: &[u8]) {
+    let mut bytes = Vec::new();
+    while !bytes.ends_with(end) {
+        bytes.push(socket.read_u8().await.unwrap());
+    }
+}
+
+async fn read_to_end(mut socket: TcpStream) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    socket.read_to_end(&mut bytes).await.expect("the connection is not reset");
+    bytes
+}
+
+/// A GOAWAY frame with NO_ERROR.
+fn goaway(last_stream: u8) -> [u8; 17] {
+    [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_http_connections_close_while_streams_and_sessions_stay() {
+    let fixture = Fixture::start().await;
+    // The connections that must stay are the oldest, so they would be closed first.
+    let mut session = EchoClient::connect(fixture.node.address(8002)).await.unwrap();
+    let upgrade =
+        b"GET /socket HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let mut websocket = fixture.send(upgrade).await;
+    read_until(&mut websocket, b"\r\n\r\n").await;
+    let mut upload = fixture.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n").await;
+    let streaming = fixture.connect().await;
+    let _stream = start_small_stream(&streaming).await;
+
+    let silent = fixture.send(b"").await;
+    let http1 = fixture.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let http1_head = fixture.send(b"GET / HTTP/1.1\r\nHo").await;
+    let http2 = fixture.send(&[PREFACE, HEADERS].concat()).await;
+    let http2_head = fixture.send(&[PREFACE, INCOMPLETE_HEADERS].concat()).await;
+    fixture.close_idle(5).await;
+    assert_eq!(read_to_end(silent).await, b"");
+    assert!(read_to_end(http1).await.ends_with(&[b'a'; 2000]));
+    assert_eq!(read_to_end(http1_head).await, b"");
+    assert!(read_to_end(http2).await.ends_with(&goaway(1)));
+    assert!(read_to_end(http2_head).await.ends_with(&goaway(0)));
+
+    assert!(session.echoes().await);
+    websocket.write_all(b"ping").await.unwrap();
+    read_until(&mut websocket, b"ping").await;
+    assert_eq!(get(&streaming, "/").await.status(), 200);
+    upload.write_all(b"a").await.unwrap();
+    read_until(&mut upload, b"HTTP/1.1 200").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_http3_connections_and_unfinished_handshakes_close() {
+    let (fixture, ca) = Fixture::start_with_http3().await;
+    let connect = || H3Client::connect(fixture.node.address(8001), ca.client_config(TLS13, None));
+    let mut streaming = connect().await;
+    let request = Request::get("https://localhost/endless").body(()).unwrap();
+    let mut stream = streaming.start_request(request).await.unwrap();
+    stream.finish().await.unwrap();
+    stream.recv_response().await.unwrap();
+
+    let (mut idle, incomplete) = (connect().await, connect().await);
+    assert_eq!(idle.get("https://localhost/").await.head.status(), 200);
+    let (mut head, _response) = incomplete.connection.open_bi().await.unwrap();
+    // The first byte of a HEADERS frame of 32 bytes.
+    head.write_all(&[1, 32, 0]).await.unwrap();
+    let handshake = fixture.send(b"\x16\x03\x01").await;
+    fixture.close_idle(3).await;
+    // The codes are H3_NO_ERROR and H3_EXCESSIVE_LOAD.
+    for (client, code) in [(&idle, 0x100), (&incomplete, 0x107)] {
+        match client.connection.closed().await {
+            quinn::ConnectionError::ApplicationClosed(close) => {
+                assert_eq!(close.error_code.into_inner(), code)
+            }
+            error => panic!("{error}"),
+        }
+    }
+    assert_eq!(read_to_end(handshake).await, b"");
+    assert_eq!(streaming.get("https://localhost/").await.head.status(), 200);
+}
