@@ -16,6 +16,8 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node, http_get};
 use crate::harness::{Requirement, acquire_permit, free_port, report, wait_until};
 
+mod headroom;
+
 const MIB: u64 = 1024 * 1024;
 const CGROUP_LIMIT: u64 = 96 * MIB;
 const STREAMS_PER_CONNECTION: u32 = 32;

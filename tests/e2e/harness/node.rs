@@ -211,6 +211,13 @@ impl Node {
         cpu_time(self.child.id())
     }
 
+    /// The resident memory of the process in bytes, without the files that it maps.
+    pub(crate) fn anonymous_memory(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let value = status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap();
+        value.parse::<u64>().unwrap() * 1024
+    }
+
     /// The nice value of each thread with this name.
     pub(crate) fn nice_values(&self, thread: &str) -> Vec<i32> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
