@@ -108,15 +108,24 @@ async fn headers_and_trailers_are_charged_and_local_errors_refunded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backend_failures_are_refunded_unless_they_report_a_cost() {
+async fn error_responses_are_refunded_unless_they_report_a_cost() {
     let backend = http_backend(|head| match &path(head)[1..] {
         "cost" => response("X-Cost: 3\r\n", &usage(3)).replace("200 OK", "500 Error"),
+        "filtered" => response("X-Cost: 4\r\n", &usage(4)).replace("200 OK", "400 Error"),
         code => response("", "{}").replace("200 OK", &format!("{code} Error")),
     })
     .await;
     for source in [JSON, HEADER] {
         let node = start(&metered_rule(&backend, source, "")).await;
-        for (target, total) in [("/400", 10), ("/503", 10), ("/429", 10), ("/cost", 13)] {
+        for (target, total) in [
+            ("/302", 10),
+            ("/400", 10),
+            ("/404", 10),
+            ("/503", 10),
+            ("/429", 10),
+            ("/cost", 13),
+            ("/filtered", 17),
+        ] {
             send(&node, target, KEY).await;
             assert_eq!(used(&node).await, total, "{source} {target}");
         }
@@ -285,7 +294,9 @@ async fn grpc_outage_is_refunded_unless_it_follows_a_message() {
     })
     .await;
     let node = start(&metered_rule(&backend, HEADER, "")).await;
-    for (target, total) in [("/4", 10), ("/14", 10), ("/8", 10), ("/trailer", 10), ("/late", 20)] {
+    for (target, total) in
+        [("/4", 10), ("/3", 10), ("/14", 10), ("/8", 10), ("/trailer", 10), ("/late", 20)]
+    {
         send(&node, target, KEY).await;
         assert_eq!(used(&node).await, total, "{target}");
     }

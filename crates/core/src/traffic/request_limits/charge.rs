@@ -31,7 +31,7 @@ pub enum CostSource {
 pub enum ChargeResult {
     /// The response reported its cost.
     Reported,
-    /// The response came from the proxy or its cache, or was a 5xx or 429 without a cost.
+    /// The response came from the proxy or its cache, or was a 4xx or 5xx without a cost.
     Refunded,
     /// The response was complete and had no cost.
     Missing,

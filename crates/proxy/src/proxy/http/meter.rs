@@ -6,7 +6,7 @@
 //!                       └─ last handle dropped: an interruption ──────▶ the reservation
 //! ```
 //!
-//! A 5xx or 429 response without a cost is refunded too.
+//! A 4xx or 5xx response without a cost is refunded too.
 //!
 //! The meter sees each frame before the client does, so the client's next request finds the cost
 //! already charged.

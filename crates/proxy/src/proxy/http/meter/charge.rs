@@ -22,8 +22,8 @@ pub(super) struct Charge {
     tokens: u32,
     /// One scanner for each JSON path.
     scanners: Vec<BodyScanner>,
-    /// The status is 5xx, 429 or a gRPC outage, so the request is free unless it reports a cost.
-    is_backend_failure: bool,
+    /// The status is 4xx, 5xx or a gRPC rejection, so the request is free unless it reports a cost.
+    is_error: bool,
     has_body_data: bool,
     /// The last cost that the response has reported.
     cost: Cost,
@@ -36,7 +36,7 @@ impl Charge {
             tokens: reservation.reserved(),
             reservation: Some(reservation),
             scanners: Vec::new(),
-            is_backend_failure: false,
+            is_error: false,
             has_body_data: false,
             cost: Cost::Missing,
         })
@@ -57,8 +57,8 @@ impl Charge {
     /// Settles immediately, unless the rest of the response can report a cost.
     pub(super) fn on_head(&mut self, head: &ResponseHead<'_>, body: BodyKind) {
         self.cost = self.header_cost(head);
-        self.is_backend_failure = matches!(head.status, 429 | 500..=599)
-            || head.fields.iter().copied().any(is_grpc_outage);
+        self.is_error =
+            matches!(head.status, 400..=599) || head.fields.iter().copied().any(is_grpc_rejection);
         let needs_body = match &self.plan.source {
             CostSource::Header(name) => {
                 body == BodyKind::DataAndTrailers
@@ -89,7 +89,7 @@ impl Charge {
         if !self.has_body_data
             && let Some(trailers) = frame.trailers
         {
-            self.is_backend_failure |= trailers.iter().any(is_grpc_outage);
+            self.is_error |= trailers.iter().any(is_grpc_rejection);
         }
         if frame.end {
             self.complete();
@@ -112,7 +112,7 @@ impl Charge {
         let tokens = match self.cost {
             Cost::Tokens(tokens) if is_abandoned => tokens.max(self.tokens),
             Cost::Tokens(tokens) => tokens,
-            Cost::Missing if self.is_backend_failure => return self.refund(),
+            Cost::Missing if self.is_error => return self.refund(),
             Cost::Missing | Cost::Invalid => self.tokens,
         };
         self.settle(ChargeResult::Incomplete, tokens);
@@ -128,7 +128,7 @@ impl Charge {
     fn complete(&mut self) {
         match self.cost {
             Cost::Tokens(tokens) => self.settle(ChargeResult::Reported, tokens),
-            Cost::Missing if self.is_backend_failure => self.refund(),
+            Cost::Missing if self.is_error => self.refund(),
             Cost::Missing => self.settle(ChargeResult::Missing, self.tokens),
             Cost::Invalid => self.settle(ChargeResult::Invalid, self.tokens),
         }
@@ -142,10 +142,22 @@ impl Charge {
     }
 }
 
-/// Whether `field` is the gRPC equivalent of status 503 or 429.
-fn is_grpc_outage(field: Field<'_>) -> bool {
+/// Whether `field` is the gRPC equivalent of status 503 or 4xx. Codes that can end a call after its
+/// work was done, such as `CANCELLED`, do not qualify.
+fn is_grpc_rejection(field: Field<'_>) -> bool {
     matches!(
         GrpcStatus::from_fields(&[field]),
-        Some(GrpcStatus::Unavailable | GrpcStatus::ResourceExhausted)
+        Some(
+            GrpcStatus::Unavailable
+                | GrpcStatus::ResourceExhausted
+                | GrpcStatus::InvalidArgument
+                | GrpcStatus::NotFound
+                | GrpcStatus::AlreadyExists
+                | GrpcStatus::PermissionDenied
+                | GrpcStatus::FailedPrecondition
+                | GrpcStatus::OutOfRange
+                | GrpcStatus::Unimplemented
+                | GrpcStatus::Unauthenticated
+        )
     )
 }
