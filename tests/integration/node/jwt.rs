@@ -337,3 +337,24 @@ async fn users_share_the_quota_of_a_claim_and_keep_its_usage_in_another_plan() {
         assert_eq!(api.status("/", &credentials).await, expected, "{user} {org} {plan}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_and_required_claims_read_lists_alike() {
+    for (claim, value, is_pro) in [
+        ("scope", json!("read pro"), true),
+        ("scp", json!(["openid", "pro write"]), true),
+        ("scope", json!("read product"), false),
+        ("groups", json!(["staff", "pro"]), true),
+        ("groups", json!("not pro"), false),
+    ] {
+        let api = Api::start(&format!(
+            "auth: {{ jwt: {{ {ISSUER_A} }} }}, rate_limit: {{ key: user, limit: 2, window: 1d, \
+             headers: true, plan: 'claim:{claim}', plans: {{ pro: 9 }} }}, \
+             routes: [{{ match: {{ path: /pro }}, require_claims: {{ {claim}: pro }}, BACKEND }}]"
+        ))
+        .await;
+        let user = bearer("a", json!({ claim: value }));
+        assert_eq!(api.get("/", &[&user]).await.contains(";q=9;"), is_pro, "{claim}: {value}");
+        assert_eq!(api.status("/pro", &user).await == 200, is_pro, "{claim}: {value}");
+    }
+}

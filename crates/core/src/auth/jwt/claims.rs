@@ -12,6 +12,10 @@ const MIN_INEXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 /// Approximate size of the first node of a JSON object's B-tree.
 const OBJECT_OVERHEAD: usize = 640;
 
+/// Claims whose strings are space-separated lists (RFC 8693, section 4.2). Other strings are never
+/// split, because the group `not admin` must not count as `admin`.
+const SCOPE_CLAIMS: [&str; 3] = ["scope", "scopes", "scp"];
+
 /// The payload of a token.
 #[derive(Debug)]
 pub struct Claims {
@@ -99,6 +103,17 @@ impl Claims {
     /// The scalar at `path`, or the scalars in the list at `path`.
     pub fn values<'c>(&'c self, path: &str) -> impl Iterator<Item = Cow<'c, str>> + use<'c> {
         scalars(find(&self.all, path))
+    }
+
+    /// Whether the claim at `path` is `wanted`, or lists it. For a scope claim, `wanted` can name
+    /// several scopes, and the claim must list all of them.
+    pub fn contains(&self, path: &str, wanted: &str) -> bool {
+        if !SCOPE_CLAIMS.contains(&path) {
+            return self.values(path).any(|value| value == wanted);
+        }
+        wanted.split_ascii_whitespace().all(|wanted| {
+            self.values(path).any(|list| list.split(' ').any(|scope| scope == wanted))
+        })
     }
 
     /// The scalar at `path`, or the scalars of a list joined by commas. A comma inside a list item

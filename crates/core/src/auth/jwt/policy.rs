@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use super::{ClaimPath, Claims, TokenError};
 
-/// Claims whose strings are space-separated lists (RFC 8693, section 4.2). Other strings are never
-/// split, because the group `not admin` must not count as `admin`.
-const SCOPE_CLAIMS: [&str; 3] = ["scope", "scopes", "scp"];
-
 /// The registered claims that make a token valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenPolicy {
@@ -68,12 +64,6 @@ impl Audiences {
 impl ClaimRequirement {
     /// Whether `claims` satisfy one of the alternatives.
     pub fn is_met(&self, claims: &Claims) -> bool {
-        let values = || claims.values(self.path.as_str());
-        if !SCOPE_CLAIMS.contains(&self.path.as_str()) {
-            return values().any(|value| self.any_of.iter().any(|wanted| *wanted == value));
-        }
-        let is_granted =
-            |wanted: &str| values().any(|list| list.split(' ').any(|scope| scope == wanted));
-        self.any_of.iter().any(|scopes| scopes.split_ascii_whitespace().all(is_granted))
+        self.any_of.iter().any(|wanted| claims.contains(self.path.as_str(), wanted))
     }
 }

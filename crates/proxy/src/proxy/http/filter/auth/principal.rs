@@ -28,10 +28,9 @@ impl Principal for Authenticated<'_> {
 
     fn has_plan(&self, source: &PlanSource, plan: &str) -> bool {
         match source {
-            PlanSource::Claim(path) => self
-                .request
-                .token()
-                .is_some_and(|token| token.claims().values(path).any(|value| value == plan)),
+            PlanSource::Claim(path) => {
+                self.request.token().is_some_and(|token| token.claims().contains(path, plan))
+            }
             PlanSource::AuthHeader(_) => {
                 let fields = self.request.auth.iter().flat_map(|auth| auth.plan_headers.iter());
                 let fields = fields.filter(|field| source.is_auth_header(field.name));
