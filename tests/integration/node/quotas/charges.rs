@@ -3,6 +3,7 @@
 mod disconnects;
 mod grpc;
 mod http2;
+mod preflights;
 
 use super::*;
 use crate::node::cluster::start_three_nodes;

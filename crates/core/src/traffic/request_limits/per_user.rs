@@ -60,6 +60,21 @@ impl RequestLimits {
         self.map_user_keys(anonymous, |_, _| None)
     }
 
+    /// Returns `keys` without those of the limits for which `is_exempt` is true.
+    pub fn keys_without(
+        &self,
+        keys: &RequestKeys,
+        is_exempt: impl Fn(&RequestLimit) -> bool,
+    ) -> RequestKeys {
+        let mut keys = *keys;
+        for (key, limit) in keys.0.iter_mut().zip(&self.limits) {
+            if is_exempt(limit) {
+                *key = None;
+            }
+        }
+        keys
+    }
+
     /// Checks whether a client may attempt a login, given the keys of a failed one. It takes no
     /// token and queries no other node.
     ///

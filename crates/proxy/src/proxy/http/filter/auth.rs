@@ -11,8 +11,7 @@ use crate::auth::Credentials;
 use crate::base::time;
 use crate::http::field_name::names_equal;
 use crate::http::local::describes_content;
-use crate::http::message::{Field, Framing, RequestHead};
-use crate::http::overrides;
+use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan};
 use crate::proxy::http::auth::{AuthRequest, Authenticator, BasicAuth, Decision, Method, Verdict};
@@ -25,7 +24,7 @@ use crate::proxy::http_plan::RoutePlan;
 use crate::upstream::Pool;
 
 use super::context::{HeadersContext, RequestContext};
-use super::cors::is_preflight;
+use super::cors::is_browser_preflight;
 use super::rate_limit::RateLimitFilter;
 use super::response::{Response, ResponseSource};
 use super::sign_in::SignInUrl;
@@ -62,7 +61,7 @@ impl AuthFilter {
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let jwt = self.authenticator.as_ref().and_then(|authenticator| authenticator.jwt());
         let is_exempt = self.plan.allow_preflight
-            && may_skip_auth(cx.head)
+            && is_browser_preflight(cx.head)
             && !jwt.is_some_and(|jwt| jwt.has_token(cx.head.fields));
         let token = jwt.and_then(|jwt| jwt.accept_cached(cx.head.fields, time::unix_ms()));
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
@@ -218,22 +217,11 @@ fn parse_credentials(fields: &[Field<'_>]) -> Option<Credentials> {
     authorizations.next().is_none().then(|| Credentials::parse(first.value)).flatten()
 }
 
-/// Whether the request is a CORS preflight as browsers send it, with neither a body nor credentials
-/// (Fetch, section 4.8).
-fn may_skip_auth(head: &RequestHead<'_>) -> bool {
-    let has_header =
-        |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
-    is_preflight(head.method, head.fields)
-        && head.body == Framing::None
-        && !has_header("authorization")
-        && !has_header("cookie")
-        && overrides::methods(head).next().is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::http::head::{FieldStorage, HeadLimits};
+    use crate::http::message::RequestHead;
     use crate::http::request::parse_request;
 
     fn with_head<T>(lines: &str, f: impl FnOnce(&RequestHead<'_>) -> T) -> T {
@@ -245,7 +233,7 @@ mod tests {
     #[test]
     fn preflight_requires_no_body_and_no_credentials() {
         let preflight = "OPTIONS / HTTP/1.1\r\nOrigin: b\r\nAccess-Control-Request-Method: PUT";
-        assert!(with_head(preflight, may_skip_auth));
+        assert!(with_head(preflight, is_browser_preflight));
         for lines in [
             &preflight.replace("OPTIONS", "GET"),
             "OPTIONS / HTTP/1.1\r\nOrigin: b",
@@ -255,7 +243,7 @@ mod tests {
             &format!("{preflight}\r\nContent-Length: 5"),
             &format!("{preflight}\r\nX-HTTP-Method-Override: DELETE"),
         ] {
-            assert!(!with_head(lines, may_skip_auth), "{lines}");
+            assert!(!with_head(lines, is_browser_preflight), "{lines}");
         }
     }
 

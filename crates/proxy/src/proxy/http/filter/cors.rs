@@ -21,7 +21,7 @@ use crate::proxy::http_plan::{HttpOptions, HttpPlan};
 use super::response::{Response, ResponseSource};
 pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use policy::has_cors_prefix;
-pub(super) use policy::is_preflight;
+pub(super) use policy::is_browser_preflight;
 pub use policy::{AllowedNames, CorsPolicy, is_managed_header};
 pub(super) use preflight::Preflights;
 

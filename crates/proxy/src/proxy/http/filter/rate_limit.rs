@@ -1,6 +1,9 @@
 //! Enforces the request rate limits of a route and its rule, and reports them in `RateLimit` headers.
 
+mod preflight;
+
 use std::cell::Cell;
+use std::sync::Arc;
 
 use crate::base::out_of_line::out_of_line;
 use crate::base::time;
@@ -9,6 +12,7 @@ use crate::http::key_values::{KeyValues, cookie_values, header_values, query_val
 use crate::http::local::{RateLimit, write_rate_limit_headers};
 use crate::http::message::RequestHead;
 use crate::proxy::admission;
+use crate::proxy::auth_plan::AuthPlan;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::record::RequestRecord;
 use crate::proxy::http::reply::Reply;
@@ -29,6 +33,7 @@ pub(in crate::proxy::http) struct RateLimitFilter {
     pub(in crate::proxy::http) limits: RequestLimits,
     /// A limit has `key: user`, so the auth filter enforces all limits.
     pub(super) is_enforced_by_auth: bool,
+    auth: Option<Arc<AuthPlan>>,
 }
 
 impl RateLimitFilter {
@@ -42,7 +47,11 @@ impl RateLimitFilter {
             .with_cost(quotas.cost)
             .with_limit_costs(&quotas.limit_costs);
         let is_enforced_by_auth = options.auth.is_some() && limits.has_user_limit();
-        (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
+        (!limits.is_empty()).then_some(RateLimitFilter {
+            limits,
+            is_enforced_by_auth,
+            auth: options.auth.clone(),
+        })
     }
 
     /// Computes the request's key for each rate limit, from its address, identity, headers or query.
@@ -78,6 +87,9 @@ impl RateLimitFilter {
             return Err(ProxyError::client(400, RequestReason::AmbiguousKey));
         }
         request.limit_keys = Some(keys);
+        if cx.head.method == "OPTIONS" {
+            request.limit_keys = Some(self.exempt_preflight_early(cx.head, keys));
+        }
         request.has_second_limit_keys = has_second_keys.get();
         Ok(())
     }
@@ -179,7 +191,9 @@ impl RateLimitFilter {
         let origin = request.origin();
         let client = LimitSubject { address: origin.client, identity };
         let keys = request.head.with_head(|head| {
-            self.limits.keys(client, |name| select(key_values(http, &origin, head, name), 1))
+            let keys =
+                self.limits.keys(client, |name| select(key_values(http, &origin, head, name), 1));
+            self.exempt_preflight_early(head, keys)
         });
         keys.difference(request.limit_keys.as_ref()?)
     }

@@ -59,7 +59,10 @@ impl AuthFilter {
                     check_login_limits(filter, cx, login_keys)?;
                 }
                 let forwarded_user = user.as_deref();
-                let keys = keys_of(cx, forwarded_user);
+                let mut keys = keys_of(cx, forwarded_user);
+                if forwarded_user.is_none() && matches!(self.plan.by, AuthMethod::Forward(_)) {
+                    keys = cx.request.head.with_head(|head| filter.exempt_preflight(head, keys));
+                }
                 charge_limits(filter, cx, keys, Login::Verified { forwarded_user }).await
             }
             // The token is valid, but lacks a required claim.

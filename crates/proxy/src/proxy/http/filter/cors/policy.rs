@@ -1,7 +1,8 @@
 //! Decides which CORS headers a response gets.
 
 use crate::http::field_name::{is_token, names_equal};
-use crate::http::message::Field;
+use crate::http::message::{Field, Framing, RequestHead};
+use crate::http::overrides;
 use crate::http::sink::FieldSink;
 
 use super::origin::AllowedOrigins;
@@ -141,9 +142,21 @@ pub(super) fn has_cors_prefix(name: &str) -> bool {
 }
 
 /// Whether the request is a preflight, valid or not.
-pub(in crate::proxy::http::filter) fn is_preflight(method: &str, fields: &[Field<'_>]) -> bool {
+pub(super) fn is_preflight(method: &str, fields: &[Field<'_>]) -> bool {
     let has_header = |name: &str| fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
     method == "OPTIONS" && has_header("Origin") && has_header(REQUEST_METHOD)
+}
+
+/// Whether the request is a CORS preflight as browsers send it, with neither a body nor credentials
+/// (Fetch, section 4.8).
+pub(in crate::proxy::http::filter) fn is_browser_preflight(head: &RequestHead<'_>) -> bool {
+    let has_header =
+        |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
+    is_preflight(head.method, head.fields)
+        && head.body == Framing::None
+        && !has_header("authorization")
+        && !has_header("cookie")
+        && overrides::methods(head).next().is_none()
 }
 
 /// The header names that a preflight announces. Invalid names are skipped.
