@@ -25,6 +25,9 @@ pub(super) fn run(args: &UpgradeArgs) -> Result<(), CliError> {
     match block_on(client.upgrade(args.timeout))? {
         Ok(upgraded) => {
             print(&describe(&upgraded))?;
+            for warning in &upgraded.warnings {
+                print(&masked_lines(&format!("warning: {warning}\n")))?;
+            }
             print(&block_on(warnings(&client)).unwrap_or_default())
         }
         Err(ClientError::Rejected(_, reason)) => {
@@ -43,7 +46,7 @@ async fn warnings(client: &Client) -> String {
     masked_lines(&lines.concat()) + &outdated_rule_warnings(&status)
 }
 
-fn describe(Upgraded { previous, current, connections }: &Upgraded) -> String {
+fn describe(Upgraded { previous, current, connections, .. }: &Upgraded) -> String {
     let summary = format!(
         "upgraded from {} (pid {}) to {} (pid {})\n",
         previous.version, previous.pid, current.version, current.pid

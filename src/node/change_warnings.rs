@@ -1,16 +1,26 @@
 //! Warnings about a configuration that a reload or an apply is about to activate.
 
+mod limit_edits;
+mod limit_summary;
+
+pub(super) use self::limit_edits::{Activation, limit_warnings};
+pub(super) use self::limit_summary::LimitSummary;
 use super::instance::Node;
 use crate::config::Plan;
 
 pub(super) struct ChangeWarnings {
-    /// Ended splits and drains, and services without instances.
+    /// Ended splits and drains, services without instances, and lost rate limit usage.
     pub(super) routing: Vec<String>,
     /// A summary of the new backend names that do not resolve.
     pub(super) unresolved_names: Option<String>,
 }
 
 impl Node {
+    /// The running rate limits. The `cluster` section in effect is the one from startup.
+    pub(super) fn limit_summary(&self) -> LimitSummary {
+        LimitSummary::new(&self.plan().rules, self.boot_plan.cluster.as_ref())
+    }
+
     /// Compares `next` with the running configuration. The lookups run concurrently, so that their
     /// timeouts do not add up. `next` must have passed [`Node::check_new_services`].
     pub(super) async fn change_warnings(&self, next: &Plan) -> ChangeWarnings {
@@ -21,6 +31,8 @@ impl Node {
         );
         let mut routing = self.split_warnings(next);
         routing.extend(self.drain_warnings(next).into_iter().chain(services).chain(server));
+        let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
+        routing.extend(limit_warnings(&self.limit_summary(), &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }
     }
 }

@@ -11,6 +11,9 @@ pub struct Upgraded {
     pub current: NodeProcess,
     /// The connections that the previous process is still serving.
     pub connections: u64,
+    /// The effects of an edited configuration on rate limit usage and overrides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One process of a node.

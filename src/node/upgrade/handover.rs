@@ -148,7 +148,9 @@ impl Node {
         }
         let previous = NodeProcess { pid: std::process::id(), version: local_version().to_owned() };
         let (current, connections) = (NodeProcess { pid, version }, self.workers.live());
-        Ok((Upgraded { previous, current, connections }, link, requests))
+        let warnings = prepared.warnings;
+        warnings.iter().for_each(|warning| tracing::warn!("upgrade: {warning}"));
+        Ok((Upgraded { previous, current, connections, warnings }, link, requests))
     }
 }
 
@@ -187,6 +189,7 @@ impl Attempt<'_> {
             health: Some(backends.health),
             udp_listeners: listen_addresses(&node.plan(), Transport::Udp).collect(),
             quic_listeners,
+            limits: Some(node.limit_summary()),
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();

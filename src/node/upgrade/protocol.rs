@@ -18,6 +18,7 @@ use crate::config::ExportedSource;
 use crate::internal::proxy::{FlowState, QuicRoute};
 use crate::internal::upstream::{Lookups, SavedHealth};
 use crate::net::socket_registry::SocketDescription;
+use crate::node::change_warnings::LimitSummary;
 use crate::node::discovery::ServiceStates;
 use crate::node::jwt_keys::SavedKeySet;
 use crate::node::moved_pools::PoolLayout;
@@ -123,6 +124,9 @@ pub(super) struct Offer {
     /// The addresses of the open and the draining HTTP/3 listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) quic_listeners: Vec<SocketAddr>,
+    /// The running rate limits. `None` from a version that does not pass them on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) limits: Option<LimitSummary>,
 }
 
 /// Some of the flows of one listening socket.
@@ -160,6 +164,9 @@ pub(in crate::node) struct Prepared {
     /// Whether it has used [`Offer::lookups`].
     #[serde(default)]
     pub(in crate::node) has_lookups: bool,
+    /// The effects of its configuration on the usage of [`Offer::limits`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
     #[serde(flatten)]
     pub(in crate::node) services: LoadedState,
 }

@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, StartupSync, SuspendedState};
 use crate::internal::events::EventKind;
 use crate::internal::upstream::Carryover;
 use crate::net::socket_registry::Transport;
+use crate::node::change_warnings::{Activation, limit_warnings};
 use crate::node::instance::Node;
 use crate::node::listeners::{PendingListeners, listen_addresses};
 use crate::node::services::{LoadedState, Upgrade};
@@ -54,12 +55,17 @@ impl Node {
         let udp_listeners = listen_addresses(&self.plan(), Transport::Udp).collect();
         let mut services = LoadedState::default();
         self.services.all().iter().for_each(|service| service.report_loaded(self, &mut services));
+        let warnings = match &takeover.offer.limits {
+            Some(previous) => limit_warnings(previous, &self.limit_summary(), Activation::Upgrade),
+            None => Vec::new(),
+        };
         let prepared = Prepared {
             membership: self.membership(),
             listeners,
             udp_listeners,
             quic_listeners: bound.quic.bound_addresses(),
             has_lookups: true,
+            warnings,
             services,
         };
         responder.reply(prepared).await;

@@ -55,3 +55,16 @@ fn bundled_overrides_apply_on_every_node_and_stay_secret() {
     }
     assert!(!shown.contains(KEY) && !shown.contains("inline-secret"), "{shown}");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn apply_and_its_dry_run_warn_about_a_new_window() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    site.write("hourly.yaml", &rules(81, "    rate_limit: { limit: 100, window: 1h }\n"));
+    site.write("edited.yaml", &rules(81, "    rate_limit: { limit: 100, window: 2h }\n"));
+    site.nodes[0].run("apply hourly.yaml").expect(true, &["active on 3 of 3 nodes"]);
+    for command in ["apply edited.yaml --dry-run", "apply edited.yaml"] {
+        site.nodes[0].run(command).expect(true, &["usage counts may be lost", "from 1h to 2h"]);
+    }
+}

@@ -10,6 +10,7 @@ mod http3;
 mod jwt_keys;
 mod mirror;
 mod old_processes;
+mod quotas;
 mod revocations;
 mod spans;
 mod state;

@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use self::identity::{PreviousLimits, load_limits};
+pub use self::identity::{PreviousLimits, key_name, list_identities, load_limits};
 pub use self::key_parts::COMBINATION_SEPARATOR;
 pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
@@ -41,6 +41,7 @@ use self::plans::PlanIndex;
 pub use self::plans::{MAX_PLANS, PlanSource, Plans, Principal};
 pub use self::rejections::ShadowRejections;
 pub use self::reservation::{MAX_CHARGE, Reservation};
+pub use super::limiter::renames::find_counterparts;
 use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, LockedKey, Remaining};
 use super::{Action, LimitSubject, Limiter, OwnerRequest};

@@ -13,7 +13,7 @@ pub(super) type Renames = BTreeMap<LimitId, LimitId>;
 
 /// Pairs each limit of one list with the previous limit that has the same ID, or else the same key
 /// and algorithm, or else the same key. A metered limit prefers a limit with the same cost source.
-pub(in crate::traffic) fn find_counterparts<T: Copy>(
+pub fn find_counterparts<T: Copy>(
     limits: &[LimitIdentity],
     mut previous: Vec<(LimitIdentity, T)>,
 ) -> Vec<Option<T>> {

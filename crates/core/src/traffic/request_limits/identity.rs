@@ -49,10 +49,7 @@ pub fn load_limits(
 ) -> Vec<Arc<RequestLimit>> {
     let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
     let previous = previous.0.get(&list).cloned().unwrap_or_default();
-    let mut plans_with_ids = plans.to_vec();
-    for (index, plan) in plans_with_ids.iter_mut().enumerate() {
-        plan.limit.id = stable_id(list, plans, index);
-    }
+    let plans_with_ids = with_stable_ids(list, plans);
     let identities: Vec<_> = plans_with_ids.iter().map(|plan| identity_of(list, plan)).collect();
     let counterparts = find_counterparts(&identities, previous);
     let limits = plans_with_ids.into_iter().zip(counterparts).zip(plans);
@@ -74,6 +71,20 @@ pub fn load_limits(
         Arc::new(limit)
     });
     limits.collect()
+}
+
+/// The identities that [`load_limits`] gives to the limits of one rule or route.
+pub fn list_identities(plans: &[RequestLimitPlan]) -> Vec<LimitIdentity> {
+    let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
+    with_stable_ids(list, plans).iter().map(|plan| identity_of(list, plan)).collect()
+}
+
+fn with_stable_ids(list: LimitId, plans: &[RequestLimitPlan]) -> Vec<RequestLimitPlan> {
+    let mut plans_with_ids = plans.to_vec();
+    for (index, plan) in plans_with_ids.iter_mut().enumerate() {
+        plan.limit.id = stable_id(list, plans, index);
+    }
+    plans_with_ids
 }
 
 fn alternate_ids_of(limit: &RequestLimit) -> Option<AlternateIds> {
@@ -160,7 +171,7 @@ fn counter_name(plan: &RequestLimitPlan) -> String {
 }
 
 /// Names the attribute that the limit counts by. The name is an input of the limit's ID.
-fn key_name(plan: &RequestLimitPlan) -> String {
+pub fn key_name(plan: &RequestLimitPlan) -> String {
     let name = match (&plan.header, plan.limit.key) {
         _ if plan.per_user => plan.claim.as_deref().unwrap_or("user").to_owned(),
         (Some(header), _) => format!("header:{header}"),

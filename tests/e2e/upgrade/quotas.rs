@@ -1,0 +1,62 @@
+//! Upgrades that also edit a rate limit.
+
+use std::net::SocketAddr;
+use std::{fs, thread};
+
+use serde_json::Value;
+
+use super::{UpgradableNode, get};
+use crate::harness::server::free_loopback_addr;
+use crate::harness::{acquire_permit, binary};
+
+/// Starts a node that gives the test's address an override.
+fn start() -> (UpgradableNode, SocketAddr) {
+    let web = free_loopback_addr();
+    let config = format!(
+        "rules: [{{ name: api, listen: '{web}', protocol: http, routes: [{{ respond: 200 }}], \
+         rate_limit: {{ type: fixed_window, limit: 5, window: 300d, overrides: {{ 127.0.0.1: 7000000 }} }} }}]"
+    );
+    (UpgradableNode::start("n", &config), web)
+}
+
+/// Edits the file during the upgrade, so that the old process cannot reload it first.
+fn upgrade_with_edit(node: &UpgradableNode, from: &str, to: &str) -> String {
+    node.install_script(&format!("sed -i 's|{from}|{to}|' lb.yaml; exec {:?} \"$@\"", binary()));
+    node.command("upgrade").unwrap()
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn upgrade_that_changes_a_quota_counts_every_admission() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (node, web) = start();
+    let mut admitted = 0_u64;
+    for (from, to) in [("7000000", "9000000"), ("9000000", "8000000")] {
+        thread::scope(|scope| {
+            let upgrade = scope.spawn(|| upgrade_with_edit(&node, from, to));
+            while !upgrade.is_finished() {
+                assert_eq!(get(web, "/"), 200);
+                admitted += 1;
+            }
+            assert!(!upgrade.join().unwrap().contains("rate limit"));
+        });
+        let shown = node.command("limits show 127.0.0.1 --json").unwrap();
+        let usage: Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(usage["limits"][0]["used"], admitted, "{from} to {to}");
+    }
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn upgrade_and_reload_warn_about_a_new_window() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (node, _) = start();
+    let warning = "warning: rate limit `api`: usage counts may be lost, because its window changes";
+    let output = upgrade_with_edit(&node, "window: 300d", "window: 1h");
+    assert!(output.contains(warning), "{output}");
+    let config = fs::read_to_string(node.config_path()).unwrap();
+    fs::write(node.path("edited"), config.replace("window: 1h", "window: 2h")).unwrap();
+    fs::rename(node.path("edited"), node.config_path()).unwrap();
+    let output = node.command("reload").unwrap();
+    assert!(output.contains(&format!("{warning} from 1h to 2h")), "{output}");
+}
