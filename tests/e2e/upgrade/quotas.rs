@@ -9,12 +9,14 @@ use super::{UpgradableNode, get};
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{acquire_permit, binary};
 
-/// Starts a node that gives the test's address an override.
-fn start() -> (UpgradableNode, SocketAddr) {
+const OVERRIDE: &str = "overrides: { 127.0.0.1: 7000000 }";
+
+/// Starts a node whose limit has the further `quotas`.
+fn start(auth: &str, quotas: &str) -> (UpgradableNode, SocketAddr) {
     let web = free_loopback_addr();
     let config = format!(
-        "rules: [{{ name: api, listen: '{web}', protocol: http, routes: [{{ respond: 200 }}], \
-         rate_limit: {{ type: fixed_window, limit: 5, window: 300d, overrides: {{ 127.0.0.1: 7000000 }} }} }}]"
+        "rules: [{{ name: api, listen: '{web}', protocol: http, routes: [{{ respond: 200 }}], {auth} \
+         rate_limit: {{ type: fixed_window, limit: 5, window: 300d, {quotas} }} }}]"
     );
     (UpgradableNode::start("n", &config), web)
 }
@@ -29,7 +31,20 @@ fn upgrade_with_edit(node: &UpgradableNode, from: &str, to: &str) -> String {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn upgrade_that_changes_a_quota_counts_every_admission() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let (node, web) = start();
+    assert_all_admissions_count("", OVERRIDE);
+    let service = free_loopback_addr();
+    let config = format!(
+        "rules: [{{ listen: '{service}', protocol: http, \
+         routes: [{{ respond: 200, response_headers: {{ set: {{ X-Plan: pro }} }} }}] }}]"
+    );
+    let _service = UpgradableNode::start("auth", &config);
+    let auth = format!("auth: {{ forward: 'http://{service}/', timeout: 30s }},");
+    assert_all_admissions_count(&auth, "plan: 'auth_header:X-Plan', plans: { pro: 7000000 }");
+}
+
+/// Raises and lowers the quota in `quotas` while a client sends requests.
+fn assert_all_admissions_count(auth: &str, quotas: &str) {
+    let (node, web) = start(auth, quotas);
     let mut admitted = 0_u64;
     for (from, to) in [("7000000", "9000000"), ("9000000", "8000000")] {
         thread::scope(|scope| {
@@ -50,7 +65,7 @@ fn upgrade_that_changes_a_quota_counts_every_admission() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn upgrade_and_reload_warn_about_a_new_window() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let (node, _) = start();
+    let (node, _) = start("", OVERRIDE);
     let warning = "warning: rate limit `api`: usage counts may be lost, because its window changes";
     let output = upgrade_with_edit(&node, "window: 300d", "window: 1h");
     assert!(output.contains(warning), "{output}");
