@@ -2438,6 +2438,10 @@ components:
         previous: {$ref: '#/components/schemas/NodeProcess'}
         current: {$ref: '#/components/schemas/NodeProcess'}
         connections: {type: integer, description: Connections that the previous process is still serving.}
+        warnings:
+          type: array
+          items: {type: string}
+          description: Effects of an edited configuration on rate limit usage and overrides. Omitted if there are none.
 
     NodeProcess:
       type: object
