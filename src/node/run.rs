@@ -346,6 +346,10 @@ async fn serve(
     files.watch_since(node.rejected_files());
     let mut token = TokenWatcher::default();
     token.update_path(&running);
+    if running.written.uses_copies() {
+        // This reports the files that the saved copies stand in for.
+        Box::pin(node.reload_certificates()).await;
+    }
     drop(running);
     let mut retry = RetrySchedule::default();
     save_last_good(config.last_good.as_ref(), &node, &mut retry);
