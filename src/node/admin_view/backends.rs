@@ -20,7 +20,10 @@ pub(super) fn view(node: &Node) -> api_types::Backends {
         let statuses = idle.status(listed.pool).backends.into_iter();
         statuses.map(move |status| api_backend(node, listed, status))
     });
-    api_types::Backends { backends: backends.collect(), services: node.services.discovery.view() }
+    api_types::Backends {
+        backends: backends.collect(),
+        services: node.services.discovery.view(&snapshot),
+    }
 }
 
 /// Converts a backend's status to its API form. The health check results of this node and of its

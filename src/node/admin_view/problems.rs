@@ -36,7 +36,7 @@ pub(in crate::node) fn current_problems(node: &Node) -> Vec<StatusProblem> {
         (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
         (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
     ];
-    causes.extend(node.services.all().iter().flat_map(|service| service.problems()));
+    causes.extend(node.services.all().iter().flat_map(|service| service.problems(node)));
     causes.sort_by_key(|(kind, ..)| *kind);
     node.problem_times.lock().update(causes, (time::unix_ms() / 1000) as f64)
 }

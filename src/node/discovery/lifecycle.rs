@@ -113,8 +113,8 @@ impl Service for Arc<Watches> {
         self.collect(out);
     }
 
-    fn problems(&self) -> Vec<ProblemCause> {
-        self.problem_causes()
+    fn problems(&self, node: &Node) -> Vec<ProblemCause> {
+        self.problem_causes(&node.snapshot.current())
     }
 }
 

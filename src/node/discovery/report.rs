@@ -1,5 +1,7 @@
 //! The state of the watches in the admin API, the metrics and the node's problems.
 
+use std::collections::HashSet;
+
 use super::feed::Feed;
 use super::tracker::Stage;
 use super::watches::Watches;
@@ -7,6 +9,7 @@ use crate::admin::api_types::{DiscoveredService, ProblemKind};
 use crate::admin::humanize;
 use crate::base::metrics::Sink;
 use crate::base::time;
+use crate::internal::proxy::Snapshot;
 use crate::node::problems::ProblemCause;
 
 const CAUSE_LABELS: [(Stage, &str); 3] = [
@@ -16,8 +19,20 @@ const CAUSE_LABELS: [(Stage, &str); 3] = [
 ];
 
 impl Watches {
-    pub(in crate::node) fn view(&self) -> Vec<DiscoveredService> {
-        self.feeds().iter().map(|feed| describe(feed)).collect()
+    pub(in crate::node) fn view(&self, snapshot: &Snapshot) -> Vec<DiscoveredService> {
+        let mut services: Vec<DiscoveredService> =
+            self.feeds().iter().map(|feed| describe(feed)).collect();
+        if services.iter().all(|service| service.problem.is_none()) {
+            return services;
+        }
+        let needed = services_with_traffic(snapshot);
+        for service in &mut services {
+            // Without an error or ignored instances, the problem is that the service is empty.
+            if service.ok && service.ignored == 0 && !needed.contains(&service.name) {
+                service.problem = None;
+            }
+        }
+        services
     }
 
     pub(super) fn collect(&self, out: &mut dyn Sink) {
@@ -42,8 +57,8 @@ impl Watches {
         }
     }
 
-    pub(super) fn problem_causes(&self) -> Vec<ProblemCause> {
-        let mut services = self.view();
+    pub(super) fn problem_causes(&self, snapshot: &Snapshot) -> Vec<ProblemCause> {
+        let mut services = self.view(snapshot);
         services.sort_by_key(|service| service.ok);
         let mut problems = services.iter().filter_map(|service| {
             let is_outdated = !service.ok && service.instances > 0;
@@ -62,6 +77,14 @@ impl Watches {
             (ProblemKind::Other, unsaved, self.writes.last_error(), "TidegateStateNotWritten"),
         ]
     }
+}
+
+/// The names of the services that are not only in groups with weight 0.
+fn services_with_traffic(snapshot: &Snapshot) -> HashSet<String> {
+    let idle = snapshot.idle_pools();
+    let pools = snapshot.pools().filter(|pool| !idle.contains(pool));
+    let backends = pools.flat_map(|pool| &pool.plan().backends);
+    backends.filter_map(|backend| Some(backend.address.service()?.to_string())).collect()
 }
 
 fn describe(feed: &Feed) -> DiscoveredService {

@@ -79,7 +79,7 @@ impl Service for FloatingIpService {
         self.collect(out);
     }
 
-    fn problems(&self) -> Vec<ProblemCause> {
+    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
         let (text, error) = ("has a problem with a floating IP", self.errors().into_iter().next());
         vec![(ProblemKind::FloatingIp, text, error, "first-whatever-it-is")]
     }

@@ -53,7 +53,7 @@ impl Service for Arc<JwtKeys> {
         self.collect(out);
     }
 
-    fn problems(&self) -> Vec<ProblemCause> {
+    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
         self.problem_causes()
     }
 }

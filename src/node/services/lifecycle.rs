@@ -63,7 +63,7 @@ pub(in crate::node) trait Service: Sync {
     fn metrics(&self, out: &mut dyn Sink);
 
     /// Returns the same entries on every call, with an error in those that apply now.
-    fn problems(&self) -> Vec<ProblemCause> {
+    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
         Vec::new()
     }
 }

@@ -61,7 +61,7 @@ impl Service for Option<SharedConfig> {
         self.iter().for_each(|shared| shared.collect(out));
     }
 
-    fn problems(&self) -> Vec<ProblemCause> {
+    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
         let error = self.as_ref().and_then(SharedConfig::error);
         let text = "cannot run the newest shared configuration";
         vec![(ProblemKind::SharedConfig, text, error, "TidegateConfigRefused")]

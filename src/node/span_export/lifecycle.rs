@@ -21,7 +21,7 @@ impl Service for SpanExport {
     /// The counters are part of the traffic metrics, which include old processes.
     fn metrics(&self, _: &mut dyn Sink) {}
 
-    fn problems(&self) -> Vec<ProblemCause> {
+    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
         let is_enabled = self.is_enabled.load(Relaxed);
         let error = self.stats.error().filter(|_| is_enabled);
         let drop_cause = self.stats.drop_cause().filter(|_| is_enabled).map(str::to_owned);
