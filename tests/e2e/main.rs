@@ -41,6 +41,7 @@ mod http_peers;
 mod image;
 mod jwt;
 mod kubernetes;
+mod late_network;
 mod limits;
 mod memory;
 mod migration;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::ClusterPlan;
-use super::interfaces::{self, route_source_address};
+use super::interfaces::{self, DEFAULT_ROUTE_PROBE, route_source_address};
 use super::seeds::{RESOLVE_TIMEOUT, resolve_seeds};
 use super::transport::public_ip::is_public;
 use crate::base::{Endpoint, Host};
@@ -50,8 +50,7 @@ pub(super) async fn find_advertise_address(
     if let Some(ip) = source_ip {
         return (SocketAddr::new(ip, port), ip.is_loopback());
     }
-    // Any private address will do to learn the default route.
-    let route_ip = route_source_address(([10, 255, 255, 255], 9).into());
+    let route_ip = route_source_address(DEFAULT_ROUTE_PROBE);
     // The host name may resolve to a stale address, or to one that reaches this host by NAT.
     let hostname_ip = resolve_local_hostname(resolver).await;
     let hostname_ip = hostname_ip.filter(|ip| route_ip.is_some() || has_address((*ip, 0).into()));
@@ -59,8 +58,16 @@ pub(super) async fn find_advertise_address(
     (SocketAddr::new(ip, port), true)
 }
 
+/// Whether the result of [`find_advertise_address`] may change with the host's routes. A node
+/// without seeds keeps a foreign address from its host name, which may reach it by NAT.
+pub(super) fn follows_routes(plan: &ClusterPlan, bound: SocketAddr, found: SocketAddr) -> bool {
+    plan.advertise.is_none()
+        && bound.ip().is_unspecified()
+        && (!plan.peers.is_empty() || has_address((found.ip(), 0).into()))
+}
+
 /// Returns the only address of a host without a default route. If it has none or several, returns
-/// the loopback address, which the first peer will correct.
+/// the loopback address, which the node replaces once it has a route to a peer.
 fn address_without_default_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
     let private_only = !(plan.insecure || plan.keys.is_some());
     let addresses = interfaces::interface_addresses();
@@ -71,7 +78,7 @@ fn address_without_default_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAdd
             target: LOG,
             addresses = descriptions.join(", "),
             "cannot determine the address to advertise because there is no default route; \
-             using the loopback address until a peer joins; set `cluster.advertise_addr`"
+             using the loopback address until a peer is reachable; set `cluster.advertise_addr`"
         );
         Ipv4Addr::LOCALHOST.into()
     })
@@ -109,7 +116,7 @@ pub(super) fn sole_candidate_address(
 /// address of the route to each peer. Returns a loopback address only if all peers are on loopback,
 /// because remote peers could not reply to it. A loopback peer with the same port is skipped: it is
 /// this node, listed under its own host name.
-pub(super) fn source_address_for_peers(
+fn source_address_for_peers(
     peers: impl IntoIterator<Item = SocketAddr>,
     port: u16,
     route_source: impl Fn(SocketAddr) -> Option<IpAddr>,

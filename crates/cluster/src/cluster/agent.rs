@@ -23,7 +23,7 @@ use tokio::sync::{Notify, oneshot};
 use self::event_loop::{AgentLoop, LoopExit};
 pub use self::suspension::{InheritedIdentity, SuspendedState};
 use super::ClusterPlan;
-use super::advertise::find_advertise_address;
+use super::advertise::{find_advertise_address, follows_routes};
 use super::cache_addresses::advertised_address;
 use super::calls::PeerResponse;
 use super::deps::ClusterDeps;
@@ -126,13 +126,13 @@ pub(super) fn run(
     let (name, waker) = (agent.plan.node_name.clone(), Arc::clone(&agent.urgent));
     agent.deps.machine.floating_ips.attach(agent.node, name, waker);
     enlarge_receive_buffer(&agent.socket);
-    let (address, address_guessed) = runtime.block_on(find_advertise_address(
+    let (address, is_guess) = runtime.block_on(find_advertise_address(
         &agent.plan,
         agent.bound_address,
         &agent.deps.resolver,
     ));
-    let replaces_guess =
-        |inherited: &SocketAddr| address_guessed && inherited.port() == address.port();
+    let address_detected = follows_routes(&agent.plan, agent.bound_address, address);
+    let replaces_guess = |inherited: &SocketAddr| is_guess && inherited.port() == address.port();
     let address = agent.inherited_address.filter(replaces_guess).unwrap_or(address);
     *agent.status.address.lock() = address;
     // `Cluster::start` returns when the first status is published, or the agent has failed.
@@ -158,7 +158,7 @@ pub(super) fn run(
         };
         let result = catch_unwind(AssertUnwindSafe(|| {
             let channels = (&mut commands, &mut requests);
-            run_once(&runtime, &agent, channels, (address_guessed, usage), &mut report_running)
+            run_once(&runtime, &agent, channels, (address_detected, usage), &mut report_running)
         }));
         report_ready();
         match result {
@@ -187,16 +187,16 @@ fn run_once(
     runtime: &Runtime,
     agent: &Agent,
     (commands, requests): (&mut Receiver<AgentCommand>, &mut Receiver<QueuedRequest>),
-    (address_guessed, usage): (bool, Option<Vec<u8>>),
+    (address_detected, usage): (bool, Option<Vec<u8>>),
     ready: &mut dyn FnMut(),
 ) -> io::Result<LoopExit> {
     let is_resumed = usage.is_some();
-    let machine = agent.new_machine(address_guessed, usage)?;
+    let machine = agent.new_machine(address_detected, usage)?;
     let status = Arc::clone(&agent.status);
     let busy_for = move || Duration::from_millis(status.ms_since_last_run());
     let _loan = agent.deps.machine.floating_ips.lend_socket(&agent.socket, busy_for)?;
     runtime.block_on(async {
-        let mut agent_loop = AgentLoop::open(agent, machine, address_guessed)?;
+        let mut agent_loop = AgentLoop::open(agent, machine)?;
         if is_resumed {
             agent_loop.mark_usage_unsaved();
         }
@@ -208,11 +208,11 @@ fn run_once(
 
 impl Agent {
     /// Creates the gossip state machine with a new random boot ID, and restores the saved cluster
-    /// state and rate limit usage. `address_guessed` lets the first peer correct the advertised
+    /// state and rate limit usage. `address_detected` lets the routes change the advertised
     /// address. The `usage` of a suspended agent is more recent than the file, and replaces it.
     fn new_machine(
         &self,
-        address_guessed: bool,
+        address_detected: bool,
         usage: Option<Vec<u8>>,
     ) -> io::Result<GossipMachine> {
         let actor = Actor { node: self.node, boot: BootId::new(random_u64()?) };
@@ -228,7 +228,7 @@ impl Agent {
                 .deps
                 .cache_addr
                 .map(|bound| advertised_address(bound, self.bound_address)),
-            address_guessed,
+            address_detected,
             allow_public: self.plan.insecure,
             keys: self.status.keyring.lock().clone(),
             plaintext_until: self.plan.plaintext_until.unwrap_or(0),
@@ -237,9 +237,12 @@ impl Agent {
             state: self.state.lock().clone(),
             ..Setup::new(actor, self.plan.node_name.clone(), *self.status.address.lock())
         };
+        let has_ipv6 = self.bound_address.is_ipv6();
+        let route_lookup =
+            move |peer| local_address_for_remote(peer).filter(|ip| has_ipv6 || ip.is_ipv4());
         let deps = MachineDeps {
             random: tickets::system_random(),
-            route_lookup: Arc::new(local_address_for_remote),
+            route_lookup: Arc::new(route_lookup),
             ..self.deps.machine.clone()
         };
         let mut machine = GossipMachine::new(setup, deps, time::now());

@@ -5,6 +5,10 @@ use std::collections::HashSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+/// Any private address will do to look up the default route. Nothing is sent to it.
+pub(super) const DEFAULT_ROUTE_PROBE: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 255, 255, 255)), 9);
+
 /// Returns the source address of the route to `peer`.
 pub(super) fn route_source_address(peer: SocketAddr) -> Option<IpAddr> {
     let unspecified: IpAddr = match peer {

@@ -39,8 +39,8 @@ pub struct Setup {
     pub label: String,
     /// Gossip address that peers send to.
     pub address: SocketAddr,
-    /// Whether `address` is a guess, which the first peer may correct.
-    pub address_guessed: bool,
+    /// Whether `address` was detected rather than configured, so that it follows the routes.
+    pub address_detected: bool,
     /// Address of the push/pull listener.
     pub sync_address: Option<SyncAddress>,
     /// Address of the cache listener. An unspecified IP address stands for that of `address`.
@@ -84,7 +84,7 @@ impl Setup {
             name,
             label: "default".to_owned(),
             address,
-            address_guessed: false,
+            address_detected: false,
             sync_address: None,
             cache_address: None,
             version: crate::base::version::version().to_owned(),
@@ -234,8 +234,6 @@ pub enum Input<'a> {
     ConfigDigest(String),
     /// The keys changed. Ignored by a node that started without keys.
     Keys(Arc<Keyring>),
-    /// The advertised address, if it was determined after startup.
-    Address(SocketAddr),
     /// An operator wants the cluster to stop expecting this failed or departed node.
     Forget(NodeId),
     /// Announce to peers that this node is about to leave.

@@ -15,9 +15,7 @@ use tokio::time::sleep_until;
 use super::usage_saver::UsageSaver;
 use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG, SuspendedState};
 use crate::base::time;
-use crate::cluster::advertise::source_address_for_peers;
 use crate::cluster::calls::PeerResponse;
-use crate::cluster::interfaces::route_source_address;
 use crate::cluster::limits::owner_client::QueuedRequest;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
@@ -54,7 +52,6 @@ pub(super) struct AgentLoop<'a> {
     pending_calls: HashMap<CallId, oneshot::Sender<Vec<PeerResponse>>>,
     last_call_id: u64,
     resolving: bool,
-    address_guessed: bool,
     config_digest: Arc<String>,
     keyring: Option<Arc<Keyring>>,
     pending_requests: HashMap<RequestId, QueuedRequest>,
@@ -90,11 +87,7 @@ enum LoopEvent {
 
 impl<'a> AgentLoop<'a> {
     /// Registers the agent's sockets with the runtime. Must be called inside a Tokio runtime.
-    pub(super) fn open(
-        agent: &'a Agent,
-        machine: GossipMachine,
-        address_guessed: bool,
-    ) -> io::Result<Self> {
+    pub(super) fn open(agent: &'a Agent, machine: GossipMachine) -> io::Result<Self> {
         let (seeds_sender, seeds) = channel(1);
         let (response_sender, responses) = channel(1);
         Ok(AgentLoop {
@@ -109,7 +102,6 @@ impl<'a> AgentLoop<'a> {
             pending_calls: HashMap::new(),
             last_call_id: 0,
             resolving: false,
-            address_guessed,
             config_digest: agent.deps.config_digest.load_full(),
             keyring: agent.status.keyring.lock().clone(),
             pending_requests: HashMap::new(),
@@ -293,20 +285,10 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    /// Passes the resolved addresses of the configured peers (seeds) to the gossip machine. If the
-    /// advertised address was only a guess, first corrects it from the route to those peers. After
+    /// Passes the resolved addresses of the configured peers (seeds) to the gossip machine. After
     /// a timeout, `resolving` stays set because a second lookup is still running.
     fn handle_seeds(&mut self, Seeds { addresses: seeds, errors, timed_out }: Seeds) {
         self.resolving = timed_out;
-        let port = self.agent.bound_address.port();
-        if self.address_guessed
-            && let Some(ip) =
-                source_address_for_peers(seeds.iter().copied(), port, route_source_address)
-        {
-            self.address_guessed = ip.is_loopback();
-            let address = SocketAddr::new(ip, port);
-            self.machine.handle(time::now(), Input::Address(address));
-        }
         self.machine.handle(time::now(), Input::UnresolvedSeeds(errors));
         self.machine.handle(time::now(), Input::Seeds(seeds));
     }

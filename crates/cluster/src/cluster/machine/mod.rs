@@ -110,6 +110,7 @@ pub struct GossipMachine {
     /// Why the cluster rejects this node, and when that error expires.
     join_error: Option<(Instant, String)>,
     isolation: isolation::Isolation,
+    own_address: own_address::OwnAddress,
     absent_peers: absent::AbsentPeers,
     forgotten: forget::Forgotten,
     /// Until when another node's claim on this node's address is reported.
@@ -180,6 +181,7 @@ impl GossipMachine {
             cluster_size: ClusterSize::ALONE,
             join_error: None,
             isolation: isolation::Isolation::new(now),
+            own_address: own_address::OwnAddress::default(),
             absent_peers: absent::AbsentPeers::default(),
             forgotten: forget::Forgotten::default(),
             address_claimed_until: None,
@@ -222,6 +224,8 @@ impl GossipMachine {
                 self.start_request(now, id, request, cost)
             }
             Input::Seeds(addresses) => {
+                self.own_address.seeds.clone_from(&addresses);
+                self.update_address(now);
                 self.set_seeds(&addresses);
                 self.request_join(now, &addresses);
             }
@@ -238,9 +242,6 @@ impl GossipMachine {
                     sessions.rekey(keyring);
                     self.announce_meta(now);
                 }
-            }
-            Input::Address(address) => {
-                self.change_address(now, address);
             }
             Input::Stream { stream, event } => self.receive_stream_event(now, stream, event),
             Input::Call { call, to, query } => self.call_peers(now, call, to, query),

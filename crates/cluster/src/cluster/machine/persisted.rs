@@ -74,6 +74,15 @@ impl GossipMachine {
         self.persisted.changed |= event.rejoined || !event.state.is_active();
     }
 
+    /// Replaces the saved address of a peer that has moved.
+    pub(super) fn move_saved_peer(&mut self, now: Instant, from: SocketAddr, to: SocketAddr) {
+        let unix_ms = self.unix_ms(now);
+        if self.persisted.state.peers.remove(&from).is_some() {
+            self.persisted.state.peers.insert(to, unix_ms);
+            self.persisted.changed = true;
+        }
+    }
+
     /// Marks the state as changed, so that it is written.
     pub(super) fn mark_state_changed(&mut self) {
         self.persisted.changed = true;

@@ -56,6 +56,7 @@ impl GossipMachine {
             self.roster_stale |= self.cluster_size.known > self.cluster_size.alive
                 || self.roster.rows().any(|row| !row.state.is_active());
             self.refresh_roster(now);
+            self.update_address(now);
             self.send_view_digest(now);
             if self.setup.watches_seeds {
                 let seeds = self.rejoin.due_former_seeds(now, self.isolation.seeds());
@@ -88,6 +89,12 @@ impl GossipMachine {
         let (local, detection_time) =
             ((&*self.setup.name.0, self.started_at), self.setup.profile.failure_detection_time());
         let events = self.roster.refresh(now, local, detection_time, self.driver.membership());
+        for (previous, address) in self.roster.take_moves() {
+            self.rejoin.remove_peer(previous);
+            self.rejoin.remove_peer(address);
+            self.move_saved_peer(now, previous, address);
+            self.outputs.push_back(Output::MembersChanged);
+        }
         for event in &events {
             self.apply_member_event(now, event);
         }
@@ -217,6 +224,7 @@ impl GossipMachine {
         if plan.contact_seeds && self.setup.has_seeds {
             self.outputs.push_back(Output::ResolveSeeds);
         }
+        self.update_address(now);
         self.request_join(now, &plan.lost_peers);
     }
 

@@ -460,6 +460,18 @@ impl Driver {
         self.has_left = true;
     }
 
+    /// Moves this node to `address`. The higher generation lets it return to a former address.
+    pub fn change_address(&mut self, now: Instant, address: SocketAddr) {
+        let previous = self.identity();
+        let generation = previous.generation + 1;
+        self.change_identity(now, Identity { address, generation, ..previous });
+        // Otherwise an outdated member list would add the previous identity as a peer.
+        let down = std::iter::once(Member::new(previous, 0, State::Down));
+        if let Err(error) = self.foca.apply_many(down, false, &mut self.effects) {
+            tracing::debug!(target: LOG, %error, "cannot retire this node's previous address");
+        }
+    }
+
     /// Switches to another address or a higher generation.
     pub fn change_identity(&mut self, now: Instant, identity: Identity) {
         self.effects.now = Some(now);

@@ -9,6 +9,7 @@
 mod inactive;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use foca::{Member, State};
@@ -73,7 +74,7 @@ pub struct MemberView {
     /// The member's gossip address.
     pub address: GossipAddr,
     /// The member's push/pull address, or its gossip address until that is known.
-    pub sync_address: std::net::SocketAddr,
+    pub sync_address: SocketAddr,
     /// The member's state.
     pub state: MemberState,
     /// Whether the member is this node.
@@ -201,6 +202,8 @@ pub struct Roster {
     pub duplicates: Vec<(Identity, Identity)>,
     /// How many rows were shown at the last [`Roster::check_duplicate_names`].
     listed_count: usize,
+    /// The old and new addresses of running members that have moved.
+    moves: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl Roster {
@@ -258,6 +261,11 @@ impl Roster {
         events
     }
 
+    /// Takes the old and new addresses of the members that have moved without a restart.
+    pub fn take_moves(&mut self) -> Vec<(SocketAddr, SocketAddr)> {
+        std::mem::take(&mut self.moves)
+    }
+
     /// Creates or updates the row for a member that the failure detector lists, and appends any
     /// change of state to `events`. A member that goes down after announcing its leave is marked
     /// `Left`.
@@ -307,6 +315,9 @@ impl Roster {
             return;
         }
         let Some(row) = self.rows.get_mut(&actor) else { return };
+        if row.identity.address != identity.address {
+            self.moves.push((row.identity.address, identity.address));
+        }
         row.identity = identity;
         let state =
             if state == MemberState::Failed && row.leaving { MemberState::Left } else { state };
@@ -394,8 +405,10 @@ impl Roster {
                 is_newer
             }
             None => {
-                let actor = meta.actor;
-                self.early_report_mut(actor).0 = Some(meta);
+                let (known, _) = self.early_report_mut(meta.actor);
+                if known.as_ref().is_none_or(|known| known.seq < meta.seq) {
+                    *known = Some(meta);
+                }
                 false
             }
         }
