@@ -21,7 +21,9 @@ pub(super) fn connection_queue() -> (TlsStreamSender, Receiver<TcpStream>) {
 impl Node {
     /// Starts passing `incoming` connections to their channels.
     pub(super) fn accept_peer_channels(&self, incoming: Receiver<TcpStream>) {
-        let accepting = channel::accept(incoming, self.peer_channels().cloned().collect());
+        let Some(cluster) = &self.cluster else { return };
+        let accepting =
+            channel::accept(incoming, self.peer_channels().cloned().collect(), cluster.node_id());
         self.spawn("peer channels", accepting);
     }
 

@@ -109,14 +109,19 @@ impl Context {
     /// Sends `request` to `peer` once.
     pub(super) async fn send(&self, peer: &MemberView, request: &Request) -> Reply {
         let Some(channel) = &self.acme.deps.channel else { return Reply::Absent };
+        let (node, address) = (Some(peer.node_id), peer.sync_address);
         // The response is in the payload, because it can exceed the size limit of a header.
-        let sending = channel.request::<()>(peer.sync_address, request, &[], RESPONSE_TIMEOUT);
+        let sending = channel.request_node::<()>(node, address, request, &[], RESPONSE_TIMEOUT);
         let reply = match Box::pin(sending).await {
             Ok(((), payload)) => match serde_json::from_slice(&payload) {
                 Ok(Response::Unavailable) | Err(_) => Reply::Unresponsive,
                 Ok(response) => Reply::Response(response),
             },
             Err(channel::Error::Connect(e)) if e.kind() == io::ErrorKind::ConnectionRefused => {
+                Reply::Absent
+            }
+            Err(error @ channel::Error::WrongNode(..)) => {
+                tracing::warn!(peer = %peer.name, %error, "ACME request reached the wrong node");
                 Reply::Absent
             }
             // A peer with too many concurrent handshakes closes connections too.

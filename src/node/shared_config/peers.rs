@@ -59,7 +59,8 @@ impl Context<'_> {
             return Err(objection.clone());
         }
         let timeout = if *request == Request::Status { STATUS_TIMEOUT } else { REQUEST_TIMEOUT };
-        let sending = self.shared.channel.request(member.sync_address, request, &payload, timeout);
+        let (node, address) = (Some(member.node_id), member.sync_address);
+        let sending = self.shared.channel.request_node(node, address, request, &payload, timeout);
         match Box::pin(sending).await {
             Ok((Response::Objection(objection), _)) => Err(objection),
             Ok(response) => Ok(response),

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::admin::api_types::MissingNode;
 use crate::admin::tail::{Cursor, TailBatch};
+use crate::base::NodeId;
 
 /// Maximum size of the queued entries.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
@@ -27,8 +28,8 @@ pub(super) enum Location {
     Local,
     /// A process of this node that an upgrade has replaced, by process ID.
     OldProcess(u32),
-    /// Another node, by push/pull address.
-    Peer(SocketAddr),
+    /// Another node, by push/pull address. Only a member has a known ID.
+    Peer(SocketAddr, Option<NodeId>),
     /// A name in the filter that no node has.
     Unknown,
 }

@@ -11,7 +11,9 @@ use crate::cluster::replication::channel::Error;
 /// tail before, which shows that its version supports tails. `accepts_plaintext` is whether this node
 /// admits peers without keys.
 pub(super) fn describe(error: &Error, has_responded: bool, accepts_plaintext: bool) -> String {
-    let (Error::Connect(cause) | Error::Handshake(cause) | Error::Transfer(cause)) = error;
+    let (Error::Connect(cause) | Error::Handshake(cause) | Error::Transfer(cause)) = error else {
+        return error.to_string();
+    };
     let is_closed = matches!(cause.kind(), UnexpectedEof | ConnectionReset | BrokenPipe);
     let may_lack_channel = is_closed && !has_responded && matches!(error, Error::Handshake(_));
     let text = match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {

@@ -12,7 +12,7 @@ use super::outbox::{Location, Source, SourceState};
 use super::session::{Session, TailScope};
 use super::{filter_check, peer_error};
 use crate::admin::tail::{TailBatch, TailFilter, TailRequest};
-use crate::base::time;
+use crate::base::{NodeId, time};
 use crate::cluster::MemberState;
 use crate::cluster::replication::channel::Channel;
 use crate::node::instance::Node;
@@ -130,18 +130,18 @@ fn list_peers(node: &Node) -> BTreeMap<Source, SourceState> {
     let mut peers = BTreeMap::new();
     for peer in cluster.absent_peers() {
         let why = if peer.failed { "has failed" } else { "is not a member of the cluster" };
-        peers.insert(peer.sync_address, (peer.name, missing(why)));
+        peers.insert(peer.sync_address, (peer.name, None, missing(why)));
     }
     for member in cluster.members().iter().filter(|member| !member.is_local) {
-        let entry = |state| (member.name.clone(), state);
+        let entry = |state| (member.name.clone(), Some(member.node_id), state);
         if member.state.is_active() {
             peers.insert(member.sync_address, entry(SourceState::Connecting));
         } else if member.state == MemberState::Failed {
             peers.entry(member.sync_address).or_insert_with(|| entry(missing("has failed")));
         }
     }
-    let sources = peers.into_iter().map(|(address, (name, state))| {
-        (Source { node: name.to_string().into(), location: Location::Peer(address) }, state)
+    let sources = peers.into_iter().map(|(address, (name, id, state))| {
+        (Source { node: name.to_string().into(), location: Location::Peer(address, id) }, state)
     });
     sources.collect()
 }
@@ -200,9 +200,9 @@ async fn poll(
             let result = result.unwrap_or_else(|_| Some(Err("does not respond".to_owned())))?;
             Some(result.map_err(|why| format!("has an old process (pid {pid}) that {why}")))
         }
-        Location::Peer(address) => {
+        Location::Peer(address, id) => {
             let channel = node.upgrade()?.services.tails.channel.clone();
-            Some(poll_peer(node, channel.as_deref(), address, request).await)
+            Some(poll_peer(node, channel.as_deref(), address, id, request).await)
         }
     }
 }
@@ -211,11 +211,12 @@ async fn poll_peer(
     node: &Weak<Node>,
     channel: Option<&Channel>,
     address: SocketAddr,
+    id: Option<NodeId>,
     request: &TailRequest,
 ) -> Result<TailBatch, String> {
     let channel =
         channel.ok_or("cannot be followed over plaintext gossip; set `cluster.keys_file`")?;
-    match channel.request(address, request, &[], POLL_TIMEOUT).await {
+    match channel.request_node(id, address, request, &[], POLL_TIMEOUT).await {
         Ok((result, _)) => result,
         Err(error) => {
             Err(peer_error::describe(&error, request.after.is_some(), accepts_plaintext(node)))

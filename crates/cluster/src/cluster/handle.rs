@@ -55,6 +55,11 @@ pub struct Cluster {
 const MAX_AGENT_STALL_MS: u64 = 3000;
 
 impl Cluster {
+    /// This node's ID.
+    pub fn node_id(&self) -> NodeId {
+        self.node
+    }
+
     /// All known members, this node first.
     pub fn members(&self) -> Arc<Vec<MemberView>> {
         self.status.members.load_full()

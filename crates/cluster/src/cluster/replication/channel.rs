@@ -2,6 +2,9 @@
 //!
 //! Both ends authenticate with a key pair that is derived from the cluster key. Session keys are
 //! ephemeral, so recorded traffic stays confidential even if the cluster key leaks later.
+//!
+//! All nodes have the same key pair, so a caller puts the ID of the intended node in the TLS server
+//! name. Any other node rejects the request without handling it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,6 +14,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,8 +27,9 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-use super::message;
+use super::message::{self, Misdirected};
 use crate::auth::PeerKeys;
+use crate::base::NodeId;
 use crate::cluster::transport::keyring::Keyring;
 use crate::cluster::transport::streams::connect;
 
@@ -51,6 +56,12 @@ pub enum Error {
     /// The connection failed later.
     #[error("did not respond: {0}")]
     Transfer(io::Error),
+    /// The peer's address leads to another node, which may be the caller.
+    #[error(
+        "has been replaced by another node, or advertises a wrong address: {0} leads to the node \
+         with ID {1}; check `cluster.advertise_addr` and `cluster.sync_addr`"
+    )]
+    WrongNode(SocketAddr, NodeId),
 }
 
 /// One node's end of the channel.
@@ -61,8 +72,15 @@ pub struct Channel {
     keys: ArcSwap<PeerKeys>,
     source_ip: Option<IpAddr>,
     /// Authenticated connections that wait for [`Channel::serve`].
-    queue: Sender<Box<TlsStream<TcpStream>>>,
-    accepted: Mutex<Receiver<Box<TlsStream<TcpStream>>>>,
+    queue: Sender<Box<Accepted>>,
+    accepted: Mutex<Receiver<Box<Accepted>>>,
+}
+
+/// An authenticated connection, and the node that has accepted it.
+#[derive(Debug)]
+struct Accepted {
+    stream: TlsStream<TcpStream>,
+    local: NodeId,
 }
 
 impl Channel {
@@ -97,7 +115,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Sends a request to the node at `to`, and waits up to `response_timeout` for the response.
+    /// Sends a request to any node at `to`, and waits up to `response_timeout` for the response.
     ///
     /// # Errors
     /// The connection failed or timed out, or the response is invalid.
@@ -108,20 +126,45 @@ impl Channel {
         payload: &[u8],
         response_timeout: Duration,
     ) -> Result<(T, Bytes), Error> {
+        self.request_node(None, to, request, payload, response_timeout).await
+    }
+
+    /// Like [`Channel::request`], but only `node` may handle the request, if it is given.
+    ///
+    /// # Errors
+    /// As [`Channel::request`], or another node has the address `to`.
+    pub async fn request_node<T: DeserializeOwned>(
+        &self,
+        node: Option<NodeId>,
+        to: SocketAddr,
+        request: &impl Serialize,
+        payload: &[u8],
+        response_timeout: Duration,
+    ) -> Result<(T, Bytes), Error> {
+        let name = match node {
+            Some(node) => ServerName::try_from(server_name(node))
+                .map_err(|error| Error::Connect(io::Error::other(error)))?,
+            None => to.ip().into(),
+        };
         let source_ip = self.source_ip.filter(|ip| ip.is_ipv4() == to.is_ipv4());
         let socket = within(HANDSHAKE_TIMEOUT, connect(source_ip, to)).await;
         let socket = socket.map_err(Error::Connect)?;
         // TCP_NODELAY only affects latency, so a failure is harmless.
         let _ = socket.set_nodelay(true);
         let connector = TlsConnector::from(Arc::clone(&self.keys.load().client));
-        let handshake = Box::pin(connector.connect(to.ip().into(), socket));
+        let handshake = Box::pin(connector.connect(name, socket));
         let mut stream = within(HANDSHAKE_TIMEOUT, handshake).await.map_err(Error::Handshake)?;
         let exchange = async {
             message::write(&mut stream, request, payload).await?;
-            let (response, payload) = message::read(&mut stream).await?;
-            Ok((response.ok_or_else(|| io::Error::other("its response is invalid"))?, payload))
+            message::read_unparsed(&mut stream).await
         };
-        within(response_timeout, exchange).await.map_err(Error::Transfer)
+        let (header, payload) =
+            within(response_timeout, exchange).await.map_err(Error::Transfer)?;
+        if let Ok(Misdirected::WrongNode(other)) = serde_json::from_slice(&header) {
+            return Err(Error::WrongNode(to, other));
+        }
+        let invalid = |_| Error::Transfer(io::Error::other("its response is invalid"));
+        Ok((serde_json::from_slice(&header).map_err(invalid)?, payload))
     }
 
     /// Serves the connections that [`accept`] passes to this channel. `handler` receives each
@@ -149,8 +192,12 @@ impl Channel {
 }
 
 /// Authenticates each `incoming` connection, and passes it to the channel that its ALPN name selects.
-/// Returns when `incoming` closes.
-pub async fn accept(mut incoming: Receiver<std::net::TcpStream>, channels: Arc<[Arc<Channel>]>) {
+/// `local` is this node's ID. Returns when `incoming` closes.
+pub async fn accept(
+    mut incoming: Receiver<std::net::TcpStream>,
+    channels: Arc<[Arc<Channel>]>,
+    local: NodeId,
+) {
     let mut handshakes = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -161,7 +208,7 @@ pub async fn accept(mut incoming: Receiver<std::net::TcpStream>, channels: Arc<[
                 if by_age.len() >= MAX_HANDSHAKES {
                     by_age.pop_front().inspect(AbortHandle::abort);
                 }
-                let handshake = Box::pin(authenticate(socket, Arc::clone(&channels)));
+                let handshake = Box::pin(authenticate(socket, Arc::clone(&channels), local));
                 by_age.push_back(handshakes.spawn(within(HANDSHAKE_TIMEOUT, handshake)));
             }
             Some(result) = handshakes.join_next() => {
@@ -173,6 +220,10 @@ pub async fn accept(mut incoming: Receiver<std::net::TcpStream>, channels: Arc<[
     }
 }
 
+fn server_name(node: NodeId) -> String {
+    format!("{node}.node.invalid")
+}
+
 fn derive_keys(protocol: &[u8], label: &str, keyring: &Keyring) -> Result<PeerKeys, rustls::Error> {
     PeerKeys::new(protocol, keyring.roots().map(|(_, root)| root), label)
 }
@@ -180,6 +231,7 @@ fn derive_keys(protocol: &[u8], label: &str, keyring: &Keyring) -> Result<PeerKe
 async fn authenticate(
     socket: std::net::TcpStream,
     channels: Arc<[Arc<Channel>]>,
+    local: NodeId,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let start = LazyConfigAcceptor::new(Acceptor::default(), TcpStream::from_std(socket)?).await?;
@@ -190,15 +242,19 @@ async fn authenticate(
     let config = Arc::clone(&channel.keys.load().server);
     let stream = start.into_stream(config).await?;
     // Dropping the stream closes the connection if the queue is full.
-    let _ = channel.queue.try_send(Box::new(stream));
+    let _ = channel.queue.try_send(Box::new(Accepted { stream, local }));
     Ok(())
 }
 
 async fn respond<Q: DeserializeOwned, R: Serialize, F: Future<Output = (R, Bytes)>>(
-    mut stream: TlsStream<TcpStream>,
+    Accepted { mut stream, local }: Accepted,
     handler: impl Fn(Option<Q>, Bytes) -> F,
 ) -> io::Result<()> {
     let (request, payload) = within(TRANSFER_TIMEOUT, message::read(&mut stream)).await?;
+    if stream.get_ref().1.server_name().is_some_and(|name| name != server_name(local)) {
+        let response = Misdirected::WrongNode(local);
+        return within(TRANSFER_TIMEOUT, message::write(&mut stream, &response, &[])).await;
+    }
     let (response, payload) = handler(request, payload).await;
     within(TRANSFER_TIMEOUT, message::write(&mut stream, &response, &payload)).await?;
     within(TRANSFER_TIMEOUT, stream.shutdown()).await

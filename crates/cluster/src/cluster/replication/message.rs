@@ -123,6 +123,14 @@ pub struct PeerStatus {
     pub voter: Option<VoterStatus>,
 }
 
+/// The response, in every protocol, to a request that was meant for another node.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Misdirected {
+    /// The ID of the node that received the request.
+    WrongNode(NodeId),
+}
+
 /// Writes one message.
 ///
 /// # Errors
@@ -147,12 +155,20 @@ pub async fn write(
 pub async fn read<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(Option<T>, Bytes)> {
+    let (header, payload) = read_unparsed(stream).await?;
+    Ok((serde_json::from_slice(&header).ok(), payload))
+}
+
+/// Reads the header and the payload of one message.
+pub(super) async fn read_unparsed(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<(Vec<u8>, Bytes)> {
     let header_length = stream.read_u32().await? as usize;
     let payload_length = stream.read_u32().await? as usize;
     check_lengths(header_length, payload_length)?;
     let header = read_exactly(stream, header_length).await?;
     let payload = read_exactly(stream, payload_length).await?;
-    Ok((serde_json::from_slice(&header).ok(), payload.into()))
+    Ok((header, payload.into()))
 }
 
 fn check_lengths(header: usize, payload: usize) -> io::Result<()> {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use tidegate_cluster::cluster::replication::channel::{Channel, accept};
+use tidegate_cluster::cluster::replication::channel::{Channel, Error, accept};
 use tidegate_cluster::cluster::transport::keyring::{Key, KeyId, Keyring};
+use tidegate_core::base::NodeId;
 use tokio::net::TcpListener;
 
 fn channel(label: &str, secret: u8) -> Channel {
@@ -19,7 +20,7 @@ fn channel_for(protocol: &'static [u8], label: &str, secret: u8) -> Channel {
 }
 
 #[tokio::test]
-async fn only_a_peer_with_the_same_key_label_and_protocol_is_served() {
+async fn only_a_peer_with_the_same_key_label_protocol_and_node_id_is_served() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, incoming) = tokio::sync::mpsc::channel(1);
@@ -35,7 +36,7 @@ async fn only_a_peer_with_the_same_key_label_and_protocol_is_served() {
         std::future::ready((request, payload))
     };
     let [other, server] = [channel_for(b"other/1", "a", 1), channel("a", 1)].map(Arc::new);
-    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into()));
+    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into(), NodeId(7)));
     tokio::spawn(async move { server.serve(echo).await });
 
     let (payload, timeout) = (vec![7; 100_000], Duration::from_secs(60));
@@ -45,4 +46,11 @@ async fn only_a_peer_with_the_same_key_label_and_protocol_is_served() {
     let response = channel("a", 1).request::<u8>(address, &5, &payload, timeout).await.unwrap();
     assert_eq!(response, (5, payload.into()));
     assert_eq!(served.load(Relaxed), 1);
+
+    let client = channel("a", 1);
+    let wrong = client.request_node::<u8>(Some(NodeId(8)), address, &5, &[], timeout).await;
+    assert!(matches!(wrong, Err(Error::WrongNode(_, NodeId(7)))), "{wrong:?}");
+    assert_eq!(served.load(Relaxed), 1);
+    let intended = client.request_node::<u8>(Some(NodeId(7)), address, &5, &[], timeout).await;
+    assert_eq!(intended.unwrap().0, 5);
 }
