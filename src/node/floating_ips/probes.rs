@@ -30,7 +30,7 @@ pub(super) struct Probes {
     /// Local and floating addresses, which prove nothing.
     excluded: BTreeSet<IpAddr>,
     remote: Hosts,
-    /// Whether another node has appeared. Until then, there is nothing to compare probes with.
+    /// Whether another node has appeared. Until then, probes only show that a new link works.
     is_active: bool,
     last_round: Option<Instant>,
 }
@@ -80,8 +80,10 @@ impl Probes {
             self.last_round = Some(now);
             self.remote = elections.exchange_hosts(self.local_hosts());
             self.is_active |= !self.remote.nodes.is_empty();
-            for network in self.networks.values_mut().filter(|_| self.is_active) {
-                network.send(now, announcer, &self.remote, &self.excluded);
+            if self.is_active || elections.seeks_holder(now) {
+                for network in self.networks.values_mut() {
+                    network.send(now, announcer, &self.remote, &self.excluded);
+                }
             }
         }
         for (ip, id) in &self.assignments {
@@ -119,7 +121,11 @@ impl Network {
             link: link.clone(),
             local,
             socket,
-            observed: Observation { network: Some(local), ..Observation::default() },
+            observed: Observation {
+                network: Some(local),
+                has_router: fallback.is_some_and(|host| host.is_ipv4()),
+                ..Observation::default()
+            },
             fallback,
             neighbors,
             echo_targets: ProbeTargets::default(),
@@ -148,6 +154,7 @@ impl Network {
             if !self.local.contains(&from) || excluded.contains(&from) {
                 continue;
             }
+            self.observed.arp_at = Some(sent_at);
             if is_reply {
                 self.arp_targets.record_reply(from, peers.contains(&from));
                 self.observed.reply_at = Some(sent_at);

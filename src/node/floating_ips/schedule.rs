@@ -12,6 +12,8 @@ const BURST_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between announcements outside a burst.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// Time until a tentative holder's first announcement.
+const TENTATIVE_DELAY: Duration = Duration::from_secs(5);
 const OBJECTION_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Schedule {
@@ -32,6 +34,11 @@ impl Schedule {
             next_objection: now,
             burst_end: now + BURST_DURATION,
         }
+    }
+
+    /// Creates the schedule of a tentative tenure, which has no burst.
+    pub(super) fn tentative(now: Instant) -> Schedule {
+        Schedule { next_announcement: now + TENTATIVE_DELAY, burst_end: now, ..Schedule::new(now) }
     }
 
     /// Starts another burst of announcements.

@@ -23,6 +23,8 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time for which the node stays ineligible after the kernel has rejected the address.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const STANDBY_INQUIRY_INTERVAL: Duration = Duration::from_millis(300);
+/// A tentative holder responds to ARP, so it must find the real holder soon after its port opens.
+const TENTATIVE_INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// An isolated holder is usually just the last running node.
 const HOLDER_INQUIRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -168,6 +170,7 @@ impl Slot {
             self.lease.take().filter(|lease| lease.holding.first_term == holding.first_term);
         let (previous, mut schedule) = match previous {
             Some(lease) => (Some(lease.holding), lease.schedule),
+            None if view.is_tentative => (None, Schedule::tentative(now)),
             None => (None, Schedule::new(now)),
         };
         if previous.is_some_and(|previous| previous.disturbances != holding.disturbances) {
@@ -181,6 +184,7 @@ impl Slot {
         };
         if leased.is_ok()
             && schedule.take_announcement(now)
+            && view.may_announce
             && let Some(mac) = link.mac
             && let Err(error) = sockets.announcer.announce(link.index, mac, address)
         {
@@ -259,8 +263,13 @@ impl Slot {
 
     /// Requests an objection from a holder whose heartbeats this node may be unable to receive.
     fn inquire(&mut self, now: Instant, sockets: &Sockets, view: &ElectionView) {
-        let interval =
-            if view.holding.is_some() { HOLDER_INQUIRY_INTERVAL } else { STANDBY_INQUIRY_INTERVAL };
+        let interval = if view.is_tentative {
+            TENTATIVE_INQUIRY_INTERVAL
+        } else if view.holding.is_some() {
+            HOLDER_INQUIRY_INTERVAL
+        } else {
+            STANDBY_INQUIRY_INTERVAL
+        };
         if view.must_inquire
             && view.fitness > Fitness::Leaving
             && self.inquired_at.is_none_or(|at| now >= at + interval)

@@ -186,6 +186,24 @@ fn holder_without_a_listener_hands_over() {
     site.wait_holder(V6, |holder| holder == 1);
 }
 
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn node_that_starts_behind_a_closed_port_yields_to_the_holder() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::new(2);
+    site.start(&format!("{{ address: {V4}, nodes: [n0, n1] }}"));
+    site.nodes[0].kill();
+    site.wait_holder(V4, |holder| holder == 1);
+    site.switch.run("ip link set port0 nomaster");
+    site.nodes[0].relaunch();
+    site.nodes[0].wait_ready();
+    site.wait("the node holds the address", || site.hosts[0].has(V4));
+    assert_eq!(site.term(0), 0, "the tenure is tentative");
+    site.switch.run("ip link set port0 master br0");
+    site.wait("the node yields", || site.nodes[0].log().contains("floating IP released"));
+    site.wait_settled();
+}
+
 /// Stops one thread of a process until it is dropped.
 struct BlockedThread(libc::pid_t);
 

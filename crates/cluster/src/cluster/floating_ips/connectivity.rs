@@ -31,6 +31,10 @@ pub struct Observation {
     pub reply_at: Option<Instant>,
     /// Whether the host's firewall dropped the last echo requests.
     pub is_blocked: bool,
+    /// When a host last sent any ARP packet.
+    pub arp_at: Option<Instant>,
+    /// Whether the network has a router, which would reply to probes.
+    pub has_router: bool,
 }
 
 #[derive(Default)]
@@ -73,6 +77,17 @@ impl Connectivity {
     pub(super) fn has_lost_gossip_link(&self, now: Instant) -> bool {
         self.gossip_link_down_at > self.heartbeat_at
             && !is_recent(self.heartbeat_at, now, LINK_LOSS_TIMEOUT)
+    }
+
+    /// Whether a packet from another host has arrived since `time`. A network that cannot be probed
+    /// is assumed to work.
+    pub(super) fn has_contact_since(&self, time: Instant) -> bool {
+        let Observation { network, reply_at, arp_at, .. } = self.observed;
+        network.is_none() || reply_at.max(arp_at).max(self.heartbeat_at) >= Some(time)
+    }
+
+    pub(super) fn has_router(&self) -> bool {
+        self.observed.has_router
     }
 
     /// Whether this host drops its own gossip, so that a deaf peer is not at fault.

@@ -1,5 +1,6 @@
 //! One node's part in the election for one address, without I/O or a clock.
 
+mod arrival;
 mod disputes;
 mod ranking;
 
@@ -7,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use self::arrival::{Arrival, TENTATIVE_TERM};
 use super::connectivity::Connectivity;
 use super::reroutes::Reroutes;
 use super::tenure::{Cause, Holding, SavedElection};
@@ -73,6 +75,7 @@ pub(super) struct Election {
     /// When the first candidate may claim the address unless a holder is heard, and why.
     vacancy: (Instant, Cause),
     listen_until: Instant,
+    arrival: Option<Arrival>,
     /// Until when heartbeats may be old ones that were queued during a pause.
     stale_until: Instant,
     last_run: Instant,
@@ -102,6 +105,7 @@ impl Election {
             peers: BTreeMap::new(),
             vacancy: (now, Cause::Vacant),
             listen_until: now,
+            arrival: None,
             stale_until: now,
             last_run: now,
             last_alive: now,
@@ -120,9 +124,10 @@ impl Election {
 
     pub(super) fn set_fitness(&mut self, now: Instant, fitness: Fitness) {
         if fitness == Fitness::Ineligible {
-            self.holding = None;
+            (self.holding, self.arrival) = (None, None);
         } else if self.fitness == Fitness::Ineligible {
             self.listen_until = now + LISTEN_PERIOD;
+            self.arrival = self.remote_holder(now).is_none().then(|| Arrival::new(now));
         }
         self.fitness = fitness;
     }
@@ -161,6 +166,9 @@ impl Election {
         }
         self.term = self.term.max(row.term);
 
+        if row.holds {
+            self.end_arrival(now);
+        }
         if self.holding.is_some() {
             if row.holds {
                 self.settle_dispute(now, from, &peer, was_offered, recent.is_some());
@@ -215,6 +223,7 @@ impl Election {
     pub(super) fn poll(&mut self, now: Instant) -> Option<Instant> {
         self.detect_pause(now);
         self.poll_reroutes(now);
+        self.poll_arrival(now);
         if self.holding.is_some() || !can_claim(self.fitness) {
             return None;
         }
@@ -294,21 +303,25 @@ impl Election {
         // The holder's heartbeats reach this process only after it has rejoined the cluster.
         self.vacancy = (now + UPGRADE_TIMEOUT, Cause::Timeout);
         if let Some(cause) = saved.held {
-            self.fitness = Fitness::Ready;
+            (self.fitness, self.arrival) = (Fitness::Ready, None);
             self.connectivity.assume_attached(now);
-            self.hold(now, cause);
+            self.hold(now, saved.term, cause);
         }
     }
 
     fn claim(&mut self, now: Instant, cause: Cause) {
-        self.term = self.term.saturating_add(1);
-        self.hold(now, cause);
+        if self.arrival.is_some_and(|arrival| !arrival.has_searched(now)) {
+            self.hold(now, TENTATIVE_TERM, cause);
+        } else {
+            (self.term, self.arrival) = (self.term.saturating_add(1), None);
+            self.hold(now, self.term, cause);
+        }
     }
 
-    fn hold(&mut self, now: Instant, cause: Cause) {
+    fn hold(&mut self, now: Instant, term: u32, cause: Cause) {
         self.holding = Some(Holding {
-            term: self.term,
-            first_term: self.term,
+            term,
+            first_term: term,
             cause,
             disturbances: 0,
             rivals: 0,

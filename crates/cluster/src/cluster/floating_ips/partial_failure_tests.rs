@@ -186,3 +186,42 @@ fn holder_reroutes_after_a_peers_hook_even_if_the_peer_dies_during_it() {
     sim.run(60_000);
     assert_eq!(reroutes(&sim), within_time_limit + 1);
 }
+
+/// Makes the preferred node 0 a standby, and then eligible again behind a port that does not forward.
+fn start_behind_closed_port(seed: u64) -> Simulation {
+    let mut sim = Simulation::start_with_icmp(seed, 2, false, seed.is_multiple_of(2));
+    sim.set_fitness(0, Fitness::Ineligible);
+    sim.run(1000);
+    (sim.nodes[0].side, sim.nodes[0].failure) = (1, Some(Detached));
+    sim.run(1000);
+    sim.set_fitness(0, Fitness::Ready);
+    sim
+}
+
+#[test]
+fn node_behind_a_slow_port_never_becomes_a_regular_holder() {
+    for seed in seeds(24) {
+        let mut sim = start_behind_closed_port(seed);
+        let term = sim.nodes[1].election.row(sim.now).term;
+        sim.run(seed % 24 * 150);
+        // ARP works before gossip does.
+        for failure in [Some(Gossip), None] {
+            (sim.nodes[0].side, sim.nodes[0].failure) = (0, failure);
+            sim.run(1500);
+            assert_eq!(sim.holders(), [1], "seed {seed}");
+            assert_eq!(sim.nodes[1].election.row(sim.now).term, term, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn tentative_holder_announces_after_it_has_found_no_other_holder() {
+    let mut sim = start_behind_closed_port(0);
+    sim.pause(1, FOREVER);
+    sim.run(5000);
+    (sim.nodes[0].side, sim.nodes[0].failure) = (0, None);
+    for may_announce in [false, true] {
+        sim.run(2000);
+        assert_eq!((sim.holders(), sim.nodes[0].election.may_announce()), (vec![0], may_announce));
+    }
+}

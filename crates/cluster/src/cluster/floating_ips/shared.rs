@@ -39,6 +39,10 @@ pub struct ElectionView {
     pub holding: Option<Holding>,
     /// False while this node may have been replaced as the holder without knowing it.
     pub is_confirmed: bool,
+    /// Whether this node holds the address without knowing that its network works.
+    pub is_tentative: bool,
+    /// False while an announcement could take the clients of a holder that this node cannot hear.
+    pub may_announce: bool,
     /// Whether this node is about to be replaced in a binary upgrade.
     pub is_upgrading: bool,
     /// This node's fitness.
@@ -169,6 +173,11 @@ impl FloatingIps {
             election.set_fitness(now, fitness);
             self.wake_agent(&state);
         }
+    }
+
+    /// Whether this node has become eligible for an address, and does not know its holder yet.
+    pub fn seeks_holder(&self, now: Instant) -> bool {
+        self.state.lock().elections.values().any(|election| election.seeks_holder(now))
     }
 
     /// Records the results of probing the network of `address`.
@@ -317,6 +326,8 @@ impl FloatingIps {
         Some(ElectionView {
             holding: election.holding(),
             is_confirmed: election.is_confirmed(now),
+            is_tentative: election.is_tentative(),
+            may_announce: election.may_announce(),
             is_upgrading: state.is_upgrading,
             fitness: row.fitness,
             holder: remote_holder.or(row.holds.then_some(*local)).and_then(name),

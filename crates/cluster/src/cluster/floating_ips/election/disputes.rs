@@ -36,11 +36,12 @@ impl Election {
             && (now < self.inquired_until || self.eligible_peers(now).any(must_yield))
     }
 
-    /// Whether this node has a failure, and may not receive the heartbeats of a better holder.
+    /// Whether this node is new or has a failure, and may not receive the heartbeats of a better holder.
     pub(in crate::cluster::floating_ips) fn must_inquire(&self, now: Instant) -> bool {
         let local = self.condition(now);
         let knows_no_holder = self.holding.is_none() && self.remote_holder(now).is_none();
         local.reach == Reach::Isolated
+            || self.seeks_holder(now)
             || self.is_unplugged_standby(now)
             || (self.fitness < Fitness::Ready && (local.is_deaf || knows_no_holder))
     }
@@ -60,9 +61,10 @@ impl Election {
     }
 
     /// Handles a holder's objection. It is not authenticated, so it does not affect a ready node that
-    /// receives heartbeats. Two holders that both object ignore each other.
+    /// receives the holder's heartbeats. Two holders that both object ignore each other.
     pub(in crate::cluster::floating_ips) fn receive_objection(&mut self, now: Instant) {
         let defers = self.condition(now).is_deaf
+            || self.seeks_holder(now)
             || self.is_unplugged_standby(now)
             || (self.fitness < Fitness::Ready && self.remote_holder(now).is_none());
         if defers && !self.must_object(now) {
@@ -140,8 +142,10 @@ impl Election {
         let serves_better = was_live
             && rival.inferior_since.is_some()
             && rival.condition.is_some_and(|rival| rival.reach <= local.reach);
-        let defends =
-            (has_better_reach || serves_better) && self.can_serve(now) && self.is_confirmed(now);
+        let defends = (has_better_reach || serves_better)
+            && self.can_serve(now)
+            && self.is_confirmed(now)
+            && !self.is_tentative();
         let Some(holding) = &mut self.holding else { return };
         let is_outranked =
             (rival.row.term, rival.row.priority, node) > (holding.term, self.priority, self.local);
