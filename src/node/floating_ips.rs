@@ -23,6 +23,7 @@ mod lifecycle;
 mod probe_targets;
 mod probes;
 mod schedule;
+mod served_pools;
 mod service;
 mod slot;
 mod warnings;

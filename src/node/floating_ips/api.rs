@@ -79,6 +79,10 @@ impl FloatingIpService {
             MoveError::NotCandidate => format!(
                 "{target} is not a candidate for {address}; `tidegate ips` lists the standby nodes"
             ),
+            MoveError::ServesLess => format!(
+                "{target} has no healthy backend for a rule or route that the holder serves; run \
+                 `tidegate backends` on that node"
+            ),
             MoveError::NotReady => {
                 format!("{target} is not ready; run `tidegate status` on that node to see why")
             }

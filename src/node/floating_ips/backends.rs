@@ -12,7 +12,7 @@ use crate::internal::proxy::Snapshot;
 use crate::internal::upstream::{BackendState, BackendStatus, Pool};
 
 /// Allows for the jitter of a peer's checks, and for its verdict to arrive.
-const VOTE_DELAY: Duration = Duration::from_millis(1500);
+pub(super) const VOTE_DELAY: Duration = Duration::from_millis(1500);
 /// Without health checks, this many consecutive connects must fail.
 const MIN_CONNECT_FAILURES: u64 = 3;
 /// How long failed connects count. A standby has no traffic that could show a recovery.
@@ -166,7 +166,7 @@ impl History {
     }
 }
 
-fn accepts(listener: &SocketAddr, address: IpAddr) -> bool {
+pub(super) fn accepts(listener: &SocketAddr, address: IpAddr) -> bool {
     let is_wildcard = listener.ip().is_unspecified() && (listener.is_ipv6() || address.is_ipv4());
     is_wildcard || listener.ip() == address
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::backends::BackendMonitor;
+use super::served_pools;
 use crate::base::time;
 use crate::cluster::floating_ips::Fitness;
 use crate::node::instance::Node;
@@ -42,6 +43,9 @@ pub(super) async fn monitor_health(node: Weak<Node>) {
         if health != previous || time::now() >= next_count {
             let addresses: Vec<_> = node.plan().floating_ips.iter().map(|ip| ip.address).collect();
             let pools = backends.update(time::now(), &node.snapshot.current(), &addresses);
+            for (address, served) in served_pools::list(&node.snapshot.current(), &addresses) {
+                node.services.floating_ips.context.elections.set_pools(address, served);
+            }
             next_count = time::now() + BACKEND_INTERVAL;
             node.services
                 .floating_ips

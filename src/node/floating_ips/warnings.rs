@@ -49,7 +49,7 @@ pub(super) fn find(
     } else if pools.lacks_listener {
         let fix = "add the address to a rule's `listen`, or use `[::]:PORT` for all addresses";
         Some(Problem::new("no rule on this node listens on the address", fix))
-    } else if pools.confirmed > 0 {
+    } else if pools.confirmed > 0 || view.lacks_pools {
         let cause = "this node reaches no backend of a rule or route that listens on the address";
         Some(Problem::new(cause, "run `tidegate backends` on this node"))
     } else {

@@ -1,6 +1,7 @@
 //! Two nodes, one of which works only in part.
 
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixListener;
 use std::time::Instant;
 
 use super::REQUIREMENTS;
@@ -202,6 +203,36 @@ fn node_that_starts_behind_a_closed_port_yields_to_the_holder() {
     site.switch.run("ip link set port0 master br0");
     site.wait("the node yields", || site.nodes[0].log().contains("floating IP released"));
     site.wait_settled();
+}
+
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn holder_that_loses_one_local_pool_hands_over_until_it_recovers() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::new(2);
+    let dir = site.dir.path().to_owned();
+    let _backends = ["shared", "n0", "n1"].map(|name| {
+        let backend = UnixListener::bind(dir.join(name)).unwrap();
+        // The backlog holds all health checks of the test.
+        socket2::SockRef::from(&backend).listen(4096).unwrap();
+        backend
+    });
+    start(&mut site, |config| {
+        let local = if config.contains("node_name: n0") { "n0" } else { "n1" };
+        let rules = [(81, "shared"), (82, local)].map(|(port, name)| {
+            format!(
+                "\n  - {{ name: r{port}, listen: '[::]:{port}', backends: ['unix:{}'], \
+                 health_check: {{ interval: 300ms, timeout: 250ms, fall: 2, rise: 1 }} }}",
+                dir.join(name).display()
+            )
+        });
+        config.replace("rules:", &format!("rules:{}", rules.concat()))
+    });
+    std::fs::rename(dir.join("n0"), dir.join("moved")).unwrap();
+    wait_holder(&site, 1);
+    wait_problem(&site, 0, "reaches no backend");
+    std::fs::rename(dir.join("moved"), dir.join("n0")).unwrap();
+    wait_holder(&site, 0);
 }
 
 /// Stops one thread of a process until it is dropped.

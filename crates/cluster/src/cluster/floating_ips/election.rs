@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use self::arrival::{Arrival, TENTATIVE_TERM};
 use super::connectivity::Connectivity;
+use super::coverage::Coverage;
 use super::reroutes::Reroutes;
 use super::tenure::{Cause, Holding, SavedElection};
 use crate::base::NodeId;
-use crate::cluster::wire::records::{Condition, Fitness, HeartbeatRow, HookState};
+use crate::cluster::wire::records::{Condition, Fitness, HeartbeatRow, HookState, PoolReport};
 
 /// Interval between a holder's heartbeats. An election must be polled at least this often.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
@@ -87,6 +88,7 @@ pub(super) struct Election {
     inquired_until: Instant,
     pub(super) reroutes: Reroutes,
     pub(super) connectivity: Connectivity,
+    pub(super) coverage: Coverage,
     pub(super) unreachable_pools: u16,
     pub(super) hook: HookState,
 }
@@ -113,6 +115,7 @@ impl Election {
             inquired_until: now,
             reroutes: Reroutes::default(),
             connectivity: Connectivity::default(),
+            coverage: Coverage::default(),
             unreachable_pools: 0,
             hook: HookState::default(),
         }
@@ -191,8 +194,19 @@ impl Election {
         }
     }
 
+    /// Handles the pool report of the heartbeat that was just received.
+    pub(super) fn receive_pools(&mut self, now: Instant, from: NodeId, report: &PoolReport) {
+        // A node is also unready until its first health checks have ended.
+        let has_started = self.peers.get(&from).is_some_and(|peer| {
+            peer.row.fitness == Fitness::Ready
+                || peer.condition.is_some_and(|known| known.unreachable_pools > 0)
+        });
+        self.coverage.receive(now, from, report, has_started);
+    }
+
     /// Removes a peer that has exited or no longer has the address in its configuration.
     pub(super) fn remove_peer(&mut self, now: Instant, node: NodeId, cause: Cause) {
+        self.coverage.remove(node);
         let Some(mut peer) = self.peers.remove(&node) else { return };
         // A holder that drops the address from its configuration is about to run `release`.
         if peer.take_running_hook() || (peer.row.holds && cause == Cause::Vacant) {
@@ -205,6 +219,7 @@ impl Election {
 
     /// Handles a new process of a peer, which knows nothing of the previous one's hooks.
     pub(super) fn peer_restarted(&mut self, now: Instant, node: NodeId) {
+        self.coverage.remove(node);
         let condition = self.peers.get_mut(&node).and_then(|peer| peer.condition.take());
         if condition.is_some_and(|condition| condition.hook.is_running) {
             self.reroutes.expect_unreported_call(now);
@@ -310,6 +325,9 @@ impl Election {
     }
 
     fn claim(&mut self, now: Instant, cause: Cause) {
+        if cause == Cause::Handover {
+            self.coverage.record_handover(now);
+        }
         if self.arrival.is_some_and(|arrival| !arrival.has_searched(now)) {
             self.hold(now, TENTATIVE_TERM, cause);
         } else {

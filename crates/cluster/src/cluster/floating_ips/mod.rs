@@ -10,6 +10,9 @@
 //! protocol.
 
 mod connectivity;
+mod coverage;
+#[cfg(test)]
+mod coverage_tests;
 mod election;
 #[cfg(test)]
 mod partial_failure_tests;
@@ -25,6 +28,7 @@ mod tenure;
 mod tests;
 
 pub use self::connectivity::Observation;
+pub use self::coverage::Pools;
 pub use self::election::HEARTBEAT_INTERVAL;
 pub use self::plan::FloatingIpPlan;
 pub(super) use self::protocol::FloatingIpProtocol;

@@ -12,7 +12,9 @@ use crate::cluster::io::{MachineDeps, Setup};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::protocol::{Context, MemberEvent, Protocol, Received};
-use crate::cluster::wire::records::{Condition, Heartbeat, HeartbeatDetails, HeartbeatRow, Record};
+use crate::cluster::wire::records::{
+    Condition, Heartbeat, HeartbeatDetails, HeartbeatRow, MAX_FLOATING_IPS, PoolReport, Record,
+};
 use crate::cluster::wire::{Kind, Reason};
 
 /// Interval between heartbeats to members that have never sent one, such as older versions.
@@ -27,6 +29,8 @@ pub(in crate::cluster) struct FloatingIpProtocol {
     sent_upgrading: bool,
     /// The details of the heartbeat that is about to be received.
     details: Option<(Actor, HeartbeatDetails)>,
+    /// The pool reports of that heartbeat.
+    reports: Vec<(Actor, PoolReport)>,
     /// The tenures of which the node was last notified, and whether each needs objections.
     holdings: Vec<(Option<Holding>, bool)>,
     next_poll: Option<Instant>,
@@ -47,6 +51,7 @@ impl Protocol for FloatingIpProtocol {
             sent_rows: Vec::new(),
             sent_upgrading: false,
             details: None,
+            reports: Vec::new(),
             holdings: Vec::new(),
             next_poll: Some(now),
             next_heartbeat: now,
@@ -57,7 +62,10 @@ impl Protocol for FloatingIpProtocol {
     }
 
     fn receive(&mut self, cx: &mut Context<'_>, from: Identity, record: &Record) -> Received {
-        if !matches!(record, Record::Heartbeat(_) | Record::HeartbeatDetails(_)) {
+        if !matches!(
+            record,
+            Record::Heartbeat(_) | Record::HeartbeatDetails(_) | Record::PoolReport(_)
+        ) {
             return Received::Unrecognized;
         }
         // Plaintext is rejected from a boot that has a session, so a session proves authenticity.
@@ -66,6 +74,13 @@ impl Protocol for FloatingIpProtocol {
         }
         match record {
             Record::HeartbeatDetails(details) => self.details = Some((from.actor, details.clone())),
+            Record::PoolReport(report) => {
+                self.reports
+                    .retain(|(actor, known)| (*actor, known.seq) == (from.actor, report.seq));
+                if self.reports.len() < MAX_FLOATING_IPS {
+                    self.reports.push((from.actor, report.clone()));
+                }
+            }
             Record::Heartbeat(heartbeat) => self.receive_heartbeat(cx, from, heartbeat),
             _ => {}
         }
@@ -115,6 +130,13 @@ impl FloatingIpProtocol {
                     election.receive(cx.now, node, row, timeout);
                 }
                 None => election.remove_peer(cx.now, node, Cause::Vacant),
+            }
+        }
+        for (actor, report) in &self.reports {
+            if (*actor, report.seq) == (from.actor, heartbeat.seq)
+                && let Some(election) = state.elections.get_mut(&report.address)
+            {
+                election.receive_pools(cx.now, node, report);
             }
         }
         let sender = Sender {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::connectivity::Observation;
+use super::coverage::Pools;
 use super::election::Election;
 use super::plan::{FloatingIpPlan, aliases};
 use super::tenure::{Cause, Holding, MoveError, SavedElection};
@@ -61,6 +62,8 @@ pub struct ElectionView {
     pub must_inquire: bool,
     /// Whether another node is better connected to the address's network.
     pub is_cut_off: bool,
+    /// Whether another node serves all pools that this node serves, and more.
+    pub lacks_pools: bool,
     /// Whether a peer's hook may still change the route.
     pub expects_reroute: bool,
 }
@@ -130,7 +133,11 @@ impl State {
             Record::HeartbeatDetails(HeartbeatDetails { seq, conditions, addresses, neighbors }),
             Record::Heartbeat(Heartbeat { seq, name, upgrading: self.is_upgrading, rows }),
         ];
-        pack(records.iter().map(Record::to_bytes))
+        let reports = self
+            .elections
+            .iter()
+            .filter_map(|(address, election)| election.coverage.report(seq, *address));
+        pack(reports.map(Record::PoolReport).chain(records).map(|record| record.to_bytes()))
     }
 }
 
@@ -178,6 +185,13 @@ impl FloatingIps {
     /// Whether this node has become eligible for an address, and does not know its holder yet.
     pub fn seeks_holder(&self, now: Instant) -> bool {
         self.state.lock().elections.values().any(|election| election.seeks_holder(now))
+    }
+
+    /// Sets which of the pools behind `address` this node can serve.
+    pub fn set_pools(&self, address: IpAddr, pools: Pools) {
+        if let Some(election) = self.state.lock().elections.get_mut(&address) {
+            election.coverage.set_local(pools);
+        }
     }
 
     /// Records the results of probing the network of `address`.
@@ -337,6 +351,7 @@ impl FloatingIps {
             must_object: election.must_object(now),
             must_inquire: election.must_inquire(now),
             is_cut_off: election.is_cut_off(now),
+            lacks_pools: election.coverage.any_serves_more(now),
             expects_reroute: election.expects_reroute(),
         })
     }

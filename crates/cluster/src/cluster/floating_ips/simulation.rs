@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::connectivity::Observation;
 use super::election::{Election, HEARTBEAT_INTERVAL, STANDBY_INTERVAL, TAKEOVER_TIMEOUT};
 use crate::base::{NodeId, time};
-use crate::cluster::wire::records::{Condition, Fitness, HeartbeatRow};
+use crate::cluster::wire::records::{Condition, Fitness, HeartbeatRow, PoolReport};
 
 const STEP: Duration = Duration::from_millis(10);
 
@@ -28,7 +28,7 @@ pub(super) struct Simulation {
     /// How often any node has become the holder.
     pub(super) claims: usize,
     /// Arrival time, sender, recipient and content, in the order of sending.
-    in_flight: Vec<(Instant, usize, usize, Message)>,
+    in_flight: Vec<(Instant, usize, usize, Message, Option<PoolReport>)>,
 }
 
 pub(super) struct SimNode {
@@ -177,9 +177,14 @@ impl Simulation {
         if self.rng.random() {
             node.election.poll(now);
         }
-        for (_, from, _, row) in self.in_flight.extract_if(.., |m| m.2 == index && m.0 <= now) {
+        for (_, from, _, row, report) in
+            self.in_flight.extract_if(.., |m| m.2 == index && m.0 <= now)
+        {
             node.election.connectivity.record_heartbeat(now, [10, 1, 0, 1].into());
             node.election.receive(now, id(from), row, self.timeout);
+            if let Some(report) = report {
+                node.election.receive_pools(now, id(from), &report);
+            }
         }
         node.election.poll(now);
         self.claims += usize::from(term(node).is_some() && term(node) != previous_term);
@@ -190,6 +195,7 @@ impl Simulation {
             return;
         }
         node.sent = Some((now, row));
+        let report = node.election.coverage.report(0, row.0.address);
         if matches!(node.failure, Some(Failure::Output | Failure::Mute)) {
             node.election.connectivity.record_send_failure(now);
             return;
@@ -203,7 +209,7 @@ impl Simulation {
                 || self.nodes[to].side != self.nodes[index].side;
             if !is_dropped && !self.rng.random_bool(self.loss) {
                 let delay = Duration::from_millis(self.rng.random_range(0..=10));
-                self.in_flight.push((now + delay, index, to, row));
+                self.in_flight.push((now + delay, index, to, row, report.clone()));
             }
         }
     }

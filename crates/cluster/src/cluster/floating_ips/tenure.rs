@@ -60,4 +60,6 @@ pub enum MoveError {
     NotCandidate,
     /// The target is less fit than the holder, and would return the address.
     NotReady,
+    /// The target serves only some of the pools that the holder serves, and would return the address.
+    ServesLess,
 }

@@ -158,8 +158,16 @@ impl GossipMachine {
             }
             // Two holders must find each other before the membership has merged after a partition,
             // and a new process must keep its addresses while it rejoins.
-            (Kind::Meta, record @ (Record::Heartbeat(_) | Record::HeartbeatDetails(_))) => self
-                .dispatch(now, Identity { actor: sender, address: from, generation: 0 }, &record),
+            (
+                Kind::Meta,
+                record @ (Record::Heartbeat(_)
+                | Record::HeartbeatDetails(_)
+                | Record::PoolReport(_)),
+            ) => self.dispatch(
+                now,
+                Identity { actor: sender, address: from, generation: 0 },
+                &record,
+            ),
             (_, record) => {
                 let peer = self.active_peer(sender)?;
                 // Secrets travel only in `Tickets` datagrams, which are never plaintext.

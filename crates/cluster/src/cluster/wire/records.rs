@@ -38,7 +38,7 @@ pub use circuits::{CircuitRow, CircuitRows};
 pub use clock::ClockSkew;
 pub use floating_ips::{
     Attachment, Condition, Fitness, Heartbeat, HeartbeatDetails, HeartbeatRow, HookState,
-    MAX_FLOATING_IPS, Offer, Reach,
+    MAX_FLOATING_IPS, MAX_REPORTED_POOLS, Offer, PoolReport, Reach,
 };
 pub use health::{HealthDigest, HealthPart, HealthRow};
 pub use load::LoadRows;
@@ -199,6 +199,8 @@ table! {
         110 = Heartbeat(Heartbeat, checked);
         /// The sender's ability to serve its floating IPs.
         111 = HeartbeatDetails(HeartbeatDetails, checked);
+        /// The pools behind a floating IP that the sender cannot serve.
+        112 = PoolReport(PoolReport, checked);
     }
 }
 

@@ -19,9 +19,10 @@ use tidegate_cluster::cluster::wire::records::{
     Attachment, CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew, Condition,
     DuplicateId, Fitness, HealthDigest, HealthPart, HealthRow, Heartbeat, HeartbeatDetails,
     HeartbeatRow, HookState, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving,
-    LoadRows, Meta, Offer, OriginRow, PullPurgeSummary, PullPurges, PurgeBatch, PurgeDigest,
-    PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record, ResponsePart,
-    RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
+    LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges, PurgeBatch,
+    PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record,
+    ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
+    ViewDigest, ViewPart,
 };
 use tidegate_cluster::cluster::wire::usage::{
     Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
@@ -321,6 +322,15 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 }],
                 addresses: vec![[10, 0, 0, 1].into()],
                 neighbors: vec![[10, 0, 0, 9].into()],
+            }),
+        ),
+        (
+            "floating-ip-pools",
+            Record::PoolReport(PoolReport {
+                seq: 7,
+                address: [10, 0, 0, 100].into(),
+                digest: 9,
+                failed: vec![0, 5],
             }),
         ),
         ("gone-beat", Record::InactiveDigest(InactiveDigest { sum: 7, forgotten: None })),

@@ -16,15 +16,9 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
 struct Candidate {
     attachment: Attachment,
     health: (Fitness, Reverse<u16>),
+    failed_pools: Reverse<u32>,
     priority: u32,
     node: NodeId,
-}
-
-impl Candidate {
-    fn new(node: NodeId, priority: u32, fitness: Fitness, condition: Condition) -> Self {
-        let health = health(fitness, condition);
-        Candidate { attachment: condition.attachment, health, priority, node }
-    }
 }
 
 impl Election {
@@ -40,6 +34,9 @@ impl Election {
         let candidate = candidate.ok_or(MoveError::NotCandidate)?;
         if (candidate.attachment, candidate.health) < (local.attachment, local.health) {
             return Err(MoveError::NotReady);
+        }
+        if candidate.health == local.health && self.coverage.serves_less(target) {
+            return Err(MoveError::ServesLess);
         }
         holding.manual_move = Some((target, now + MOVE_TIMEOUT));
         Ok(())
@@ -66,10 +63,25 @@ impl Election {
         }
         let local = self.as_candidate(now);
         let best = self.candidates(now).max().filter(|best| best.attachment >= local.attachment)?;
-        let preempts = self.preempt
-            && holding.cause != Cause::Manual
-            && Candidate { attachment: local.attachment, ..best } > local;
-        (best.health > local.health || preempts).then_some(Offer { to: best.node, manual: false })
+        if best.health > local.health {
+            return Some(Offer { to: best.node, manual: false });
+        }
+        // With `preempt`, a node that does not compare its pools would hand the address back.
+        let compares_pools = !self.preempt
+            || self.candidates(now).all(|peer| self.coverage.is_comparable(peer.node));
+        let is_better = |peer: &Candidate| {
+            let preempts = self.preempt
+                && holding.cause != Cause::Manual
+                && (peer.priority, peer.node) > (local.priority, local.node)
+                && !self.coverage.lacked_recently(now, peer.node);
+            preempts || (compares_pools && self.coverage.serves_more(now, peer.node))
+        };
+        let equals = self
+            .candidates(now)
+            .filter(|peer| (peer.attachment, peer.health) == (best.attachment, local.health));
+        // Waiting for the best of the leading peers avoids a second move.
+        let next = equals.filter(|peer| is_better(peer) || self.coverage.leads(peer.node)).max()?;
+        is_better(&next).then_some(Offer { to: next.node, manual: false })
     }
 
     /// Returns the number of candidates that are preferred to this node.
@@ -95,8 +107,20 @@ impl Election {
         self.holding.is_none() && can_claim(self.fitness)
     }
 
+    fn candidate(
+        &self,
+        node: NodeId,
+        priority: u32,
+        fitness: Fitness,
+        condition: Condition,
+    ) -> Candidate {
+        let health = health(fitness, condition);
+        let failed_pools = Reverse(self.coverage.failed_count(node));
+        Candidate { attachment: condition.attachment, health, failed_pools, priority, node }
+    }
+
     fn as_candidate(&self, now: Instant) -> Candidate {
-        Candidate::new(self.local, self.priority, self.fitness, self.condition(now))
+        self.candidate(self.local, self.priority, self.fitness, self.condition(now))
     }
 
     /// Returns the peers that could take over. An older version ties with this node's condition.
@@ -107,7 +131,7 @@ impl Election {
         });
         standbys.map(move |(node, peer)| {
             let condition = peer.condition.unwrap_or(local);
-            Candidate::new(*node, peer.row.priority, peer.row.fitness, condition)
+            self.candidate(*node, peer.row.priority, peer.row.fitness, condition)
         })
     }
 }

@@ -10,6 +10,8 @@ use crate::cluster::wire::text::is_safe_to_display;
 
 /// Maximum number of floating IPs. A heartbeat with this many rows fits in one datagram.
 pub const MAX_FLOATING_IPS: usize = 24;
+/// Maximum number of pools in a [`PoolReport`], which must fit in one datagram.
+pub const MAX_REPORTED_POOLS: usize = 8192;
 /// Maximum length of [`Heartbeat::name`], in bytes.
 const MAX_NAME_LENGTH: usize = 128;
 
@@ -129,6 +131,26 @@ pub struct HookState {
     pub ended: u8,
     /// Whether a call is running.
     pub is_running: bool,
+}
+
+/// The pools with health checks behind one address. Extends the [`Heartbeat`] that follows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolReport {
+    /// The sequence number of the heartbeat.
+    pub seq: u64,
+    /// The floating IP.
+    pub address: IpAddr,
+    /// Identifies the list of pools. Only reports with the same digest can be compared.
+    pub digest: u64,
+    /// One bit per pool, lowest bit first, which is set if the sender has no healthy backend in it.
+    /// Trailing zero bytes are omitted.
+    pub failed: Vec<u8>,
+}
+
+impl PoolReport {
+    pub(super) fn checked(self) -> Result<Self, Undecodable> {
+        if self.failed.len() <= MAX_REPORTED_POOLS / 8 { Ok(self) } else { Err(Undecodable) }
+    }
 }
 
 impl HeartbeatDetails {
