@@ -69,6 +69,15 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
             let master = if is_active { "nomaster" } else { "master br0" };
             shell(&switch, &format!("ip link set port{number} {master}"));
         }
+        Fault::NoAddress(on_both) => {
+            let action = if is_active { "del" } else { "add" };
+            for network in [0, 1] {
+                if on_both || network == bed.gossip_network {
+                    let address = format!("10.0.{network}.{number}/24 dev eth{network}");
+                    shell(&machine.host, &format!("ip address {action} {address}"));
+                }
+            }
+        }
         Fault::NoBackend => {
             // The range covers all backends.
             let ports = format!("-p tcp --dport {HTTP_PORT}:{MIRROR_PORT}");

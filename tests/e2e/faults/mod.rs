@@ -26,7 +26,7 @@ use crate::namespace::isolated;
 
 /// The default schedules of this seed contain every kind of fault and command.
 const DEFAULT_SEED: u64 = 36;
-const DEFAULT_SECONDS: u64 = 120;
+const DEFAULT_SECONDS: u64 = 140;
 const DEFAULT_SIZES: [usize; 3] = [2, 3, 5];
 
 #[test]

@@ -53,9 +53,22 @@ impl Operator<'_> {
         })
     }
 
+    /// Returns whether every node validates the first rules at this node's request.
+    pub(super) fn dry_run(&self) -> bool {
+        let line = format!("apply {} --dry-run", self.write_rules(1));
+        self.bed.machines[self.node].host.run_inside(|| self.cli(&line))
+    }
+
     fn apply(&self) -> (u32, bool) {
         let bed = self.bed;
         let version = bed.applies.fetch_add(1, Ordering::Relaxed) + 1;
+        let option = if bed.allows_missing { " --allow-missing" } else { "" };
+        (version, self.cli(&format!("apply {}{option}", self.write_rules(version))))
+    }
+
+    /// Writes a version of the rules, and returns the path of the file.
+    fn write_rules(&self, version: u32) -> String {
+        let bed = self.bed;
         let quota = rules::overridden_quota(version);
         let line = |round| format!("{} {quota}\n", Key::Overridden.name(round));
         let overrides: String = (0..=bed.round_count).map(line).collect();
@@ -63,9 +76,7 @@ impl Operator<'_> {
         let mut text =
             rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides, &bed.secret_file);
         text.extend(bed.features.as_ref().map(Features::rules));
-        let file = bed.site.write(&format!("rules-{version}.yaml"), &text);
-        let option = if bed.allows_missing { " --allow-missing" } else { "" };
-        (version, self.cli(&format!("apply {file}{option}")))
+        bed.site.write(&format!("rules-{version}.yaml"), &text)
     }
 
     fn toggle_bans(&self) -> bool {

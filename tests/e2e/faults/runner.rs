@@ -188,6 +188,24 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
             scope.spawn(move || clients::exhaust_quota(bed, key, number));
         }
     });
+    if round.faults().any(|(_, fault)| matches!(fault, Fault::NoAddress(_))) {
+        return check_applies(bed, number);
+    }
+    Vec::new()
+}
+
+/// A member can be alive and ready although its peers call it at a wrong address.
+fn check_applies(bed: &Testbed, round: usize) -> Vec<Violation> {
+    let deadline = bed.now() + recovery::RULES_DEADLINE;
+    for node in 0..bed.machines.len() {
+        let operator = Operator { bed, node, round };
+        while !operator.dry_run() {
+            if bed.now() > deadline {
+                return vec![recovery::cannot_apply(node)];
+            }
+            thread::sleep(TICK * 4);
+        }
+    }
     Vec::new()
 }
 

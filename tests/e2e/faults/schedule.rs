@@ -14,6 +14,10 @@ use super::step::{Action, Fault, HOUR, Operation, Step, YEAR};
 
 /// The minimum length of a round, including its recovery.
 pub(super) const ROUND: Duration = Duration::from_secs(20);
+/// This node binds gossip to its address, without which it cannot start. The others use a wildcard.
+pub(super) const FIXED_ADDRESS_NODE: usize = 1;
+/// Rounds between reboots of the site, which every default schedule must contain.
+const REBOOT_INTERVAL: u64 = 7;
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Schedule {
@@ -39,7 +43,7 @@ impl Schedule {
         // A slow leak shows only in a process that is never replaced.
         let survivor = seed.is_multiple_of(4).then_some(0);
         let mut themes = Vec::new();
-        let next_round = |_| {
+        let next_round = |number: u64| {
             if themes.is_empty() {
                 themes = THEMES.to_vec();
                 themes.shuffle(&mut rng);
@@ -49,12 +53,16 @@ impl Schedule {
             let rng = StdRng::seed_from_u64(rng.random());
             let mut builder = Builder { rng, nodes, survivor, round: Round::default() };
             builder.run(0, 0, Operation::MoveIp);
-            themes.pop().unwrap()(&mut builder);
+            if number.is_multiple_of(REBOOT_INTERVAL) {
+                builder.site_reboot();
+            } else {
+                themes.pop().unwrap()(&mut builder);
+            }
             builder.add_random_steps();
             builder.round.steps.sort_by_key(|step| step.at);
             builder.round
         };
-        let rounds = (0..duration.as_secs().div_ceil(ROUND.as_secs())).map(next_round).collect();
+        let rounds = (1..=duration.as_secs().div_ceil(ROUND.as_secs())).map(next_round).collect();
         Schedule { seed, size, has_gossip_network, rounds }
     }
 }
@@ -174,6 +182,24 @@ impl Builder {
         }
     }
 
+    /// The node that fails first misses a revision, and starts first. The others start in a random
+    /// order, and the hosts get their addresses after their nodes have started.
+    fn site_reboot(&mut self) {
+        self.run(1500, 1, Operation::Apply);
+        for role in 0..self.nodes.len() {
+            let (down, up) = match role {
+                0 => (1000, 8000),
+                _ => (7500, self.rng.random_range(8500..11_000)),
+            };
+            self.inject(down, role, Fault::Kill, up - down);
+            if self.nodes[role] != FIXED_ADDRESS_NODE {
+                let fault = Fault::NoAddress(self.rng.random_bool(0.5));
+                let delay = self.rng.random_range(2000..5000);
+                self.inject(down, role, fault, up - down + delay);
+            }
+        }
+    }
+
     fn add_random_steps(&mut self) {
         use {Fault::*, Operation::*};
         for _ in 0..self.rng.random_range(0..=2) {
@@ -245,7 +271,7 @@ impl Builder {
 }
 
 impl Round {
-    fn faults(&self) -> impl Iterator<Item = (usize, Fault)> {
+    pub(super) fn faults(&self) -> impl Iterator<Item = (usize, Fault)> {
         let faults = self.steps.iter().filter_map(|step| match step.action {
             Action::Inject(fault, _) => Some((step.node, fault)),
             Action::Run(_) => None,
@@ -292,6 +318,6 @@ mod tests {
                 };
             }
         }
-        (faults.len(), operations.len()) == (15, 10)
+        (faults.len(), operations.len()) == (16, 10)
     }
 }

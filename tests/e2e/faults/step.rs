@@ -43,6 +43,8 @@ pub(super) enum Fault {
     DropOutbound,
     /// The switch port on the floating IP's network stops forwarding, but keeps its carrier.
     DeadPort,
+    /// The host lacks its address on the gossip network, and if the flag is set, on the other too.
+    NoAddress(bool),
     NoBackend,
     /// Affects all nodes and the CA. Consul is unreachable too.
     DnsOutage,
@@ -70,7 +72,11 @@ impl Fault {
     pub(super) fn cuts_backends(self) -> bool {
         matches!(
             self,
-            Fault::DropInbound | Fault::DropOutbound | Fault::DeadPort | Fault::NoBackend
+            Fault::DropInbound
+                | Fault::DropOutbound
+                | Fault::DeadPort
+                | Fault::NoBackend
+                | Fault::NoAddress(_)
         )
     }
 
@@ -78,7 +84,7 @@ impl Fault {
     /// ahead cannot join.
     pub(super) fn partitions(self) -> bool {
         match self {
-            Fault::DropFrom(_) | Fault::Isolate => true,
+            Fault::DropFrom(_) | Fault::Isolate | Fault::NoAddress(_) => true,
             Fault::DropInbound | Fault::DropOutbound | Fault::DeadPort => true,
             Fault::Clock(offset) => offset > 24 * HOUR,
             _ => false,

@@ -16,7 +16,7 @@ use super::history::{History, Span, State};
 use super::machine::{Machine, mount_tmpfs};
 use super::origin::Origin;
 use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
-use super::schedule::Schedule;
+use super::schedule::{FIXED_ADDRESS_NODE, Schedule};
 use super::tokens::SECRET;
 use crate::acme::{Ca, CaOptions, Site, TIMEOUT};
 use crate::harness::host::Host;
@@ -35,6 +35,8 @@ pub(super) struct Testbed {
     pub(super) token_file: String,
     pub(super) secret_file: String,
     pub(super) round_count: usize,
+    /// The number of the network and of the interface that gossip uses.
+    pub(super) gossip_network: u8,
     /// The number of applies so far.
     pub(super) applies: AtomicU32,
     /// False for releases that lack `apply --allow-missing`.
@@ -95,6 +97,7 @@ impl Testbed {
             token_file,
             secret_file,
             round_count: schedule.rounds.len(),
+            gossip_network: u8::from(schedule.has_gossip_network),
             applies: AtomicU32::new(0),
             allows_missing: help.contains("--allow-missing"),
             started_at: SystemTime::now(),
@@ -131,7 +134,8 @@ pub(super) fn shell(host: &Host, script: &str) {
 fn config(schedule: &Schedule, node: usize, token_file: &str) -> String {
     let ip = |node: usize| format!("10.0.{}.{}", u8::from(schedule.has_gossip_network), node + 1);
     let peers: Vec<_> = (0..schedule.size).map(|peer| format!("{}:9090", ip(peer))).collect();
-    let (address, keys_file) = (ip(node), Path::new(token_file).with_file_name("cluster.keys"));
+    let address = if node == FIXED_ADDRESS_NODE { ip(node) } else { "0.0.0.0".to_owned() };
+    let keys_file = Path::new(token_file).with_file_name("cluster.keys");
     format!(
         "workers: 1
 shutdown_timeout: 500ms

@@ -6,7 +6,7 @@ use crate::faults::history::{History, Observation, Register, Resources, State};
 use crate::faults::rules::{CERTIFICATE_LIFETIME, CONNECTION_LIMIT};
 use crate::faults::step::Fault;
 
-const RULES_DEADLINE: f64 = 30.0;
+pub(in crate::faults) const RULES_DEADLINE: f64 = 30.0;
 const CERTIFICATE_DEADLINE: f64 = 90.0;
 /// Ends a round in which the conditions are met in turn, but never together.
 const FINAL_DEADLINE: f64 = 150.0;
@@ -67,6 +67,11 @@ pub(in crate::faults) fn progress(history: &History, now: f64) -> Progress {
     let overdue = problems.into_iter().filter(|(deadline, _)| elapsed > *deadline);
     let overdue: Vec<_> = overdue.map(|(_, violation)| violation).collect();
     if overdue.is_empty() { Progress::Waiting } else { Progress::Overdue(overdue) }
+}
+
+/// The violation of a node that serves the current rules, but cannot change them.
+pub(in crate::faults) fn cannot_apply(node: usize) -> Violation {
+    Violation(Invariant::Recovery, format!("`apply --dry-run` keeps failing on n{node}"))
 }
 
 /// Checks that a running node keeps its backends through upgrades, applies and DNS outages.
