@@ -1,6 +1,7 @@
 //! Adds the settings of HTTP filters, whose validation needs the rest of the rule's plan.
 
 mod ambiguity;
+mod auth_loops;
 mod auto_ban;
 mod cache;
 mod cdn;
@@ -74,6 +75,7 @@ pub(super) fn apply(
         http.cache_size = is_cached.then_some(max_size);
         hash_by::apply(http, &plan.pool, context, diagnostics);
         shadowing::check(http, context, diagnostics);
+        auth_loops::check(http, context, diagnostics);
         ambiguity::check(http, &plan.pool, context, diagnostics);
     }
 }

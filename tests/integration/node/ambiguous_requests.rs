@@ -8,7 +8,7 @@ use tidegate::admin::explain::ExplainRequest;
 use tidegate::admin::operations::Explain;
 use tidegate::config;
 
-use crate::node::raw_http::{header, http_backend, send, status};
+use crate::node::raw_http::{header, http_backend, send, send_text, status};
 use crate::node::world::{TestNode, backends_yaml, unique_host, web_rule};
 use crate::support::backend::Backend;
 
@@ -204,6 +204,28 @@ async fn auth_service_can_be_published_by_the_same_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_exact_auth_request_may_name_a_protected_host() {
+    let site = Site::start(
+        "APP, routes: [{ match: { host: app.test }, APP, auth: { forward: 'http://SELF:8001/verify' } }]",
+    )
+    .await;
+    for (request, header, expected) in [
+        ("GET /verify", "A: b", 200),
+        ("GET /verify", "X-Original-URL: /users", 400),
+        ("GET /verify?page=users", "A: b", 400),
+        ("GET /users/../verify", "A: b", 400),
+        ("DELETE /verify", "A: b", 400),
+    ] {
+        let text = format!(
+            "{request} HTTP/1.1\r\nHost: {}\r\nX-Forwarded-Host: app.test\r\n{header}\r\n\
+             Connection: close\r\n\r\n",
+            site.node.address(8001)
+        );
+        assert_eq!(status(&send_text(&site.node, PROXY, &text).await), expected, "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rule_with_nothing_to_protect_rejects_only_bad_paths() {
     let canary = "{ match: { headers: { x-a: b } }, APP }";
     let many_readings = String::from_iter((0..70).map(|index| format!("|X-A: {index}")));
@@ -278,6 +300,26 @@ async fn explain_names_the_route_and_the_reading() {
 }
 
 #[test]
+fn auth_service_on_the_same_listener_needs_a_route_without_auth() {
+    for (routes, is_loop) in [
+        ("{ match: { path: /verify }, OPEN }", false),
+        ("{ match: { path: /other }, OPEN }", true),
+        ("{ match: { path: /verify, headers: { a: { present: false } } }, OPEN }", true),
+        ("{ name: open, OPEN }, { match: { headers: { a: b } }, respond: 200 }", true),
+    ] {
+        let text = format!(
+            "rules: [{{ listen: '127.0.0.1:1', protocol: http, backends: ['b:1'], \
+             auth: {{ forward: 'http://127.0.0.1:1/verify' }}, routes: [{routes}] }}]"
+        )
+        .replace("OPEN", "auth: { enabled: false }, backends: ['c:1']");
+        match config::parse(&text, "lb.yaml", Path::new("")) {
+            Ok(_) => assert!(!is_loop, "{routes}"),
+            Err(errors) => assert!(is_loop && errors.to_string().contains("a loop"), "{errors}"),
+        }
+    }
+}
+
+#[test]
 fn check_warns_only_if_a_protection_is_exposed() {
     for (keys, expected) in [
         ("OFF, routes: [{ match: { path: /a }, PRIVATE, APP }]", "the `access` of routes[0]"),
@@ -285,7 +327,8 @@ fn check_warns_only_if_a_protection_is_exposed() {
         ("OFF, routes: [{ match: { host: a }, PRIVATE, APP }]", "the `access` of routes[0]"),
         ("OFF, strip_prefix: /a, rewrite_prefix: /b", "leave `rewrite_prefix`"),
         (
-            "auth: { forward: 'http://c:1/' }, routes: [{ match: { path: /a }, auth: false, OFF, APP }]",
+            "auth: { forward: 'http://c:1/' }, \
+             routes: [{ match: { path: /a }, auth: { enabled: false }, OFF, APP }]",
             "routes[0] bypass the `auth` of the default backends",
         ),
         ("OFF", ""),

@@ -8,7 +8,7 @@ use crate::base::RuleName;
 use crate::config::file::{self, BackendTls};
 use crate::config::url::Url;
 use crate::config::validate::context::RuleContext;
-use crate::config::validate::{Diagnostics, listeners, originate};
+use crate::config::validate::{Diagnostics, originate};
 use crate::health::failover::FailoverPlan;
 use crate::http::field_name::{Role, names_equal};
 use crate::internal::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
@@ -86,15 +86,6 @@ fn forward_plan(
 ) -> Option<ForwardPlan> {
     let field = format!("{field_path}.forward");
     let endpoint = url.endpoint.clone();
-    if let Some(address) = endpoint.literal() {
-        let listen = file::values(&context.rule.listen);
-        if let Some(listen) = listen.into_iter().find(|listen| listeners::is_loop(*listen, address))
-        {
-            let message =
-                format!("{address} is the rule's own listener {listen}, which would cause a loop");
-            diagnostics.error(&field, message, "write the address of the auth service");
-        }
-    }
     let tls = match (&config.tls, url.tls) {
         (Some(tls), true) if tls.enabled => {
             Some(originate::plan(tls, &format!("{field_path}.tls"), diagnostics)?)
