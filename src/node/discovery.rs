@@ -14,6 +14,7 @@ mod hosts;
 mod kubernetes;
 mod lifecycle;
 mod listing;
+mod overlap;
 mod preflight;
 mod readiness;
 mod relay;

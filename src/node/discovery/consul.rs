@@ -71,7 +71,7 @@ struct QueryResult {
     was_blocking: bool,
 }
 
-/// Sends one blocking query at `start`.
+/// Sends one query at `start`, which normally blocks until the service changes after `index`.
 async fn query(
     feed: &Feed,
     api: &DiscoveryApi,
@@ -81,11 +81,14 @@ async fn query(
     start: Instant,
 ) -> Result<QueryResult, String> {
     sleep_until(start.into()).await;
+    let slot = feed.deps.overlap.acquire(index != 0, time::now()).await;
+    let after = if slot.is_blocking { index } else { 0 };
     let (started, client) = (time::now(), Client::load(api, &feed.deps.resolver).await?);
     let wait = feed.watch_duration();
-    let target = format!("/v1/health/service/{name}?index={index}&wait={}s", wait.as_secs());
+    let target = format!("/v1/health/service/{name}?index={after}&wait={}s", wait.as_secs());
     let target = with_datacenter(&target, api);
-    let response = client.get(&target, if index == 0 { Duration::ZERO } else { wait }).await?;
+    let response =
+        client.get(&target, if slot.is_blocking { wait } else { Duration::ZERO }).await?;
     check_status(response.status())?;
     let received = header(&response, "x-consul-index").and_then(|text| text.parse().ok());
     let next = next_index(index, received.ok_or("the response has no `X-Consul-Index`")?);
@@ -101,7 +104,7 @@ async fn query(
         health,
         index: next,
         next_query: started + interval.max(cost),
-        was_blocking: index != 0,
+        was_blocking: slot.is_blocking,
     })
 }
 

@@ -13,6 +13,7 @@ use tokio::time::timeout_at;
 use super::filter::AddressFilter;
 use super::hosts::Hosts;
 use super::listing::Listing;
+use super::overlap::Overlap;
 use super::tracker::Tracker;
 use super::watch_health::WatchOutcome;
 use crate::base::{Service, time};
@@ -27,6 +28,7 @@ pub(in crate::node) type ServiceStates = HashMap<String, Arc<ServiceState>>;
 pub(super) struct FeedDeps {
     pub(super) resolver: Resolver,
     pub(super) filter: AddressFilter,
+    pub(super) overlap: Overlap,
     pub(super) list_changed: Notify,
     pub(super) state_changed: watch::Sender<()>,
     /// In an old process, the states that the current process has sent.

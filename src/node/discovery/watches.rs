@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::feed::{Feed, FeedDeps, ServiceStates};
 use super::filter::{AddressFilter, RuleListeners, rule_listeners};
+use super::overlap::Overlap;
 use super::readiness::FirstLists;
 use super::relay::watch_or_follow;
 use super::store::{SavedList, list_id};
@@ -62,6 +63,7 @@ impl Watches {
             deps: Arc::new(FeedDeps {
                 resolver,
                 filter,
+                overlap: Overlap::new(time::now()),
                 list_changed: Notify::new(),
                 state_changed: watch::Sender::default(),
                 relayed: watch::Sender::default(),
@@ -147,6 +149,7 @@ impl Watches {
                 feed.filter_lists();
             }
         }
+        self.deps.overlap.restart(now);
         self.deps.awaits_handover.store(false, Relaxed);
         table.feeds.values().for_each(|feed| feed.hosts.changed.notify_one());
     }
