@@ -1,9 +1,9 @@
 //! Client credentials and htpasswd files. Also the detection of key and certificate formats, and of
-//! passwords in URLs.
+//! secrets in URLs.
 
 use tidegate::auth::{Credentials, Users};
 use tidegate::base::file_kind::FileKind;
-use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
+use tidegate::base::redact::{MASK, Mask, Syntax, redact, redact_userinfo};
 
 /// Parses `bytes` as an `Authorization` header value, a key file, text to redact and an htpasswd
 /// file, and checks the invariants of each result.
@@ -21,6 +21,11 @@ pub fn fuzz(bytes: &[u8]) {
     assert!(masked == text || masked.contains(MASK));
     let masked = redact_userinfo(text, Syntax::Valid);
     assert!(masked == text || masked.contains(MASK));
+    let mask = Mask::DEFAULT;
+    for masked in [mask.url(text), mask.query(text), mask.header_value(text).into()] {
+        assert!(masked == text || masked.contains(MASK));
+    }
+    assert!(mask.query(&format!("{text}&token=a")).ends_with(MASK));
     match Users::parse(text) {
         Ok(users) => {
             assert!(users.get("").is_none());

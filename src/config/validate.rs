@@ -227,7 +227,7 @@ pub(super) fn plan(
             },
         },
         access_log: file.access_log.as_ref().and_then(|log| access_log(log, dir, &mut diagnostics)),
-        access_log_options: log_options::plan(file, &mut diagnostics),
+        access_log_options: log_options::plan(file, &rules, &mut diagnostics),
         admin,
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },

@@ -9,11 +9,12 @@ use tokio::sync::Notify;
 
 use crate::auth::jwt::TokenCache;
 use crate::balance::LoadTable;
+use crate::base::redact::SecretNames;
 use crate::base::{RuleName, time};
 use crate::cache::Caches;
 use crate::config::Plan;
 use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
-use crate::http::log_options::{LogOptions, SecretNames};
+use crate::http::log_options::LogOptions;
 use crate::http::sticky_cookie::CookieKeys;
 use crate::internal::events::EventSink;
 use crate::internal::proxy::http_plan::HttpPlan;
@@ -332,7 +333,7 @@ fn build_client_pacers(
 fn log_options(plan: &Plan) -> LogOptions {
     let mut options = plan.access_log_options.clone();
     let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
-    let SecretNames { mut headers, parameters } = HttpPlan::all_secret_names(rules);
+    let SecretNames { mut headers, parameters, .. } = HttpPlan::all_secret_names(rules);
     headers.retain(|name| options.uses_header(name));
     options.secrets.headers.extend(headers);
     options.secrets.parameters.extend(parameters);

@@ -123,6 +123,7 @@ fn evaluate(
     if is_translated {
         run.port = listen[0].port();
     }
+    let mask = SecretMask::new(plan, &run.head).map_err(CommandError::Conflict)?;
     let mut out = explain(snapshot, rule, run);
     if is_translated && url_port != 0 {
         out.notes.push(format!("assumes that port {url_port} is forwarded to {}", listen[0]));
@@ -130,22 +131,36 @@ fn evaluate(
     if plan.tracing.is_some() && out.backend_target.is_some() {
         out.notes.push("tracing also sets a new traceparent header".to_owned());
     }
-    Ok((out, SecretMask::new(plan).map_err(CommandError::Conflict)?))
+    mask_request(&mut out, &mask);
+    Ok((out, mask))
 }
 
-/// Masks credentials and variables in configured values, and secret variables in all other text.
-fn mask_response(
-    mut response: RequestExplanation,
-    mask: &SecretMask,
-) -> Result<RequestExplanation, CommandError> {
-    let out = &mut response.explanation;
+/// Masks the credentials and variables in the parts of the request and in configured values.
+fn mask_request(out: &mut Explanation, mask: &SecretMask) {
     for (name, value) in &mut out.backend_headers {
         *value = mask.header(name, value);
     }
-    let reasons = out.candidates.iter_mut().map(|candidate| &mut candidate.why);
-    for text in reasons.chain(&mut out.location).chain(&mut out.backend_target) {
-        *text = mask.text(text);
+    for candidate in &mut out.candidates {
+        candidate.why = mask.text(&candidate.why, &["match"]);
     }
+    // A note can quote another reading of the path.
+    for note in &mut out.notes {
+        *note = Vec::from_iter(note.split('`').map(|part| mask.text(part, &[]))).join("`");
+    }
+    for (text, keys) in [
+        (&mut out.location, &["redirect", "response_headers"][..]),
+        (&mut out.backend_target, &["rewrite", "rewrite_prefix"][..]),
+        (&mut out.path, &[][..]),
+    ] {
+        *text = text.as_deref().map(|text| mask.text(text, keys));
+    }
+}
+
+/// Masks the secret variables in all text.
+fn mask_response(
+    response: RequestExplanation,
+    mask: &SecretMask,
+) -> Result<RequestExplanation, CommandError> {
     // A generated route name is also part of notes, and of the names of limits and groups.
     let masked = serde_json::to_value(response).and_then(|mut tree| {
         mask_strings(&mut tree, mask);

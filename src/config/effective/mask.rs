@@ -1,35 +1,45 @@
 //! Hides the secrets of a configuration in text that was generated from it.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use super::secrets::Secrets;
+use super::variable_uses::{Placement, VariableUses};
 use crate::base::percent::percent_decode;
 use crate::config::error::ConfigErrors;
 use crate::config::file::File;
 use crate::config::plan::Plan;
 use crate::config::schema_check;
+use crate::config::source::Source;
 use crate::config::source::spellings::{MIN_EMBEDDED_LEN, secret_spellings, spellings};
 
-/// Redacts the same values as `tidegate config show`.
+/// Redacts the same values as `tidegate config show`. A secret variable is replaced wherever its
+/// value appears, and any other variable only in the output of a setting that uses it.
 pub(crate) struct SecretMask {
     secrets: Secrets,
     /// The spellings of all variables, longest first.
     spellings: Vec<Spelling>,
+    source: Source,
+    /// Collected on demand, because that parses the source again.
+    uses: OnceCell<VariableUses>,
 }
 
 /// One form of a variable's value.
 struct Spelling {
     text: String,
+    variable: String,
     /// `${NAME}`
     reference: String,
     is_secret: bool,
 }
 
 impl SecretMask {
-    pub(crate) fn new(plan: &Plan) -> Result<Self, String> {
+    /// Creates the mask for the explanation of `request`, an HTTP/1.1 request head.
+    pub(crate) fn new(plan: &Plan, request: &str) -> Result<Self, String> {
         let source = &plan.written.source;
-        let mut secrets = Secrets::new(HashMap::new(), false);
+        let mut secrets =
+            Secrets::new(HashMap::new(), false).with_names(plan).with_request(request);
         let mut rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
         // The plan has only digests of these values, so the source is parsed again.
         if rules.any(|http| !http.options.required_headers.is_empty()) {
@@ -38,31 +48,39 @@ impl SecretMask {
             secrets =
                 secrets.with_required_headers(&schema_check::check(&tree, File::KEYS, files).0);
         }
-        Ok(SecretMask { secrets, spellings: all_spellings(plan) })
+        let mut spellings = all_spellings(plan);
+        spellings.retain(|form| form.is_secret || !contains_word(request, &form.text));
+        Ok(SecretMask { secrets, spellings, source: source.clone(), uses: OnceCell::new() })
     }
 
     /// Redacts the value of the header `name`.
     pub(crate) fn header(&self, name: &str, value: &str) -> String {
         match self.secrets.is_secret(name, value) {
-            true => self.secrets.redact(&self.without_variables(value, |_| true)),
-            false => self.text(value),
+            true => self.secrets.redact(&self.without_variables(value, &[name], |_| true)),
+            false => self.text(value, &[name]),
         }
     }
 
-    /// Redacts a URL, a request target or a sentence.
-    pub(crate) fn text(&self, text: &str) -> String {
+    /// Redacts a URL, a request target or a sentence, which the settings called `keys` produced.
+    pub(crate) fn text(&self, text: &str, keys: &[&str]) -> String {
         // Replacing part of a secret would make the rest unrecognizable. Only a variable that spans
         // several parts of a URL is therefore replaced first.
-        let text = self.without_variables(text, |form| form.text.contains(['?', '&', '=', '@']));
-        self.without_variables(&self.secrets.redact_urls(&text), |_| true)
+        let text =
+            self.without_variables(text, keys, |form| form.text.contains(['?', '&', '=', '@']));
+        self.without_variables(&self.secrets.redact_urls(&text), keys, |_| true)
     }
 
     /// Redacts only the secret variables, so that names and addresses remain usable.
     pub(crate) fn secret_variables(&self, text: &str) -> String {
-        self.without_variables(text, |form| form.is_secret)
+        self.without_variables(text, &[], |form| form.is_secret)
     }
 
-    fn without_variables(&self, text: &str, applies: fn(&Spelling) -> bool) -> String {
+    fn without_variables(
+        &self,
+        text: &str,
+        keys: &[&str],
+        applies: fn(&Spelling) -> bool,
+    ) -> String {
         let is_distinct =
             |form: &Spelling| form.text.len() >= MIN_EMBEDDED_LEN || form.text == text;
         let forms =
@@ -73,9 +91,15 @@ impl SecretMask {
             let kept =
                 self.spellings.iter().find(|form| rest.starts_with(form.reference.as_bytes()));
             let found = kept.map(|form| (form, &rest[form.reference.len()..])).or_else(|| {
-                forms
-                    .iter()
-                    .find_map(|form| Some((*form, strip_value(rest, form.text.as_bytes())?)))
+                forms.iter().find_map(|form| {
+                    let remainder = strip_value(rest, form.text.as_bytes())?;
+                    let (start, end) = (text.len() - rest.len(), text.len() - remainder.len());
+                    let mut placements = keys.iter().filter_map(|key| self.placement(form, key));
+                    let is_variable = form.is_secret
+                        || placements
+                            .any(|placement| placement.allows(text.as_bytes(), start, end));
+                    is_variable.then_some((*form, remainder))
+                })
             });
             match found {
                 Some((form, _)) => masked.extend_from_slice(form.reference.as_bytes()),
@@ -84,6 +108,10 @@ impl SecretMask {
             rest = found.map_or(after, |(_, remainder)| remainder);
         }
         String::from_utf8_lossy(&masked).into_owned()
+    }
+
+    fn placement(&self, form: &Spelling, key: &str) -> Option<Placement> {
+        self.uses.get_or_init(|| VariableUses::new(&self.source)).placement(&form.variable, key)
     }
 }
 
@@ -108,6 +136,7 @@ fn all_spellings(plan: &Plan) -> Vec<Spelling> {
             let texts = texts.into_iter().filter(|text| !text.is_empty());
             all.extend(texts.map(|text| Spelling {
                 text,
+                variable: name.clone(),
                 reference: format!("${{{name}}}"),
                 is_secret,
             }));
@@ -115,6 +144,11 @@ fn all_spellings(plan: &Plan) -> Vec<Spelling> {
     }
     all.sort_by_key(|form| Reverse(form.text.len()));
     all
+}
+
+fn contains_word(text: &str, word: &str) -> bool {
+    let mut starts = text.match_indices(word).map(|(start, _)| start);
+    starts.any(|start| Placement::default().allows(text.as_bytes(), start, start + word.len()))
 }
 
 /// Removes the prefix `value` from `text`, ignoring case and percent-encoding.

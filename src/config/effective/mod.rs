@@ -9,6 +9,7 @@ mod overridden;
 mod render;
 mod secrets;
 mod udp_defaults;
+mod variable_uses;
 mod walk;
 
 #[cfg(test)]
@@ -136,7 +137,9 @@ fn show_with(
         plan,
         positions: &positions,
         dir,
-        secrets: Secrets::new(unexpanded, reveal_secrets).with_required_headers(&checked),
+        secrets: Secrets::new(unexpanded, reveal_secrets)
+            .with_names(plan)
+            .with_required_headers(&checked),
         overrides,
         format,
     };

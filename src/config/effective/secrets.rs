@@ -6,13 +6,18 @@
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
-use crate::base::redact::{Syntax, secret_parameters, userinfo_ranges};
-use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
+use crate::base::percent::percent_decode;
+use crate::base::redact::{
+    Mask, Scanner, SecretNames, Syntax, looks_secret, names_scheme, userinfo_ranges,
+};
 use crate::config::file::Yaml;
+use crate::config::plan::Plan;
 use crate::config::schema::walk::for_each_text;
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
+use crate::internal::proxy::http_plan::HttpPlan;
 
 /// Words that suggest that a payload sent to a backend contains credentials.
 const CREDENTIAL_WORDS: &[&str] = &["auth", "login", "pass", "secret", "token", "user"];
@@ -27,9 +32,11 @@ pub(super) struct Secrets {
     /// Disables redaction.
     reveal_secrets: bool,
     placeholder_numbers: RefCell<HashMap<String, usize>>,
-    /// The lowercase names of the headers under `require`.
-    required_names: HashSet<String>,
+    /// The names from `access_log` and from the rules.
+    names: [SecretNames; 2],
     required_values: HashSet<String>,
+    /// The request that is explained. Its random-looking values are IDs, as they are in the log.
+    request: String,
 }
 
 /// Collects the values in `tree` that reference variables. Call it before substitution.
@@ -67,28 +74,49 @@ impl Secrets {
         Secrets { unexpanded, reveal_secrets, ..Secrets::default() }
     }
 
+    /// Applies the limit keys, `redact_query` and `unmask` of `plan`.
+    pub(super) fn with_names(self, plan: &Plan) -> Self {
+        let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
+        let mut rule_secrets = HttpPlan::all_secret_names(rules);
+        // Every output shows the host, even if it is a limit key.
+        rule_secrets.headers.retain(|name| !name.eq_ignore_ascii_case("host"));
+        Secrets { names: [plan.access_log_options.secrets.clone(), rule_secrets], ..self }
+    }
+
+    pub(super) fn with_request(self, request: &str) -> Self {
+        // Parameters are also examined in their decoded form.
+        let decoded = percent_decode(request.as_bytes());
+        Secrets { request: [request, &String::from_utf8_lossy(&decoded)].concat(), ..self }
+    }
+
     /// Also redacts the `require` secrets of `file` in other headers, queries and payloads.
     pub(super) fn with_required_headers(mut self, file: &Yaml) -> Self {
         for_each_text(file, |value| {
-            if let Some((_, entry)) = value.field.split_once(".require.headers.") {
-                self.required_names.extend(entry.split('[').next().map(str::to_ascii_lowercase));
+            if value.field.contains(".require.headers.") {
                 self.required_values.insert(value.text.to_owned());
             }
         });
         self
     }
 
-    /// Whether the header or parameter `name` with this `value` may be a credential.
-    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
-        names_secret(name)
-            || self.required_names.contains(&name.to_ascii_lowercase())
-            || self.contains_secret(value)
+    fn mask(&self) -> Mask<'_> {
+        Mask(self.names.each_ref())
     }
 
-    fn contains_secret(&self, text: &str) -> bool {
+    /// Whether the header `name` with this `value` may be a credential.
+    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
+        let mask = self.mask();
+        // `redact_urls` would not find the parameters of a value that is not a URL.
+        mask.hides_header(name, value)
+            || self.is_configured_secret(name, value)
+            || !may_be_url(value) && mask.header_value(value) != value
+    }
+
+    /// Whether `text` contains a `require` value, or a random token from the configuration.
+    fn is_configured_secret(&self, name: &str, text: &str) -> bool {
         let words = text.split([' ', ',', ';', '"', '\\', '\r', '\n']);
         let values = words.clone().filter_map(|word| Some(word.split_once('=')?.1));
-        looks_secret(text)
+        looks_secret(text) && !self.mask().is_public(name) && !self.request.contains(text)
             || words.chain(values).chain([text]).any(|part| self.required_values.contains(part))
     }
 
@@ -138,9 +166,9 @@ impl Secrets {
         self.unexpanded.get(&position_key(position)).map(String::as_str)
     }
 
-    /// Redacts the value of the header `name`.
+    /// Redacts the value of the header or query parameter `name`.
     pub(super) fn redact_header(&self, name: &str, value: &str) -> String {
-        match self.is_secret(name, value) {
+        match self.is_secret(name, value) || self.mask().lists_parameter(name) {
             true => self.redact(value),
             false => self.redact_urls(value),
         }
@@ -149,7 +177,8 @@ impl Secrets {
     /// Redacts a payload that is sent to backends.
     pub(super) fn redact_payload(&self, text: &str) -> String {
         let lower = text.to_ascii_lowercase();
-        match CREDENTIAL_WORDS.iter().any(|word| lower.contains(word)) || self.contains_secret(text)
+        match CREDENTIAL_WORDS.iter().any(|word| lower.contains(word))
+            || self.is_configured_secret("", text)
         {
             true => self.redact(text),
             false => text.to_owned(),
@@ -176,38 +205,27 @@ impl Secrets {
 
     /// Hides the userinfo of each URL in `word`; a query may contain further URLs.
     fn redact_userinfo(&self, word: &str) -> String {
-        let (mut redacted, mut copied) = (String::new(), 0);
-        for range in userinfo_ranges(word, Syntax::Valid) {
-            redacted += &word[copied..range.start];
-            copied = range.end;
-            redacted += &self.redact_url_part(&word[range]);
-        }
-        redacted + &word[copied..]
+        self.redact_ranges(word, userinfo_ranges(word, Syntax::Valid))
     }
 
-    /// Redacts query parameters that appear to be secrets, if `word` is a URL or a path.
+    /// Redacts the secret parameters of `word`, if it is a URL or a path.
     fn redact_query(&self, word: &str) -> String {
-        // A variable may hold the beginning of a URL.
-        let is_url = word.contains("://") || word.starts_with('/') || word.contains("${");
-        let Some((before, query)) = word.split_once('?').filter(|_| is_url) else {
+        if !may_be_url(word) {
             return word.to_owned();
-        };
-        let mut redacted = before.to_owned();
-        for (index, part) in query.split('&').enumerate() {
-            redacted.push(if index == 0 { '?' } else { '&' });
-            let secret = match part.split_once('=') {
-                Some((name, value)) if self.is_secret(name, value) => Some(name.len() + 1),
-                // The parameter may contain another URL, or be followed by one.
-                _ => secret_parameters(part).first().map(|(_, secret)| secret.start),
-            };
-            match secret {
-                Some(start) => {
-                    redacted.extend([&part[..start], &*self.redact_url_part(&part[start..])])
-                }
-                None => redacted += part,
-            }
         }
-        redacted
+        let is_secret = |name: &str, value: &str| self.is_configured_secret(name, value);
+        let scanner = Scanner { mask: self.mask(), is_secret: &is_secret };
+        self.redact_ranges(word, scanner.scan_url(word))
+    }
+
+    fn redact_ranges(&self, url: &str, secrets: Vec<Range<usize>>) -> String {
+        let (mut redacted, mut copied) = (String::new(), 0);
+        for range in secrets {
+            redacted += &url[copied..range.start];
+            copied = range.end;
+            redacted += &self.redact_url_part(&url[range]);
+        }
+        redacted + &url[copied..]
     }
 
     /// Like `redact`, but uses only characters that are valid in a URL.
@@ -217,6 +235,11 @@ impl Secrets {
         }
         self.redact(secret).replace(['(', ')'], "").replace(' ', "-")
     }
+}
+
+/// A variable may contain the beginning of a URL.
+fn may_be_url(text: &str) -> bool {
+    text.contains("://") || text.starts_with('/') || text.contains("${")
 }
 
 /// Whether `text`, which is adjacent to a variable, is only framing such as `Bearer `, `AUTH ` or a

@@ -24,7 +24,8 @@ section! {
         format: AccessLogFormat = AccessLogFormat::Json => optional(AccessLogFormat::KIND);
         add_fields: BTreeMap<String, String> => optional(Kind::Pairs(field_name, field_template));
         redact_query: Items<String>
-            => guard(OneOrMore(&Text(redacted_parameter)), "query parameters are logged in full");
+            => guard(OneOrMore(&Text(exact_name)), "the parameters are logged in full");
+        unmask: Items<String> => optional(OneOrMore(&Text(exact_name))), omit_if "Vec::is_empty";
         skip: Items<Match> => optional(List(&Section(Match::KEYS)));
     }
 }
@@ -51,9 +52,9 @@ fn field_template(text: &str) -> Result<(), Problem> {
     FieldTemplate::parse(text).map(drop).map_err(|message| Problem::new(message, hint))
 }
 
-fn redacted_parameter(text: &str) -> Result<(), Problem> {
+fn exact_name(text: &str) -> Result<(), Problem> {
     if text.contains(['*', ',', '=', '&', '?', '%']) {
-        let message = format!("{} is not the name of one parameter", quote(text));
+        let message = format!("{} is not a single name", quote(text));
         return Err(Problem::new(message, "list each name, without wildcards or percent-encoding"));
     }
     parameter_name(text)

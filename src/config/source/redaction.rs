@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Source;
 use super::spellings::{is_secret_variable, name_spelling, secret_spellings};
-use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo_ranges};
-use crate::base::secrecy::{looks_secret, names_secret};
+use crate::base::redact::{
+    MASK, Syntax, looks_secret, names_secret_or_key, secret_parameters, userinfo_ranges,
+};
 use crate::config::error::ConfigError;
 use crate::config::variables;
 use crate::config::yaml::{Position, SpannedNode, Value};
@@ -192,7 +193,7 @@ impl Secrets {
         }
         let is_marked = SECRET_MARKERS.iter().any(|marker| value.contains(marker));
         // `eab` and `dns` are sections, but their key may be written there by mistake.
-        let may_be_secret = names_secret(key) || matches!(key, "eab" | "dns");
+        let may_be_secret = names_secret_or_key(key) || matches!(key, "eab" | "dns");
         if is_marked || may_be_secret && looks_secret(value) {
             self.add(value, MASK.to_owned());
         }

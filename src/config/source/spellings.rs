@@ -1,6 +1,6 @@
 //! Decides which variables are secret, and lists the forms that their values take in a plan.
 
-use crate::base::secrecy::{looks_secret, names_secret};
+use crate::base::redact::{looks_secret, names_secret_or_key};
 use crate::http::path;
 
 /// A shorter value would match parts of ordinary words.
@@ -22,7 +22,7 @@ const CREDENTIAL_WORDS: &str = "CREDENTIAL CREDENTIALS KEY PASS PASSWD PASSWORD 
 /// Whether the `name` of an environment variable suggests that it contains a secret.
 pub(in crate::config) fn is_secret_variable(name: &str) -> bool {
     let upper = name.to_ascii_uppercase();
-    names_secret(name) && !LOCATION_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
+    names_secret_or_key(name) && !LOCATION_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
 }
 
 /// The forms of `value` as a host, path, regular expression, rewrite or template. Callers must also

@@ -1,20 +1,27 @@
-//! Validation of the access log's `add_fields`, `redact_query` and `skip`.
+//! Validation of the access log's `add_fields`, `redact_query`, `unmask` and `skip`.
 
 use super::likely_mistakes::matches::check_match;
 use super::{Diagnostics, conditions};
+use crate::base::redact::{Mask, SecretNames};
 use crate::config::file::{self, File};
-use crate::http::log_options::{FieldTemplate, LogOptions, SecretNames, SkipMatch};
+use crate::http::log_options::{FieldTemplate, LogOptions, SkipMatch};
+use crate::internal::proxy::RuleSpec;
 use crate::internal::proxy::http::match_plans;
-use crate::internal::proxy::http_plan::RouteMatch;
+use crate::internal::proxy::http_plan::{HttpPlan, RouteMatch};
 
 /// Maximum number of entries under each key. Every request is tested against all of them.
 const MAX_ENTRIES: usize = 100;
 
-pub(super) fn plan(file: &File, diagnostics: &mut Diagnostics<'_>) -> LogOptions {
+pub(super) fn plan(
+    file: &File,
+    rules: &[(usize, RuleSpec)],
+    diagnostics: &mut Diagnostics<'_>,
+) -> LogOptions {
     let Some(log) = &file.access_log else { return LogOptions::default() };
     for (field, count) in [
         ("access_log.add_fields", log.add_fields.len()),
         ("access_log.redact_query", log.redact_query.len()),
+        ("access_log.unmask", log.unmask.len()),
         ("access_log.skip", log.skip.len()),
     ] {
         if count > MAX_ENTRIES {
@@ -27,13 +34,47 @@ pub(super) fn plan(file: &File, diagnostics: &mut Diagnostics<'_>) -> LogOptions
     let fields = fields
         .filter_map(|(name, text)| Some((name.as_str().into(), FieldTemplate::parse(text).ok()?)));
     let parameters = log.redact_query.iter().flatten().map(|name| name.as_str().into()).collect();
+    let public = log.unmask.iter().flatten().map(|name| name.as_str().into()).collect();
     let skip = log.skip.iter().enumerate().filter_map(|(i, entry)| {
         skip_match(entry.as_ref()?, &format!("access_log.skip[{i}]"), diagnostics)
     });
-    LogOptions {
+    let options = LogOptions {
         fields: fields.collect(),
-        secrets: SecretNames { parameters, headers: Vec::new() },
+        secrets: SecretNames { parameters, headers: Vec::new(), public },
         skip: skip.collect(),
+    };
+    warn_about_masking(&options, rules, diagnostics);
+    options
+}
+
+/// Warns about fields that are always masked, and about names that cannot be unmasked.
+fn warn_about_masking(
+    options: &LogOptions,
+    rules: &[(usize, RuleSpec)],
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let plans = rules.iter().filter_map(|(_, rule)| rule.http.as_ref());
+    let rule_secrets = HttpPlan::all_secret_names(plans);
+    let mask = Mask([&options.secrets, &rule_secrets]);
+    for (field, template) in &options.fields {
+        for name in template.headers().filter(|name| mask.hides_header(name, "")) {
+            let (cause, hint) = if mask.lists_header(name) {
+                ("it carries a limit key, a JWT or a `require` value", "remove it from the field")
+            } else {
+                ("its name suggests a credential", "if it is public, add it to `access_log.unmask`")
+            };
+            let message = format!("the header `{name}` is always masked, because {cause}");
+            diagnostics.warn(&format!("access_log.add_fields.{field}"), message, hint);
+        }
+    }
+    for name in &options.secrets.public {
+        if mask.lists_header(name) || mask.lists_parameter(name) {
+            let message = format!(
+                "`{name}` stays masked, because a rate limit, JWT authentication, `require` or \
+                 `redact_query` uses it"
+            );
+            diagnostics.warn("access_log.unmask", message, "remove it from `unmask`");
+        }
     }
 }
 

@@ -58,3 +58,31 @@ fn check_warns_only_about_a_secret_in_a_generated_name() {
         assert_eq!(text.contains("generated name contains"), is_reported, "{keys}: {text}");
     }
 }
+
+#[test]
+fn explain_names_an_ordinary_variable_only_where_it_is_used() {
+    let routes = "{ match: { path_prefix: /old }, redirect: '/${STAGE}{path}' }, \
+        { match: { path: /production }, respond: 200 }, \
+        { APP, request_headers: { set: { X-Stage: 'pre${STAGE}', X-N: '${NODE}', X-Kind: prod } } }";
+    for (request, expected) in [
+        ("/products", r#""backend_target":"/products""#),
+        ("/products", r#"["x-stage","pre${stage}"]"#),
+        ("/products", r#"["x-kind","prod"]"#),
+        ("/products", "not exactly /production"),
+        ("/old/products", r#""location":"/${stage}/old/products""#),
+        ("/old/prod", r#""location":"/prod/old/prod""#),
+        ("/ -H X-Page:7", r#"["x-page","7"]"#),
+        ("/?id=9f86d081884c7d659a2feaa0", "/?id=9f86d081884c7d659a2feaa0"),
+    ] {
+        let args = format!("explain a.test{request} --json -c");
+        let text = run(&args, routes, &[("STAGE", "prod"), ("NODE", "7")]);
+        assert!(text.to_lowercase().contains(expected), "{expected}: {text}");
+    }
+}
+
+#[test]
+fn explain_masks_other_readings_of_the_path() {
+    let routes = "{ match: { path_prefix: /admin }, respond: 403 }, { APP }";
+    let text = run("explain a.test/ADMIN/eyJh.s3cr3t.c2ln/a;jsessionid=s3cr3t -c", routes, &[]);
+    assert!(text.contains("could read") && !text.contains("s3cr3t"), "{text}");
+}

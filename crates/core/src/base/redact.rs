@@ -1,13 +1,27 @@
-//! Finds credentials in URLs and connection strings, including malformed ones.
+//! Decides what is secret, for every output: logs, the tail, spans, mirrors, `explain`, `config show`
+//! and error messages. [`Mask`] is the entry point for requests.
 //!
-//! Values are usually quoted in errors because they failed to parse, so nothing here relies on valid
-//! syntax. In particular, a password may contain an unescaped `@`, `/`, `?` or space.
+//! This file finds the userinfo of URLs. Values are usually quoted in errors because they failed to
+//! parse, so nothing here relies on valid syntax. In particular, a password may contain an unescaped
+//! `@`, `/`, `?` or space.
+
+mod mask;
+mod names;
+mod parameters;
+mod text;
+mod values;
+
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
 
-use super::secrecy::{looks_secret, names_secret};
+pub use mask::{Mask, SecretNames};
+pub use names::{names_secret, names_secret_or_key};
+pub use parameters::{Scanner, secret_parameters};
+pub use values::{looks_secret, names_scheme};
 
 /// Replaces a credential in a message.
 pub const MASK: &str = "***";
@@ -25,7 +39,7 @@ pub enum Syntax {
 pub fn redact(value: &str) -> Cow<'_, str> {
     let value = redact_userinfo(value, Syntax::Malformed);
     let parameters = secret_parameters(&value);
-    mask(value, parameters.into_iter().map(|(_, secret)| secret))
+    replace_ranges(value, parameters.into_iter().map(|(_, secret)| secret))
 }
 
 /// Returns `value` with the userinfo of each URL masked.
@@ -34,7 +48,7 @@ pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
     if !value.as_bytes().contains(&b'@') {
         return value.into();
     }
-    mask(value.into(), userinfo_ranges(value, syntax))
+    replace_ranges(value.into(), userinfo_ranges(value, syntax))
 }
 
 /// Masks the userinfo of each URL in `text`. A space or `&` ends a URL only after a host name, because
@@ -90,22 +104,6 @@ pub fn userinfo_ranges(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
     ranges
 }
 
-/// Finds the `name=value` pairs that may be credentials in a query or a database connection
-/// string. For each pair, returns the byte offset of the name and the byte range of the value.
-pub fn secret_parameters(value: &str) -> Vec<(usize, Range<usize>)> {
-    let (mut parameters, mut start) = (Vec::new(), 0);
-    for pair in value.split(['?', '&', ';', ' ']) {
-        if let Some((name, secret)) = pair.split_once('=')
-            && !secret.is_empty()
-            && (names_secret(name) || looks_secret(secret))
-        {
-            parameters.push((start, start + name.len() + 1..start + pair.len()));
-        }
-        start += pair.len() + 1;
-    }
-    parameters
-}
-
 /// Whether `text` contains `secret` or a part of it. A server that echoes its input may truncate it,
 /// escape some characters or change their case.
 pub fn contains_secret_part(text: &[u8], secret: &[u8]) -> bool {
@@ -146,50 +144,14 @@ fn ends_with_url_host(word: &str) -> bool {
 }
 
 /// Replaces each byte range in `secrets` with `***`. The ranges must be in ascending order.
-fn mask(value: Cow<'_, str>, secrets: impl IntoIterator<Item = Range<usize>>) -> Cow<'_, str> {
+fn replace_ranges(
+    value: Cow<'_, str>,
+    secrets: impl IntoIterator<Item = Range<usize>>,
+) -> Cow<'_, str> {
     let (mut masked, mut copied) = (String::new(), 0);
     for secret in secrets {
         masked.extend([&value[copied..secret.start], MASK]);
         copied = secret.end;
     }
     if masked.is_empty() { value } else { (masked + &value[copied..]).into() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn credentials_are_masked_even_in_malformed_urls() {
-        for (value, masked) in [
-            ("postgres://app:pw@db:5432/app", "postgres://***@db:5432/app"),
-            ("redis://:p@s/s?w #d@db", "redis://***@db"),
-            ("https://token@host/", "https://***@host/"),
-            ("jdbc:mysql://app:pw@db", "jdbc:mysql://***@db"),
-            ("app:pw@tcp(db:3306)/app", "***@tcp(db:3306)/app"),
-            ("/etc/https:/app:pw@logs", "/etc/https:/***@logs"),
-            ("pg://db/app?user=a&password=p@w&x=1", "pg://db/app?user=a&password=***&x=1"),
-            ("host=db password=pw", "host=db password=***"),
-            ("Server=db;Pwd=pw;", "Server=db;Pwd=***;"),
-        ] {
-            assert_eq!(redact(value), masked);
-        }
-        for value in ["", "@", "db:5432", "alice@example.com", "https://a/@b?c=d", "/a:b@c"] {
-            assert_eq!(redact(value), value);
-        }
-    }
-
-    #[test]
-    fn userinfo_of_every_url_is_masked() {
-        for (value, masked) in [
-            ("https://sso/login?next=https://app:pw@db", "https://sso/login?next=https://***@db"),
-            ("https://token@sso/?next=https://app:pw@db", "https://***@sso/?next=https://***@db"),
-            ("https://token@host/a@b", "https://***@host/a@b"),
-            ("https://app:p/w@db", "https://***@db"),
-        ] {
-            for syntax in [Syntax::Valid, Syntax::Malformed] {
-                assert_eq!(redact_userinfo(value, syntax), masked, "{syntax:?}");
-            }
-        }
-    }
 }

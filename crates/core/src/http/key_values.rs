@@ -5,18 +5,12 @@
 
 mod padding;
 
-use std::borrow::Cow;
-
 use self::padding::trim_unicode_spaces;
 use super::cookie::{is_cookie_header, split_cookie};
 use super::field_name::{Role, fold_alias, is_alias};
 use super::forward::listed_in_connection;
 use super::message::Field;
 use crate::base::percent::percent_decode;
-use crate::base::redact::MASK;
-
-/// Maximum number of layers of percent-encoding in which masking looks for a parameter.
-const MAX_URL_NESTING: usize = 4;
 
 /// The different values that a request has for one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,50 +105,6 @@ pub fn query_values<'q>(query: &'q str, name: &str) -> KeyValues<'q> {
         (values, None | Some(KeyValues::Absent)) | (_, Some(values)) => values,
     };
     values.or_absent(query.split('&').any(is_exact))
-}
-
-/// Masks the values of the parameters with one of `names` in `query`.
-pub fn mask_query<'q>(query: &'q str, names: &[Box<str>]) -> Cow<'q, str> {
-    if names.is_empty() {
-        return query.into();
-    }
-    mask_query_if(query, |key, _| names.iter().any(|name| is_spelling(key, name)))
-}
-
-/// Masks the parameters of `query` for whose name and value `is_secret` is true. It receives both
-/// at each layer of percent-encoding.
-pub(super) fn mask_query_if<'q>(
-    query: &'q str,
-    is_secret: impl Fn(&[u8], &[u8]) -> bool,
-) -> Cow<'q, str> {
-    let has_secret = |text: &str| has_parameter(text.as_bytes(), &is_secret, MAX_URL_NESTING);
-    let mask = |part: &'q str| match part.split_once('=') {
-        _ if !has_secret(part) => Cow::Borrowed(part),
-        // The text before `=` can be a token or an encoded URL instead of a name.
-        Some((name, _)) if !has_secret(name) => format!("{name}={MASK}").into(),
-        _ => MASK.into(),
-    };
-    query.split('&').map(mask).collect::<Vec<_>>().join("&").into()
-}
-
-/// Whether `text` sets a secret parameter, also as `user[name]` or in a URL that is encoded up to
-/// `depth` times.
-fn has_parameter(text: &[u8], is_secret: &impl Fn(&[u8], &[u8]) -> bool, depth: usize) -> bool {
-    let is_found = text.split(|byte| b"&;?#".contains(byte)).any(|parameter| {
-        let key = parameter.split(|byte| *byte == b'=').next().unwrap_or_default();
-        let value = parameter.get(key.len() + 1..);
-        // A name is not a secret, unless it is itself a token. A name with spaces is a phrase.
-        let is_secret = |key: &[u8]| {
-            value.is_some_and(|value| is_secret(key, value))
-                || !key.contains(&b' ') && is_secret(b"", key)
-        };
-        is_secret(key)
-            || key.contains(&b'[') && key.split(|byte| b"[]".contains(byte)).any(is_secret)
-    });
-    is_found
-        || depth > 0
-            && text.contains(&b'%')
-            && has_parameter(&percent_decode(text), is_secret, depth - 1)
 }
 
 /// Whether `Basic` credentials continue after a `=`. Some base64 decoders stop there, and others
@@ -281,23 +231,5 @@ mod tests {
         assert_eq!(values(r#"x=1 k = "a\" b" y=2"#), KeyValues::Two([br#"a\" b"#, b""]));
         assert_eq!(values(r#"k={"id": "a"}"#), KeyValues::One(br#"{"id": "a"}"#));
         assert_eq!(values("k=a; k=b; k=c"), KeyValues::Ambiguous);
-    }
-
-    #[test]
-    fn every_occurrence_of_a_parameter_is_masked() {
-        let masked = mask_query("key=a&b=c&k%65y=d=e&key&x=1;KEY=f", &["key".into()]);
-        assert_eq!(masked, format!("key={MASK}&b=c&k%65y={MASK}&key&x={MASK}"));
-    }
-
-    #[test]
-    fn nested_parameters_are_masked() {
-        for (query, expected) in [
-            ("next=%2Fx%3Fkey%3Da&b=c", "next=***&b=c"),
-            ("next=%252Fx%253Fb%253Dc%2526key%253Da", "next=***"),
-            ("user[key]=a&user%5Bkey%5D=a&key[b]=a", "user[key]=***&user%5Bkey%5D=***&key[b]=***"),
-            ("next=%2Fkey%3Fmonkey%3Da&b=[key]", "next=%2Fkey%3Fmonkey%3Da&b=[key]"),
-        ] {
-            assert_eq!(mask_query(query, &["key".into()]), expected);
-        }
     }
 }

@@ -28,13 +28,13 @@ use super::auth_plan::AuthPlan;
 use super::http::filter::cors::CorsPolicy;
 use super::http::filter::sign_in::SignInUrl;
 use super::jwt_plan::JwtPlan;
+use crate::base::redact::SecretNames;
 use crate::http::client_ip_header::ClientIpHeader;
 use crate::http::compression::CompressionPlan;
 use crate::http::error_page::ErrorPages;
 use crate::http::forward::ForwardedHeaders;
 use crate::http::hash_by::HashBy;
 use crate::http::header_rewrites::HeaderRewrites;
-use crate::http::log_options::SecretNames;
 use crate::http::required_headers::RequiredHeader;
 use crate::http::retry::RetryPlan;
 use crate::http::rewrite::Rewrite;
@@ -138,7 +138,11 @@ impl HttpPlan {
             );
             parameters.extend(names.parameters);
         }
-        SecretNames { parameters: Vec::from_iter(parameters), headers: Vec::from_iter(headers) }
+        SecretNames {
+            parameters: Vec::from_iter(parameters),
+            headers: Vec::from_iter(headers),
+            public: Vec::new(),
+        }
     }
 
     /// Applies `update` to all options. Routes that share the rule's options continue to do so.

@@ -11,9 +11,10 @@ use once_cell::race::OnceBox;
 use tokio::net::TcpStream;
 
 use crate::base::memory::MemoryAccount;
+use crate::base::redact::{Mask, SecretNames};
 use crate::base::{BackendSocket, ClientAddr, ListenAddr, time};
 use crate::http::header_list::HeaderList;
-use crate::http::log_options::{AddedFields, LogMask, LogOptions, SecretNames};
+use crate::http::log_options::{AddedFields, LogOptions};
 use crate::http::template::Values;
 use crate::net::ByteCounter;
 
@@ -364,7 +365,7 @@ pub(super) fn connection_fields(
         request_id: "",
         captures: None,
     };
-    options.render(&values, [HeaderList::EMPTY; 2], LogMask([SecretNames::NONE; 2]), "", None)
+    options.render(&values, [HeaderList::EMPTY; 2], Mask([SecretNames::NONE; 2]), "", None)
 }
 
 /// Converts `duration` to microseconds. Saturates at 71 minutes, which is longer than any wait.

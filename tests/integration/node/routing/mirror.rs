@@ -5,6 +5,7 @@ mod budget;
 mod fixture;
 mod incomplete;
 mod isolation;
+mod masking;
 mod secrets;
 
 use bytes::Bytes;

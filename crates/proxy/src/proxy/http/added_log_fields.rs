@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::base::redact::{Syntax, redact_userinfo};
+use crate::base::redact::{Mask, SecretNames, Syntax, redact_userinfo};
 use crate::http::header_list::HeaderList;
-use crate::http::log_options::{AddedFields, LogMask, LogOptions, SecretNames};
+use crate::http::log_options::{AddedFields, LogOptions};
 use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::http::template::Values;
@@ -73,7 +73,7 @@ impl FieldInputs {
             captures: None,
         };
         let response_headers = self.response_headers.lock();
-        let mask = LogMask([&self.options.secrets, limit_keys]);
+        let mask = Mask([&self.options.secrets, limit_keys]);
         let headers = [&self.request_headers, &response_headers];
         self.options.render(&values, headers, mask, rejected_by, details.trace_id.as_ref())
     }

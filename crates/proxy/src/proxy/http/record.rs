@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use crate::base::redact::{Mask, SecretNames};
 use crate::base::{ClientAddr, time};
 use crate::http::cache::status::CacheResult;
 use crate::http::compression::ContentEncoding;
 use crate::http::grpc::GrpcStatus;
-use crate::http::log_options::{LogMask, SecretNames};
 use crate::net::ByteCounter;
 use crate::proxy::access_log::{BackendNames, Record, RequestDetails};
 use crate::proxy::live_connection::{Activity, LiveConnection};
@@ -78,7 +78,7 @@ impl LogFields {
     fn new(session: &SessionRecord, rule: &Rule, request: &Request) -> Box<Self> {
         let snapshot = session.listener.worker.snapshot.load();
         let options = &snapshot.log_options;
-        let mask = LogMask([&options.secrets, secret_names(rule)]);
+        let mask = Mask([&options.secrets, secret_names(rule)]);
         let strings = RequestStrings::new(&request.head, request.host(), mask);
         let field_inputs = FieldInputs::new(options, request);
         // Allocating first lets the compiler build the value in place.

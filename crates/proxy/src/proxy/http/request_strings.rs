@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::base::redact::redact_embedded_userinfo;
-use crate::http::log_options::LogMask;
+use crate::base::redact::{Mask, redact_embedded_userinfo};
 use crate::http::owned_head::OwnedRequestHead;
 
 /// The logged strings of a request, in one allocation. A part that could not be parsed is empty.
@@ -17,7 +16,7 @@ pub(crate) struct RequestStrings {
 impl RequestStrings {
     /// Copies the logged strings from `head`. `host` is the host that the request is for. `mask`
     /// applies to the target and the referer.
-    pub(super) fn new(head: &OwnedRequestHead, host: &str, mask: LogMask<'_>) -> Self {
+    pub(super) fn new(head: &OwnedRequestHead, host: &str, mask: Mask<'_>) -> Self {
         let (mut user_agent, mut referer) = (None, None);
         for field in head.fields() {
             if field.name.eq_ignore_ascii_case("user-agent") {
@@ -103,8 +102,8 @@ fn to_text(value: &[u8]) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::redact::SecretNames;
     use crate::http::head::{FieldStorage, HeadLimits};
-    use crate::http::log_options::SecretNames;
     use crate::http::request::parse_request;
 
     fn strings_of(bytes: &[u8]) -> RequestStrings {
@@ -113,7 +112,7 @@ mod tests {
         RequestStrings::new(
             &OwnedRequestHead::new(&head, "7", None),
             head.host,
-            LogMask([SecretNames::NONE; 2]),
+            Mask([SecretNames::NONE; 2]),
         )
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use crate::base::redact::SecretNames;
 use crate::cache::Store;
-use crate::http::log_options::SecretNames;
 use crate::http::message::RequestHead;
 use crate::http::route::{Alternatives, Router};
 use crate::http::{RequestCounts, RequestStats};

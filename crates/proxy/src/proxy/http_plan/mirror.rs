@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::redact::SecretNames;
 use crate::base::{Ratio, RuleName};
-use crate::http::log_options::SecretNames;
 use crate::http::message::RequestHead;
 use crate::http::overrides;
 use crate::upstream::PoolPlan;

@@ -14,8 +14,8 @@ use super::response::ExportError;
 use super::stats::ExportStats;
 use super::tracer::Tracer;
 use super::transport::Transport;
+use crate::base::redact::SecretNames;
 use crate::base::time;
-use crate::http::log_options::SecretNames;
 use crate::http::trace_context::Sampler;
 use crate::net::Resolver;
 

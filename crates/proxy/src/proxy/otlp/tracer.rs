@@ -4,19 +4,8 @@ use std::sync::Arc;
 
 use super::queue::{SpanBudget, SpanQueue};
 use super::secret_values::SecretValues;
-use crate::http::log_options::SecretNames;
+use crate::base::redact::SecretNames;
 use crate::http::trace_context::Sampler;
-
-/// The credentials of signed URLs, which the semantic conventions redact by default.
-const SIGNED_URL_PARAMETERS: [&str; 7] = [
-    "AWSAccessKeyId",
-    "Signature",
-    "sig",
-    "X-Amz-Credential",
-    "X-Amz-Security-Token",
-    "X-Amz-Signature",
-    "X-Goog-Signature",
-];
 
 /// Everything that workers need to trace requests.
 #[derive(Debug)]
@@ -31,12 +20,11 @@ pub struct Tracer {
 impl Tracer {
     pub(super) fn new(
         sampler: Sampler,
-        mut secrets: SecretNames,
+        secrets: SecretNames,
         secret_values: SecretValues,
         budget: Arc<SpanBudget>,
         queues: Vec<Arc<SpanQueue>>,
     ) -> Self {
-        secrets.parameters.extend(SIGNED_URL_PARAMETERS.map(Box::from));
         Tracer { sampler, secrets, secret_values, budget, queues }
     }
 

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use crate::base::ClientAddr;
+use crate::base::redact::{Mask, SecretNames};
 use crate::http::body::Frame;
 use crate::http::grpc::Call;
 use crate::http::header_list::HeaderList;
@@ -76,7 +77,9 @@ impl RequestCopy {
         head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
         head.fields.add(MARKER_HEADER, b"1");
         if let Some(query) = head.query.as_mut().filter(|_| plan.withheld.is_some()) {
-            request.head.with_head(|original| mask_added_tokens(query, original));
+            let snapshot = worker.snapshot.load();
+            let mask = Mask([&snapshot.log_options.secrets, SecretNames::NONE]);
+            request.head.with_head(|original| mask_added_tokens(query, original, mask));
         }
         let target_bytes = head.path.len() + head.query.as_ref().map_or(0, String::len);
         permit.reserve(OVERHEAD_BYTES + target_bytes + head.fields.allocated(), &worker.memory)?;

@@ -1,16 +1,14 @@
 //! Removes from a copy the headers and parameters that would let the mirror act as the user.
 
-use crate::base::secrecy::looks_secret;
+use crate::base::redact::{Mask, looks_secret, redact_embedded_userinfo};
 use crate::http::field_name::{Role, is_alias};
 use crate::http::header_list::HeaderList;
-use crate::http::log_options::LogMask;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::otlp::SecretValues;
 
 use super::copy::RequestCopy;
-use super::parameters::{mask_query, mask_url};
 
 /// A valid request needs these headers, so they stay even if they are rate limit keys.
 const REQUIRED_HEADERS: [&str; 5] =
@@ -26,13 +24,15 @@ pub(super) fn remove(copy: &mut RequestCopy) {
         http,
         route: &copy.route,
         secrets: &copy.mirror.secrets,
-        header_mask: LogMask([withheld, &http.secret_names]),
-        query_mask: LogMask([&snapshot.log_options.secrets, &http.secret_names]),
+        header_mask: Mask([&snapshot.log_options.secrets, withheld]),
+        query_mask: Mask([&snapshot.log_options.secrets, &http.secret_names]),
     };
     if let Some(query) = &mut copy.head.query {
-        *query = mask_query(&filter.secrets.mask(query), filter.query_mask);
+        let masked = filter.query_mask.query(&filter.secrets.mask(query)).into_owned();
+        *query = redact_embedded_userinfo(&masked).into_owned();
     }
-    let path = filter.secrets.mask(&copy.head.path);
+    let path = filter.query_mask.url(&filter.secrets.mask(&copy.head.path)).into_owned();
+    let path = redact_embedded_userinfo(&path);
     if path != copy.head.path {
         // The mask can replace the whole path.
         copy.head.path = format!("/{}", path.trim_start_matches('/'));
@@ -46,8 +46,8 @@ struct CredentialFilter<'a> {
     http: &'a HttpRule,
     route: &'a Route,
     secrets: &'a SecretValues,
-    header_mask: LogMask<'a>,
-    query_mask: LogMask<'a>,
+    header_mask: Mask<'a>,
+    query_mask: Mask<'a>,
 }
 
 impl CredentialFilter<'_> {
@@ -60,7 +60,7 @@ impl CredentialFilter<'_> {
                     || self.asserts_identity(name)
                     || Some(field.value) != request_id && self.is_configured_secret(name, &value));
             if is_kept {
-                let masked = mask_url(&value, self.query_mask);
+                let masked = self.query_mask.header_value(&value);
                 // An unchanged value keeps the bytes that are not UTF-8.
                 kept.add(name, if masked == value { field.value } else { masked.as_bytes() });
             }
@@ -78,6 +78,8 @@ impl CredentialFilter<'_> {
     /// Whether `value` contains a secret variable, or is a token that `request_headers` wrote.
     fn is_configured_secret(&self, name: &str, value: &str) -> bool {
         self.secrets.mask(value) != value
-            || self.route.request_edits.edits.writes(name) && looks_secret(value)
+            || self.route.request_edits.edits.writes(name)
+                && looks_secret(value)
+                && !self.header_mask.is_public(name)
     }
 }

@@ -2,9 +2,8 @@
 
 use std::time::Instant;
 
-use crate::base::redact::redact_embedded_userinfo;
+use crate::base::redact::{Mask, SecretNames, redact_embedded_userinfo};
 use crate::http::authority::Authority;
-use crate::http::log_options::{LogMask, SecretNames};
 use crate::http::message::RequestHead;
 use crate::proxy::http::error::RequestReason;
 use crate::proxy::http::trace::{Method, Trace, protocol_version};
@@ -30,7 +29,7 @@ impl Request {
         let mut trace = Trace::start((tracer, worker_index), fields, is_trusted, self.started_at);
         if let Some(recording) = &mut trace.recording {
             recording.request_attributes.reserve(ATTRIBUTES_CAPACITY);
-            let mask = LogMask([&tracer.secrets, rule_secrets]);
+            let mask = Mask([&tracer.secrets, rule_secrets]);
             let secrets = &tracer.secret_values;
             let path = mask.url(self.head.path());
             let path = secrets.mask(&redact_embedded_userinfo(&path)).into_owned();
@@ -81,7 +80,7 @@ impl Request {
         });
     }
 
-    fn describe(&self, out: &mut Attributes<'_>, mask: LogMask<'_>, secrets: &SecretValues) {
+    fn describe(&self, out: &mut Attributes<'_>, mask: Mask<'_>, secrets: &SecretValues) {
         let (head, origin) = (&self.head, &self.origin);
         let method = Method::new(head.method()).attribute();
         out.text("http.request.method", method);
