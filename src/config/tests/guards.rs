@@ -77,7 +77,8 @@ rule.auth.jwt.tls.key rule.auth.jwt.tls.insecure_skip_verify
 rule.backend_tls.enabled rule.backend_tls.server_name rule.backend_tls.cert rule.backend_tls.key
 rule.backend_tls.insecure_skip_verify
 discovery discovery.empty_grace discovery.kubernetes discovery.kubernetes.server discovery.kubernetes.token_file
-discovery.consul discovery.consul.address discovery.consul.token_file
+discovery.consul discovery.consul.address discovery.consul.token_file discovery.consul.datacenter
+discovery.consul.cert discovery.consul.key discovery.kubernetes.cert discovery.kubernetes.key
 tracing tracing.endpoint tracing.protocol tracing.headers tracing.timeout tracing.trust tracing.service_name
 tracing.tls.enabled tracing.tls.server_name tracing.tls.cert tracing.tls.key tracing.tls.insecure_skip_verify
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
