@@ -100,6 +100,9 @@ async fn idle_http3_connections_and_unfinished_handshakes_close() {
             quinn::ConnectionError::ApplicationClosed(close) => {
                 assert_eq!(close.error_code.into_inner(), code)
             }
+            // Under pressure, the node forgets a closed connection immediately. The stateless reset for the
+            // client's last packet can then replace the error.
+            quinn::ConnectionError::Reset => {}
             error => panic!("{error}"),
         }
     }
