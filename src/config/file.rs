@@ -29,6 +29,7 @@ mod jwt;
 mod limit_key;
 mod limits;
 mod logging;
+mod long_list;
 mod mirror;
 mod otlp;
 mod plans;
@@ -180,8 +181,10 @@ section! {
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
+        #[serde(deserialize_with = "long_list::deserialize")]
         upstreams: Items<Upstream>
             => optional(List(&Section(Upstream::KEYS))), omit_if "Vec::is_empty";
+        #[serde(deserialize_with = "long_list::deserialize")]
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
         floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
@@ -236,7 +239,9 @@ impl File {
                 normalize_limits(&mut route.rate_limit);
                 // A disabled `auth` is kept if it overrides the rule's `auth`.
                 route.auth = match route.auth.take() {
-                    Some(auth) if !auth.enabled => rule.auth.as_ref().map(|_| Auth::disabled()),
+                    Some(auth) if !auth.enabled => {
+                        rule.auth.as_ref().map(|_| Box::new(Auth::disabled()))
+                    }
                     route_auth => route_auth,
                 };
                 route.compression = match route.compression.take() {

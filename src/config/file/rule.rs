@@ -8,6 +8,7 @@ use crate::health::failover::FailoverPlan;
 use crate::internal::upstream::PoolPlan;
 use crate::traffic::request_limits::MAX_COST;
 
+// The largest sections are boxed, because a file can have thousands of routes without them.
 rule_and_route! {
     route name: Option<String> => optional(Text(route_name));
     route matches as "match": Match => guard(Match::KIND, "the route matches every request");
@@ -28,7 +29,7 @@ rule_and_route! {
     inherited backup_policy: BackupPolicy = BackupPolicy::All
         => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
     inherited prefer_zone: bool => optional(Bool), omit_if "is_false";
-    inherited health_check: HealthCheck => optional(Section(HealthCheck::KEYS));
+    inherited health_check: Box<HealthCheck> => optional(Section(HealthCheck::KEYS));
     inherited outlier: Outlier => optional(Section(Outlier::KEYS));
     inherited panic_threshold: Scalar<Ratio> = Scalar(default_pool().panic_threshold)
         => optional(Kind::Ratio);
@@ -95,6 +96,7 @@ rule_and_route! {
         => optional(Section(Headers::REQUEST_KEYS)).http_only(), omit_if "Headers::is_empty";
     shared response_headers: Headers
         => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
+    #[serde(deserialize_with = "long_list::deserialize")]
     rule routes: Items<Route> => optional(List(&Section(ROUTE_KEYS))).http_only();
     rule http: Http => optional(Section(Http::KEYS)).http_only();
     route http: Http => optional(Section(Http::ROUTE_KEYS));
@@ -110,7 +112,7 @@ rule_and_route! {
         "a backend that returns errors keeps receiving requests",
     ).http_only(), omit_if "Option::is_none";
     /// A route's section replaces the rule's. If it is disabled, the route has no authentication.
-    shared auth: Option<Auth>
+    shared auth: Option<Box<Auth>>
         => guard(AnyOf(&["basic", "forward", "jwt"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
         omit_if "Option::is_none";
     /// A route's claims are required in addition to the rule's.

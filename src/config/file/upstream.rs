@@ -48,7 +48,7 @@ impl Upstream {
             balance: self.balance,
             backup_policy: self.backup_policy,
             prefer_zone: self.prefer_zone,
-            health_check: self.health_check,
+            health_check: Box::new(self.health_check),
             outlier: self.outlier,
             panic_threshold: self.panic_threshold,
             connect_timeout: self.connect_timeout,

@@ -48,14 +48,14 @@ pub(super) fn plan(
 ) -> HttpPlan {
     let rule = context.rule;
     let user_sources = jwt::UserSources::of(rule);
-    jwt::check_required_claims(&rule.require_claims, rule.auth.as_ref(), context, diagnostics);
+    jwt::check_required_claims(&rule.require_claims, rule.auth.as_deref(), context, diagnostics);
     let mut options = HttpOptions {
         error_pages: pages::plan(&rule.error_pages, &Arc::default(), context, diagnostics),
         sticky: rule
             .sticky
             .as_ref()
             .and_then(|sticky| sticky::plan(sticky, Some(rule.balance), &[], context, diagnostics)),
-        auth: auth::plan(rule.auth.as_ref(), None, user_sources, context, diagnostics),
+        auth: auth::plan(rule.auth.as_deref(), None, user_sources, context, diagnostics),
         http3: http3::plan(context, diagnostics),
         ..merge_options(&rule.http, &HttpOptions::default())
     };

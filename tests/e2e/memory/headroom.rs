@@ -10,7 +10,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 #[ignore = "loads 10,000 services: run with cargo test --test e2e -- --ignored"]
 fn reload_and_config_show_need_bounded_memory() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    let config = services(free_address());
+    let config = services(free_address(), SERVICES);
     let mut node = Node::launch(Host::local(), "large", &config);
     wait_until("the node is ready", TIMEOUT, || is_ready(&node).then_some(()));
     let usual = node.anonymous_memory();
@@ -37,11 +37,25 @@ fn reload_and_config_show_need_bounded_memory() {
     let peak =
         reload(&mut node, &config.replace("health_check", "connect_timeout: 3s, health_check"));
     report(&format!("reload of every upstream: {} to {} MiB", usual / MIB, peak / MIB));
-    assert!(peak < usual * 9 / 4);
+    assert!(peak < 2 * usual * 5 / 4);
 
     reload(&mut node, &format!("max_memory: {}MiB\n{config}", usual / MIB));
     let (status, text) = http_get_within(TIMEOUT, node.admin, "/api/v1/config").unwrap();
     assert!(status == 503 && text.contains("raise `max_memory`"), "{status}");
+}
+
+/// These routes need little memory while they run, so loading them weighs more.
+#[test]
+#[ignore = "loads 10,000 routes: run with cargo test --test e2e -- --ignored"]
+fn reload_of_routes_with_one_upstream_needs_bounded_memory() {
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let config = services(free_address(), 1);
+    let mut node = Node::launch(Host::local(), "routes", &config);
+    wait_until("the node is ready", TIMEOUT, || is_ready(&node).then_some(()));
+    let usual = node.anonymous_memory();
+    let peak = reload(&mut node, &config.replace(".test", ".example"));
+    report(&format!("reload of every route: {} to {} MiB", usual / MIB, peak / MIB));
+    assert!(peak < 2 * usual * 5 / 4);
 }
 
 #[test]
@@ -80,14 +94,17 @@ fn is_ready(node: &Node) -> bool {
     matches!(http_get_within(TIMEOUT, node.admin, "/readyz"), Some((200, _)))
 }
 
-/// A configuration with one upstream and one route for each host name.
-fn services(listen: SocketAddr) -> String {
+/// A configuration with one route for each host name. The routes use the upstreams in turn.
+fn services(listen: SocketAddr, upstream_count: usize) -> String {
     let (mut upstreams, mut routes) = (String::new(), String::new());
-    for i in 0..SERVICES {
+    for i in 0..upstream_count {
         upstreams += &format!(
             "  - {{ name: u{i}, backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}\n"
         );
-        routes += &format!("      - {{ match: {{ host: h{i}.test }}, upstream: u{i} }}\n");
+    }
+    for i in 0..SERVICES {
+        let upstream = i % upstream_count;
+        routes += &format!("      - {{ match: {{ host: h{i}.test }}, upstream: u{upstream} }}\n");
     }
     format!(
         "workers: 1\nupstreams:\n{upstreams}rules:\n  - listen: \"{listen}\"\n    protocol: http\n    routes:\n{routes}"

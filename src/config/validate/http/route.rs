@@ -56,14 +56,14 @@ pub(super) fn plan(
         authorization::plan(config, &backends, &[], &context.field("authorization"), diagnostics)
     });
     let auth = auth::plan(
-        route.auth.as_ref(),
+        route.auth.as_deref(),
         base.rule.options.auth.as_ref(),
         base.user_sources,
         context,
         diagnostics,
     )
     .map(|auth| jwt::require_claims(auth, &route.require_claims));
-    let auth_section = route.auth.as_ref().or(context.rule.auth.as_ref());
+    let auth_section = route.auth.as_deref().or(context.rule.auth.as_deref());
     jwt::check_required_claims(&route.require_claims, auth_section, context, diagnostics);
     auth::check_headers(&route.request_headers, auth.as_ref(), context, diagnostics);
     let request_headers =

@@ -66,7 +66,7 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
         destinations.push(Destination {
             name,
             path,
-            auth: rule.auth.as_ref().filter(|auth| auth.enabled),
+            auth: rule.auth.as_deref().filter(|auth| auth.enabled),
             edits: vec![&rule.request_headers],
             rewrite: None,
         });
@@ -76,7 +76,7 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     for (index, route) in rule.routes.iter().enumerate() {
         let Some(route) = route else { continue };
         let name = format!("routes[{index}]");
-        let auth = route.auth.as_ref().or(rule.auth.as_ref()).filter(|auth| auth.enabled);
+        let auth = route.auth.as_deref().or(rule.auth.as_deref()).filter(|auth| auth.enabled);
         let edits = vec![&rule.request_headers, &route.request_headers];
         let rewrite = route.rewrite.as_deref();
         let route_only = [Destination { path: context.field(&name), name, auth, edits, rewrite }];
