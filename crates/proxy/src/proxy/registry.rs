@@ -173,6 +173,9 @@ impl ConnectionRegistry {
             }
         };
         slots.memory.insert(index, socket);
+        // Under memory pressure, an older generation makes the first poll check whether it must yield.
+        let generation =
+            if slots.idle.is_some() { generation.saturating_sub(1) } else { generation };
         ConnectionHandle { registry: Arc::clone(self), slot: index, generation }
     }
 
@@ -382,9 +385,12 @@ impl ConnectionHandle {
         if generation == SHUTDOWN_GENERATION {
             return SlotStatus::Cut(CloseReason::Shutdown);
         }
-        let slots = self.registry.slots.lock();
+        let mut slots = self.registry.slots.lock();
         if let Some(status) = slots.memory.status(self.index()) {
             return status;
+        }
+        if slots.idle.as_mut().is_some_and(|idle| idle.must_yield(self.index())) {
+            return SlotStatus::Yield;
         }
         self.generation = generation;
         if slots.sessions[self.index() as usize].client == CUT_MARKER {

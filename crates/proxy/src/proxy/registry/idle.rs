@@ -4,7 +4,7 @@
 //! The memory monitor selects connections and wakes them. Each connection then closes itself, unless
 //! a request has arrived in the meantime.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::task::Waker;
 use std::time::Instant;
 
@@ -34,6 +34,8 @@ pub(super) struct IdleConnections {
     by_slot: Vec<Option<IdleState>>,
     /// The slots that have not been selected for closing, oldest first.
     open: BTreeSet<(Instant, u32)>,
+    /// The selected slots that have been woken and have not run yet.
+    woken: HashSet<u32>,
     memory: IdleMemory,
 }
 
@@ -73,6 +75,9 @@ impl ConnectionRegistry {
             selected_bytes += size;
             wakers.extend(sessions[slot as usize].waker.clone());
         }
+        if !wakers.is_empty() {
+            self.advance_generation();
+        }
         drop(slots);
         wakers.into_iter().for_each(Waker::wake);
         selected_bytes
@@ -80,28 +85,38 @@ impl ConnectionRegistry {
 }
 
 impl IdleConnections {
-    /// Removes the connection in `slot`. Returns its state, and whether it was selected for closing.
-    pub(super) fn remove(&mut self, slot: u32) -> Option<(IdleState, bool)> {
-        let state = self.by_slot.get_mut(slot as usize)?.take()?;
+    /// Whether the session in `slot` must let the selected connections run first. The runtime polls
+    /// tasks that another thread has woken less often, so a burst of clients would outrun the closing.
+    pub(super) fn must_yield(&mut self, slot: u32) -> bool {
+        !self.woken.is_empty() && !self.woken.remove(&slot)
+    }
+
+    /// Removes the connection in `slot`, if it is listed.
+    pub(super) fn remove(&mut self, slot: u32) {
+        let Some(state) = self.by_slot.get_mut(slot as usize).and_then(Option::take) else {
+            return;
+        };
+        self.woken.remove(&slot);
         let is_selected = !self.open.remove(&(state.since, slot));
         match is_selected {
             true => self.memory.closing -= state.bytes as u64,
             false => self.memory.open -= state.bytes as u64,
         }
-        Some((state, is_selected))
     }
 
-    /// Adds or updates a connection. If it must close, removes it instead and returns `true`.
+    /// Adds or updates a connection. Returns `true` if it must close; its memory then counts as closing
+    /// until it is removed.
     fn report(&mut self, slot: u32, mut state: IdleState) -> bool {
         // A client that starts a request gets time to finish its head, however long it was idle.
-        if let Some((previous, is_selected)) = self.remove(slot)
+        if let Some(Some(previous)) = self.by_slot.get(slot as usize)
             && previous.has_incomplete_head == state.has_incomplete_head
         {
-            if is_selected {
+            if !self.open.contains(&(previous.since, slot)) {
                 return true;
             }
             state.since = previous.since;
         }
+        self.remove(slot);
         if self.by_slot.len() <= slot as usize {
             self.by_slot.resize(slot as usize + 1, None);
         }
@@ -121,16 +136,38 @@ impl IdleConnections {
         let bytes = self.by_slot[slot as usize]?.bytes as u64;
         self.memory.open -= bytes;
         self.memory.closing += bytes;
+        self.woken.insert(slot);
         Some((slot, bytes))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+    use std::pin::pin;
     use std::sync::Arc;
     use std::time::Duration;
 
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    #[test]
+    fn other_sessions_wait_until_the_selected_connection_has_run() {
+        let registry = Arc::<ConnectionRegistry>::default();
+        let register = || registry.register([10, 0, 0, 1].into());
+        let (idle, busy, since) = (register(), register(), registry.created_at);
+        registry.track_idle(true);
+        registry
+            .report_idle(idle.index(), IdleState { since, has_incomplete_head: false, bytes: 1 });
+        registry.close_idle(1, since);
+        let mut handles = [busy, register(), idle];
+        for expected in [[false, false, true], [true; 3]] {
+            for (handle, runs) in handles.iter_mut().zip(expected) {
+                assert_eq!(handle.run_until_closed(pin!(ready(()))).now_or_never().is_some(), runs);
+            }
+        }
+    }
 
     #[test]
     fn oldest_connections_close_unless_a_request_has_started() {

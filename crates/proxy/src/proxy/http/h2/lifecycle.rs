@@ -199,7 +199,8 @@ impl Lifecycle {
         let timeout = match self.phase {
             Phase::Handshake => options.header_timeout,
             Phase::Serving => options.keep_alive,
-            Phase::Draining { .. } | Phase::Closing(_) => return session.report_busy(),
+            Phase::Draining { .. } => return session.report_busy(),
+            Phase::Closing(_) => return,
         };
         if !state.is_idle() || self.blocked_since.is_some() {
             return session.report_busy();
