@@ -12,6 +12,7 @@ use rustls::ClientConfig;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
+use crate::dashboard::browser::Browser;
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
@@ -117,6 +118,18 @@ pub(crate) fn verified_status(
         let _ = timeout(limit, endpoint.wait_idle()).await;
         status.ok().flatten()
     })
+}
+
+/// Starts a browser that trusts the server's key.
+pub(crate) fn start_browser(certs: &Certs) -> Browser {
+    let script = r#"openssl pkey -in "$0" -pubout -outform der | openssl sha256 -binary | base64"#;
+    let key_hash = run(Command::new("sh").args(["-c", script, &certs.path("server.key")]), TIMEOUT);
+    Browser::start_with(&[
+        "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND",
+        &format!("--ignore-certificate-errors-spki-list={}", key_hash.trim()),
+        // This allows a private CA for QUIC on all ports of the host, but forces QUIC only on port 1.
+        "--origin-to-force-quic-on=localhost:1",
+    ])
 }
 
 /// Accepts a request, and sends the headers of a response with `length` bytes.

@@ -19,6 +19,7 @@ mod access_log;
 mod acme;
 mod acme_doctor;
 mod alerts;
+mod applications;
 mod backend_kinds;
 mod clients;
 mod cluster;

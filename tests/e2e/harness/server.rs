@@ -90,7 +90,8 @@ impl Server {
         Server::launch_until(command, address, directory, is_bound)
     }
 
-    fn launch_until(
+    /// Like [`Server::launch`], with another test for readiness.
+    pub(crate) fn launch_until(
         mut command: Command,
         address: SocketAddr,
         directory: TempDir,

@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::process::Command;
 use std::thread;
 
 use super::{TIMEOUT, UpgradableNode, wait_for_exit};
@@ -10,8 +9,8 @@ use crate::dashboard::browser::{Browser, CHROMIUM};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{Requirement, acquire_permit, paced, run, signal, wait_until};
-use crate::http3::{IP, NGTCP2, download, site_config, start_response};
+use crate::harness::{Requirement, acquire_permit, paced, signal, wait_until};
+use crate::http3::{IP, NGTCP2, download, site_config, start_browser, start_response};
 use crate::namespace::isolated;
 
 /// Larger than the initial congestion window, so that the sender needs acknowledgements.
@@ -136,18 +135,6 @@ fn chromium_switches_through_alt_svc_and_keeps_loading_pages() {
         );
         wait_for_http3();
     });
-}
-
-/// Starts a browser that trusts the server's key.
-fn start_browser(certs: &Certs) -> Browser {
-    let script = r#"openssl pkey -in "$0" -pubout -outform der | openssl sha256 -binary | base64"#;
-    let key_hash = run(Command::new("sh").args(["-c", script, &certs.path("server.key")]), TIMEOUT);
-    Browser::start_with(&[
-        "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND",
-        &format!("--ignore-certificate-errors-spki-list={}", key_hash.trim()),
-        // This allows a private CA for QUIC on all ports of the host, but forces QUIC only on port 1.
-        "--origin-to-force-quic-on=localhost:1",
-    ])
 }
 
 /// Returns the protocol that the browser used. A page that does not load fails the test.
