@@ -74,7 +74,8 @@ impl LimitSync {
                     limit: self.limit_id_for_peer(to, limit).0,
                     algorithm,
                     rows: rows.to_vec(),
-                    withheld: outbox.withheld.get(&limit).copied(),
+                    // The field is sent even if no row has a level, so that others can follow it.
+                    withheld: Some(outbox.withheld.get(&limit).copied().unwrap_or(0)),
                 };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
