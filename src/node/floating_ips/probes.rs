@@ -154,10 +154,11 @@ impl Network {
             if !self.local.contains(&from) || excluded.contains(&from) {
                 continue;
             }
-            self.observed.arp_at = Some(sent_at);
             if is_reply {
                 self.arp_targets.record_reply(from, peers.contains(&from));
                 self.observed.reply_at = Some(sent_at);
+            } else {
+                self.observed.arp_request_at = Some(sent_at);
             }
             if !peers.contains(&from) {
                 self.neighbors.retain(|known| *known != from);

@@ -31,8 +31,8 @@ pub struct Observation {
     pub reply_at: Option<Instant>,
     /// Whether the host's firewall dropped the last echo requests.
     pub is_blocked: bool,
-    /// When a host last sent any ARP packet.
-    pub arp_at: Option<Instant>,
+    /// When a host last sent an ARP request.
+    pub arp_request_at: Option<Instant>,
     /// Whether the network has a router, which would reply to probes.
     pub has_router: bool,
 }
@@ -79,15 +79,20 @@ impl Connectivity {
             && !is_recent(self.heartbeat_at, now, LINK_LOSS_TIMEOUT)
     }
 
-    /// Whether a packet from another host has arrived since `time`. A network that cannot be probed
-    /// is assumed to work.
+    /// Whether an IP packet or an ARP request from another host has arrived since `time`. A network
+    /// that cannot be probed is assumed to work.
     pub(super) fn has_contact_since(&self, time: Instant) -> bool {
-        let Observation { network, reply_at, arp_at, .. } = self.observed;
-        network.is_none() || reply_at.max(arp_at).max(self.heartbeat_at) >= Some(time)
+        let Observation { network, echo_at, arp_request_at, .. } = self.observed;
+        network.is_none() || echo_at.max(arp_request_at).max(self.heartbeat_at) >= Some(time)
     }
 
-    pub(super) fn has_router(&self) -> bool {
-        self.observed.has_router
+    pub(super) fn has_reply_since(&self, time: Instant) -> bool {
+        self.observed.reply_at >= Some(time)
+    }
+
+    /// Whether the network has a router, but no host has replied to a probe since `time`.
+    pub(super) fn is_router_silent_since(&self, time: Instant) -> bool {
+        self.observed.has_router && !self.has_reply_since(time)
     }
 
     /// Whether this host drops its own gossip, so that a deaf peer is not at fault.

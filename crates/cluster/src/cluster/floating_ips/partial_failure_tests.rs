@@ -225,3 +225,14 @@ fn tentative_holder_announces_after_it_has_found_no_other_holder() {
         assert_eq!((sim.holders(), sim.nodes[0].election.may_announce()), (vec![0], may_announce));
     }
 }
+
+#[test]
+fn arp_replies_alone_keep_a_holder_tentative_for_a_minute() {
+    let mut sim = start_behind_closed_port(0);
+    sim.nodes[0].failure = Some(Input);
+    sim.pause(1, FOREVER);
+    for (ms, is_tentative) in [(55_000, true), (10_000, false)] {
+        sim.run(ms);
+        assert_eq!((sim.holders(), sim.nodes[0].election.is_tentative()), (vec![0], is_tentative));
+    }
+}

@@ -14,6 +14,9 @@ pub(super) const TENTATIVE_TERM: u32 = 0;
 const PROMPT_CONTACT: Duration = Duration::from_millis(500);
 /// Time to find the holder after a later first contact. It covers a retry of ARP and of the join.
 const SEARCH_PERIOD: Duration = Duration::from_secs(3);
+/// ARP replies count as contact only after this time, which exceeds the delay of spanning tree. A
+/// switch that is also the router can reply on a port whose frames it does not forward.
+const MAX_PORT_DELAY: Duration = Duration::from_secs(60);
 
 /// Lasts until the node has heard a holder, or has become a regular holder.
 #[derive(Clone, Copy)]
@@ -47,17 +50,20 @@ impl Election {
         self.arrival.is_some() && self.holding.is_some()
     }
 
-    /// A tentative holder announces only in a silent network without a router. Such a network may
-    /// work, and its clients may still send to a holder that has failed.
+    /// A tentative holder announces only while nothing shows whether its network works, because
+    /// clients may still send to a holder that has failed.
     pub(in crate::cluster::floating_ips) fn may_announce(&self) -> bool {
-        self.arrival
-            .is_none_or(|arrival| arrival.contact_at.is_none() && !self.connectivity.has_router())
+        self.arrival.is_none_or(|arrival| {
+            arrival.contact_at.is_none() && !self.connectivity.is_router_silent_since(arrival.since)
+        })
     }
 
     /// Records the first contact, and makes a tentative tenure regular once the search has ended.
     pub(super) fn poll_arrival(&mut self, now: Instant) {
         let Some(arrival) = &mut self.arrival else { return };
-        if self.connectivity.has_contact_since(arrival.since) {
+        if self.connectivity.has_contact_since(arrival.since)
+            || self.connectivity.has_reply_since(arrival.since + MAX_PORT_DELAY)
+        {
             arrival.contact_at.get_or_insert(now);
         }
         if arrival.has_searched(now)
