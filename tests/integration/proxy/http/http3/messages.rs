@@ -191,6 +191,24 @@ async fn head_of_a_truncated_response_arrives_before_the_reset() {
     assert_eq!(stream.outcome().await, Err(ErrorCode::Internal as u64));
 }
 
+/// Chromium reads no response until it has sent its whole request.
+#[tokio::test]
+async fn upload_can_finish_before_a_truncated_response_is_reset() {
+    let backend = ManualBackend::new().await;
+    let site = Site::start(backend.address).await;
+    let client = site.raw_client().await;
+    let mut stream = client.open(&headers(&POST, &[("content-length", "2000000")])).await;
+    let mut upstream = backend.accept().await;
+    upstream.read_head().await;
+    upstream.send("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\na").await;
+    drop(upstream);
+    timeout(TEST_TIMEOUT, stream.receive.read_u8()).await.unwrap().unwrap();
+    let body = encode(kind::DATA, &vec![0; 2_000_000]);
+    timeout(TEST_TIMEOUT, stream.send.write_all(&body)).await.unwrap().unwrap();
+    stream.send.finish().unwrap();
+    assert_eq!(stream.outcome().await, Err(ErrorCode::Internal as u64));
+}
+
 #[tokio::test]
 async fn early_response_stops_the_upload_without_an_error() {
     let backend = ManualBackend::new().await;

@@ -184,7 +184,7 @@ impl Connection {
                 return true;
             }
             if let Some(mut stream) = self.streams.remove(id) {
-                stream.reset_output(ErrorCode::Internal);
+                stream.fail(ErrorCode::Internal);
             }
             false
         });

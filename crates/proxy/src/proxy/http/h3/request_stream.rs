@@ -167,13 +167,11 @@ impl RequestStream {
         self.flush();
     }
 
-    /// Ends the request during its response, but keeps sending the queued output. The connection
-    /// resets the stream after its release.
+    /// Ends the request during its response, but leaves both directions open, because Chromium reads
+    /// the head only after it has sent its body. The connection resets the stream after its release.
     pub(super) fn truncate(&mut self) {
         self.failure = self.failure.or(Some(ErrorCode::Internal));
         self.has_lost_output |= !self.is_flushed();
-        // With an error code, a client that is still uploading would discard the response head.
-        self.stop_input(ErrorCode::NoError);
         self.wake();
     }
 

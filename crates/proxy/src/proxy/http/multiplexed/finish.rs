@@ -27,7 +27,13 @@ pub(super) async fn finish(
 ) {
     match disposition {
         Disposition::Ended(outcome) if outcome.reason == Reason::ClientGone => return,
-        Disposition::Reset(outcome) => abort(stream, request, outcome),
+        Disposition::Reset(outcome) => {
+            abort(stream, request, outcome);
+            // HTTP/3 sends its reset afterwards, and a body without a length may never end.
+            if request.head.body == Framing::Chunked {
+                return;
+            }
+        }
         _ if flush_stream(stream, timer, timeout).await => {}
         _ => return,
     }
