@@ -188,8 +188,9 @@ impl Builder {
         self.run(1500, 1, Operation::Apply);
         for role in 0..self.nodes.len() {
             let (down, up) = match role {
-                0 => (1000, 8000),
-                _ => (7500, self.rng.random_range(8500..11_000)),
+                0 => (1000, 14_500),
+                // The apply has to wait until the first failure has been detected.
+                _ => (14_000, self.rng.random_range(15_000..17_000)),
             };
             self.inject(down, role, Fault::Kill, up - down);
             if self.nodes[role] != FIXED_ADDRESS_NODE {
