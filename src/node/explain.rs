@@ -13,6 +13,7 @@ use crate::admin::api_types::RuleExplanation;
 use crate::admin::commands::CommandError;
 use crate::admin::explain::{ExplainRequest, RequestExplanation, UrlScheme};
 use crate::admin::explain_query::ExplainQuery;
+use crate::base::redact::{MASK, Mask};
 use crate::config::effective::SecretMask;
 use crate::config::{OfflinePlan, Plan};
 use crate::internal::proxy::Snapshot;
@@ -143,8 +144,13 @@ fn mask_request(out: &mut Explanation, mask: &SecretMask) {
     for candidate in &mut out.candidates {
         candidate.why = mask.text(&candidate.why, &["match"]);
     }
-    // A note can quote another reading of the path.
+    // A note can quote another reading of the path. In lowercase, a JWT is no longer recognized.
+    let segments = out.path.as_deref().unwrap_or_default().split(['/', ';']);
+    let tokens = Vec::from_iter(segments.filter(|segment| Mask::DEFAULT.url(segment) == MASK));
     for note in &mut out.notes {
+        for token in &tokens {
+            *note = note.replace(&token.to_lowercase(), MASK);
+        }
         *note = Vec::from_iter(note.split('`').map(|part| mask.text(part, &[]))).join("`");
     }
     for (text, keys) in [
