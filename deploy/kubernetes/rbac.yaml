@@ -13,6 +13,8 @@ metadata:
   labels: { app.kubernetes.io/name: tidegate }
 rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  # Translates the port number of a Service to the port of its pods.
+  - { apiGroups: [""], resources: [services], verbs: [get] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
