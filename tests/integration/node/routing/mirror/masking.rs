@@ -17,7 +17,7 @@ use crate::support::TEST_TIMEOUT;
 
 /// `Member-No` is a limit key, which `unmask` also lists.
 const SECRET_NAMES: &str = "access_token accessToken password passwd2 user.pwd client_secret \
-    jsessionid PHPSESSID ASPSESSIONIDQQGG connect.sid apikey APPkey X-Api-Key x-rapidapi-key key \
+    jsessionid PHPSESSID ASPSESSIONIDQQGG connect.sid apikey CDNkey X-Api-Key x-rapidapi-key key \
     csrftoken csrfmiddlewaretoken _wpnonce sig X-Amz-Signature X-Amz-Credential AWSAccessKeyId \
     Ocp-Apim-Subscription-Key X-Auth X-Auth-Request-Access-Token Authorization Cookie totp Member-No";
 
