@@ -95,6 +95,12 @@ impl Lifecycle {
         }
         if client.session.is_under_pressure() {
             self.close_if_idle(&turn, connection, client);
+            // Many new connections could allocate memory before the next turn.
+            if let Phase::Closing(outcome) = self.phase
+                && connection.poll_send(cx).is_ready()
+            {
+                return Poll::Ready(outcome);
+            }
         }
         let state = connection.state();
         client.session.set_delivering(self.is_stalled(&state));
