@@ -75,7 +75,7 @@ impl ConnectionRegistry {
             selected_bytes += size;
             wakers.extend(sessions[slot as usize].waker.clone());
         }
-        if !wakers.is_empty() {
+        if selected_bytes > 0 {
             self.advance_generation();
         }
         drop(slots);
