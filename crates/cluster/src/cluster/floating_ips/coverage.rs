@@ -120,6 +120,11 @@ impl Coverage {
         self.lacked.remove(&node);
     }
 
+    /// Keeps the peer's failures, because an upgraded process is ready before it reports its pools.
+    pub(super) fn peer_restarted(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+    }
+
     pub(super) fn record_handover(&mut self, now: Instant) {
         if self.handovers.len() > MAX_DOUBLINGS {
             self.handovers.pop_front();

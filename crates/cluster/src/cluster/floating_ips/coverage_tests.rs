@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::coverage::Coverage;
 use super::simulation::{Simulation, id};
 use super::tests::FOREVER;
 use super::{MoveError, Pools};
@@ -77,4 +78,18 @@ fn changed_rules_do_not_return_the_address_to_a_node_with_a_failed_pool() {
     pools.push("new", true, Duration::from_secs(3));
     sim.nodes[1].election.coverage.set_local(pools);
     assert_eq!(run(&mut sim, &[], 20_000), (vec![1], 1));
+}
+
+#[test]
+fn upgrades_do_not_return_the_address_to_a_node_with_a_failed_pool() {
+    let mut sim = Simulation::start(0, 2, true);
+    for node in [0, 1] {
+        run(&mut sim, &[&[1], &[]], 5000);
+        let election = &mut sim.nodes[node].election;
+        let saved = election.save(sim.now);
+        election.coverage = Coverage::default();
+        election.restore(sim.now, &saved);
+        sim.nodes[1 - node].election.peer_restarted(sim.now, id(node));
+        assert_eq!(run(&mut sim, &[], 1000), (vec![1], 1));
+    }
 }

@@ -77,6 +77,8 @@ pub(super) struct Election {
     vacancy: (Instant, Cause),
     listen_until: Instant,
     arrival: Option<Arrival>,
+    /// When `preempt` applies again after an upgrade, whose new process must first compare pools.
+    preempts_from: Instant,
     /// Until when heartbeats may be old ones that were queued during a pause.
     stale_until: Instant,
     last_run: Instant,
@@ -108,6 +110,7 @@ impl Election {
             vacancy: (now, Cause::Vacant),
             listen_until: now,
             arrival: None,
+            preempts_from: now,
             stale_until: now,
             last_run: now,
             last_alive: now,
@@ -219,7 +222,7 @@ impl Election {
 
     /// Handles a new process of a peer, which knows nothing of the previous one's hooks.
     pub(super) fn peer_restarted(&mut self, now: Instant, node: NodeId) {
-        self.coverage.remove(node);
+        self.coverage.peer_restarted(node);
         let condition = self.peers.get_mut(&node).and_then(|peer| peer.condition.take());
         if condition.is_some_and(|condition| condition.hook.is_running) {
             self.reroutes.expect_unreported_call(now);
@@ -317,6 +320,7 @@ impl Election {
         (self.term, self.last_run, self.last_alive) = (saved.term, now, now);
         // The holder's heartbeats reach this process only after it has rejoined the cluster.
         self.vacancy = (now + UPGRADE_TIMEOUT, Cause::Timeout);
+        self.preempts_from = now + UPGRADE_TIMEOUT;
         if let Some(cause) = saved.held {
             (self.fitness, self.arrival) = (Fitness::Ready, None);
             self.connectivity.assume_attached(now);

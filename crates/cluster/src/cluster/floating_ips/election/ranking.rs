@@ -71,6 +71,7 @@ impl Election {
             || self.candidates(now).all(|peer| self.coverage.is_comparable(peer.node));
         let is_better = |peer: &Candidate| {
             let preempts = self.preempt
+                && now >= self.preempts_from
                 && holding.cause != Cause::Manual
                 && (peer.priority, peer.node) > (local.priority, local.node)
                 && !self.coverage.lacked_recently(now, peer.node);
