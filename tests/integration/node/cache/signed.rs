@@ -85,9 +85,11 @@ async fn cached_range_omits_the_checksums_of_the_whole_object() {
     let site = Site::start("cache: true").await;
     for name in ["X-Amz-Checksum-Crc32", "x-amz-checksum-type", "x-goog-hash", "Content-MD5"] {
         let line = format!("GET /{name}");
-        site.miss(&line, SIGNED, (&format!("{PUBLIC}|{name}: sum"), "0123")).await;
+        site.miss(&line, SIGNED, (&format!("{PUBLIC}|ETag: \"1\"|{name}: sum"), "0123")).await;
         let part = site.hit(&line, &format!("{SIGNED}|Range: bytes=1-2")).await;
         assert_eq!((part.status, part.text(), &*part.header(name)), (206, "12", ""));
+        let unchanged = site.hit(&line, &format!("{SIGNED}|If-None-Match: \"1\"")).await;
+        assert_eq!((unchanged.status, &*unchanged.header(name)), (304, ""));
         assert_eq!(site.hit(&line, SIGNED).await.header(name), "sum");
     }
 }

@@ -144,8 +144,10 @@ fn encode_head(
         let is_omitted = match status {
             _ if is("age") => age.is_some(),
             _ if is_unchanged => false,
+            // Clients would compare the checksum with a partial or empty body.
+            _ if range::is_checksum(field.name) => true,
             304 => is_omitted_from_not_modified(field.name) || is("content-length"),
-            206 => is("content-range") || range::is_checksum(field.name),
+            206 => is("content-range"),
             // The other headers describe the content, and would let a downstream cache store the error.
             _ => !is("set-cookie"),
         };
