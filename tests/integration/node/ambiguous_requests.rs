@@ -174,6 +174,22 @@ async fn forwarded_host_matters_only_for_a_shared_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn alias_or_port_of_the_same_site_is_not_another_host() {
+    let site = Site::start(
+        "APP, routes: [{ match: { host: [localhost, www.test] }, APP }, \
+         { match: { host: www.test, path: /admin }, PRIVATE, OTHER }, \
+         { match: { host: 'localhost:8443', path: /console }, PRIVATE, OTHER }]",
+    )
+    .await;
+    let cases = [
+        ("GET /|X-Forwarded-Host: www.test", 200),
+        ("GET /admin|X-Forwarded-Host: www.test", 400),
+        ("GET /console", 400),
+    ];
+    site.assert_statuses(PROXY, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn forwarded_host_matters_only_if_the_backend_receives_it() {
     let site = Site::start(
         "APP, request_headers: { remove: [X-Forwarded-Host] }, routes: [\

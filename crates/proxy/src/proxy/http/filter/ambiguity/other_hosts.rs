@@ -4,6 +4,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use crate::http::authority::Authority;
+use crate::http::message::RequestHead;
 use crate::http::overrides::is_override;
 use crate::http::route::Reading;
 use crate::proxy::http::filter::context::HeadersContext;
@@ -25,6 +27,9 @@ impl OtherHosts {
         if is_auth_request(cx) {
             return false;
         }
+        if is_same_site(cx, reading) {
+            return true;
+        }
         let rule = cx.http;
         let is_forwarding = |index: usize| rule.routes[index].is_forwarding();
         // A route with a local response hides the backends that would otherwise get its requests.
@@ -42,6 +47,27 @@ impl OtherHosts {
         }
         is_shared
     }
+}
+
+/// Whether the request's backend serves the host of `reading` too: the hosts differ only in their
+/// ports, or the request's route lists both.
+fn is_same_site(cx: &HeadersContext<'_>, reading: &Reading<'_>) -> bool {
+    if host_name(cx.head.host).eq_ignore_ascii_case(host_name(reading.head.host)) {
+        return true;
+    }
+    let is_matched_route = |index: usize| std::ptr::eq(&*cx.http.routes[index], cx.route);
+    let matches_host = |host: &str| {
+        let head = RequestHead { host, ..*cx.routed_head };
+        cx.http.router.find_where(&head, cx.normal_path, is_matched_route).is_some()
+    };
+    // A route that matches even an empty host has no host condition.
+    matches_host(reading.head.host) && !matches_host("")
+}
+
+fn host_name(authority: &str) -> &str {
+    Authority::parse(authority.as_bytes())
+        .map_or(authority, |parsed| parsed.host)
+        .trim_end_matches('.')
 }
 
 /// Whether the request queries one of the rule's auth services. Its forwarded host then describes the
