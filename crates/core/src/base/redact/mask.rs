@@ -54,7 +54,9 @@ impl Mask<'_> {
 
     /// Whether every value of the parameter with the decoded `name` is secret.
     pub fn hides_parameter(self, name: &str) -> bool {
-        self.lists_parameter(name) || self.suggests_secret(name)
+        // In a selector such as `auth_total{job="a"}`, only the label names the value.
+        let label = name.rsplit_once('{').map_or(name, |(_, label)| label);
+        self.lists_parameter(name) || self.suggests_secret(label)
     }
 
     /// Whether the configuration makes the header `name` secret, regardless of `unmask`.

@@ -31,7 +31,8 @@ const SECRET_PARAMETERS: &str = "BirthDate=s3cr3t a=eyJh.s3cr3t.c2ln b=Bearer+s3
     user%5Bpassword%5D=s3cr3t c=%2Fp%3Ftoken%3Ds3cr3t d=1;token=s3cr3t \
     e=https%3A%2F%2Fu%3As3cr3t%40a.test f=https://u:s3cr3t@a.test/";
 
-const HARMLESS_PARAMETERS: &str = "q=token+ring r=basic+HTML s=password next=%2Fauth%3Fpage%3D2";
+const HARMLESS_PARAMETERS: &str = "q=token+ring r=basic+HTML s=password next=%2Fauth%3Fpage%3D2 \
+    query=auth_total%7Bjob%3D%22a%22%7D";
 
 /// The names and values of the headers, which are also sent as parameters.
 fn pairs() -> Vec<(&'static str, String)> {
