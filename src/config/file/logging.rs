@@ -25,6 +25,8 @@ section! {
         add_fields: BTreeMap<String, String> => optional(Kind::Pairs(field_name, field_template));
         redact_query: Items<String>
             => guard(OneOrMore(&Text(exact_name)), "the parameters are logged in full");
+        redact_headers: Items<String>
+            => guard(OneOrMore(&Text(exact_name)), "the headers are not masked"), omit_if "Vec::is_empty";
         unmask: Items<String> => optional(OneOrMore(&Text(exact_name))), omit_if "Vec::is_empty";
         skip: Items<Match> => optional(List(&Section(Match::KEYS)));
     }

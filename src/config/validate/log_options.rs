@@ -21,6 +21,7 @@ pub(super) fn plan(
     for (field, count) in [
         ("access_log.add_fields", log.add_fields.len()),
         ("access_log.redact_query", log.redact_query.len()),
+        ("access_log.redact_headers", log.redact_headers.len()),
         ("access_log.unmask", log.unmask.len()),
         ("access_log.skip", log.skip.len()),
     ] {
@@ -34,13 +35,14 @@ pub(super) fn plan(
     let fields = fields
         .filter_map(|(name, text)| Some((name.as_str().into(), FieldTemplate::parse(text).ok()?)));
     let parameters = log.redact_query.iter().flatten().map(|name| name.as_str().into()).collect();
+    let headers = log.redact_headers.iter().flatten().map(|name| name.as_str().into()).collect();
     let public = log.unmask.iter().flatten().map(|name| name.as_str().into()).collect();
     let skip = log.skip.iter().enumerate().filter_map(|(i, entry)| {
         skip_match(entry.as_ref()?, &format!("access_log.skip[{i}]"), diagnostics)
     });
     let options = LogOptions {
         fields: fields.collect(),
-        secrets: SecretNames { parameters, headers: Vec::new(), public },
+        secrets: SecretNames { parameters, headers, public },
         skip: skip.collect(),
     };
     warn_about_masking(&options, rules, diagnostics);
@@ -59,7 +61,10 @@ fn warn_about_masking(
     for (field, template) in &options.fields {
         for name in template.headers().filter(|name| mask.hides_header(name, "")) {
             let (cause, hint) = if mask.lists_header(name) {
-                ("it carries a limit key, a JWT or a `require` value", "remove it from the field")
+                (
+                    "it carries a limit key or a JWT, or `require` or `redact_headers` lists it",
+                    "remove it from the field",
+                )
             } else {
                 ("its name suggests a credential", "if it is public, add it to `access_log.unmask`")
             };
@@ -70,8 +75,8 @@ fn warn_about_masking(
     for name in &options.secrets.public {
         if mask.lists_header(name) || mask.lists_parameter(name) {
             let message = format!(
-                "`{name}` stays masked, because a rate limit, JWT authentication, `require` or \
-                 `redact_query` uses it"
+                "`{name}` stays masked, because a rate limit, JWT authentication, `require`, \
+                 `redact_headers` or `redact_query` uses it"
             );
             diagnostics.warn("access_log.unmask", message, "remove it from `unmask`");
         }

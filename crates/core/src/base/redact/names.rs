@@ -15,7 +15,8 @@ const ABBREVIATIONS: &[&str] = &["sid", "sig"];
 /// Words that can follow a secret word in a joined form, as in `jsessionid`.
 #[rustfmt::skip]
 const JOINED_ENDINGS: &[&str] = &[
-    "code", "confirm", "confirmation", "data", "hash", "id", "key", "new", "old", "string", "value",
+    "code", "confirm", "confirmation", "data", "guid", "hash", "id", "key", "new", "old", "string",
+    "uuid", "value",
 ];
 
 /// Words that make a following `key` a credential.
@@ -26,6 +27,8 @@ const KEY_QUALIFIERS: &[&str] = &[
     "internal", "licence", "license", "login", "master", "origin", "partner", "private", "proxy",
     "recovery", "reset", "security", "server", "service", "shared", "signing", "ssh", "stream",
     "subscription", "tenant", "user", "webhook", "write",
+    // Services whose credential header has no other secret word.
+    "clickhouse", "fastly", "insert", "openai",
 ];
 
 /// Words that make a following `key` an index into data.

@@ -15,11 +15,12 @@ use crate::node::routing::site::{echo_backend, rule_keys};
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::TEST_TIMEOUT;
 
-/// `Member-No` is a limit key, which `unmask` also lists.
+/// `Member-No` is a limit key, which `unmask` also lists. Both `redact` lists have `X-Acme-Key`.
 const SECRET_NAMES: &str = "access_token accessToken password passwd2 user.pwd client_secret \
     jsessionid PHPSESSID ASPSESSIONIDQQGG connect.sid apikey CDNkey X-Api-Key x-rapidapi-key key \
     csrftoken csrfmiddlewaretoken _wpnonce sig X-Amz-Signature X-Amz-Credential AWSAccessKeyId \
-    Ocp-Apim-Subscription-Key X-Auth X-Auth-Request-Access-Token Authorization Cookie totp Member-No";
+    Ocp-Apim-Subscription-Key X-Auth X-Auth-Request-Access-Token Authorization Cookie totp Member-No \
+    X-ClickHouse-Key sessionguid X-Acme-Key";
 
 /// `unmask` lists `pageToken`.
 const HARMLESS_NAMES: &str = "passengers compass X-Cache-Bypass sort_key sortKey keyword monkey \
@@ -74,7 +75,8 @@ async fn every_output_masks_the_same_values() {
         headers.join(", "),
     );
     let config = format!(
-        "access_log: {{ output: {}, redact_query: birth_date, unmask: [page_token, member_no], \
+        "access_log: {{ output: {}, redact_query: [birth_date, x_acme_key], \
+         redact_headers: X-Acme-Key, unmask: [page_token, member_no], \
          add_fields: {{ all: '{}' }} }}\ntracing: {{ endpoint: 'http://{}' }}\n{}",
         log.display(),
         field.join(" "),
