@@ -332,6 +332,26 @@ async fn cookie_shared_by_grouped_and_plain_routes_is_stable() {
 }
 
 #[tokio::test]
+async fn restarted_canary_does_not_regain_its_earlier_clients() {
+    let (stable, canary) = (named_backend("stable").await, named_backend("canary").await);
+    let plan_with = |stable_weight, canary_weight| {
+        let mut plan = sticky_plan(&[stable.address]);
+        plan.http.as_mut().unwrap().routes = vec![sticky_route(
+            "api",
+            &[(stable_weight, &[stable.address]), (canary_weight, &[canary.address])],
+        )];
+        plan
+    };
+    let (proxy, mut browser) = (Proxy::start(plan_with(0, 1)).await, Browser::default());
+    assert_eq!(backend_name(&browser.get(&proxy, "/api").await), "canary");
+    browser.get(&proxy, "/").await;
+    for canary_weight in [0, 1] {
+        proxy.reload(plan_with(99, canary_weight)).await;
+        assert_eq!(backend_name(&browser.get(&proxy, "/api").await), "stable");
+    }
+}
+
+#[tokio::test]
 async fn only_a_route_with_the_same_split_selects_the_group() {
     let (a, b) = (named_backend("a").await, named_backend("b").await);
     let canary = named_backend("canary").await;

@@ -29,7 +29,8 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     };
     let (choice, now) =
         (SelectionParams::for_client(request.client), (time::unix_ms() / 1000) as u32);
-    if groups.pools().len() > 1
+    // Groups with weight 0 count, so that the cookie records a move away from a stopped canary.
+    if cx.route.parts.pools.len() > 1
         && let Some(cookies) = sticky.read_split_cookies(cx.head.fields, now)
         && let Some(pool) = select_group(cx, groups, &cookies)
     {
