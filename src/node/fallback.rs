@@ -30,11 +30,8 @@ pub(super) async fn start_with_fallback(
         let run_loop = RunLoop { requires_revision, ..run_loop.clone() };
         Node::start_as(plan, Some(run_loop)).await
     };
-    let stores = store.into_iter().flat_map(|store| {
-        let latest = fallback.is_none().then(|| store.load(path));
-        latest.into_iter().chain([store.before_restart().load(path)])
-    });
-    let copies: Vec<_> = stores.flatten().filter(|(saved, _)| saved.plan != plan).collect();
+    let mut copies = store.map(|store| saved_plans(store, path)).unwrap_or_default();
+    copies.retain(|(saved, _)| *saved != plan);
     let report_own_fallback = |node: Arc<Node>| {
         if let Some(Fallback { reason, files, saved_at }) = &fallback {
             node.report_fallback(saved_at, reason, files.clone());
@@ -47,7 +44,7 @@ pub(super) async fn start_with_fallback(
     };
     let lacks_revision = matches!(error, BootError::SharedConfig(SharedConfigError::Stored(_)));
     for (saved, saved_at) in copies {
-        if let Ok(node) = start(saved.plan, lacks_revision).await {
+        if let Ok(node) = start(saved, lacks_revision).await {
             node.report_fallback(&saved_at, &error.to_string(), FileFingerprints::default());
             return Ok(node);
         }
@@ -59,4 +56,41 @@ pub(super) async fn start_with_fallback(
         }
         false => Err(error.to_string()),
     }
+}
+
+/// The saved configurations in the order in which to try them, with the times when they were saved.
+fn saved_plans(store: &LastGoodStore, path: &Path) -> Vec<(Plan, String)> {
+    let load = |store: &LastGoodStore| {
+        store.load(path).ok().map(|(loaded, saved_at)| (loaded.plan, saved_at))
+    };
+    match (load(store), load(&store.before_restart())) {
+        (Some((latest, saved_at)), Some((earlier, _))) => {
+            let as_running = with_startup_settings(latest.clone(), earlier);
+            vec![(latest, saved_at.clone()), (as_running, saved_at)]
+        }
+        (latest, earlier) => Vec::from_iter(latest.or(earlier)),
+    }
+}
+
+/// Rebuilds what was running while a restart was pending: the `latest` rules and credentials, with
+/// the settings of `earlier` that only a restart changes. The earlier rules could admit revoked users.
+fn with_startup_settings(mut latest: Plan, earlier: Plan) -> Plan {
+    let (node, started) = (&mut latest.node, earlier.node);
+    node.workers = started.workers;
+    node.log.format = started.log.format;
+    node.tcp = started.tcp;
+    node.admin.listen = started.admin.listen;
+    node.admin.health = started.admin.health;
+    node.admin.trusted_origins = started.admin.trusted_origins;
+    if node.admin.token.is_none() {
+        node.admin.token = started.admin.token;
+        node.admin.token_file = started.admin.token_file;
+    }
+    if started.cluster.is_none() {
+        node.floating_ips = started.floating_ips;
+    }
+    node.cluster = started.cluster;
+    node.state_dir_key = started.state_dir_key;
+    latest.acme.state_dir = earlier.acme.state_dir;
+    latest
 }

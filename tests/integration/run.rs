@@ -475,7 +475,7 @@ fn reloaded_setting_that_cannot_start_does_not_replace_the_last_good_config() {
     let (file, saved) = (dir.path().join("lb.yaml"), dir.path().join("last-good/last-good.json"));
     let (listen, admin, busy) =
         (free_port(), free_port(), TcpListener::bind("127.0.0.1:0").unwrap());
-    let write = |keys: &str| {
+    let write = |keys: &str, listen: u16| {
         let text = format!(
             "shutdown_timeout: 100ms
 admin: {{ listen: '127.0.0.1:{admin}', {keys} }}
@@ -483,10 +483,11 @@ rules: [{{ listen: '127.0.0.1:{listen}', backends: ['127.0.0.1:1'], health_check
         );
         fs::write(&file, text).unwrap();
     };
-    write("");
+    write("", listen);
     let mut node = start_with_last_good(&file);
     assert!(becomes_true(TIMEOUT, || saved.exists()), "the node did not start");
-    write(&format!("health_endpoint: '{}'", busy.local_addr().unwrap()));
+    let added = free_port();
+    write(&format!("health_endpoint: '{}'", busy.local_addr().unwrap()), added);
     assert!(becomes_true(TIMEOUT, || fs::read_to_string(&saved)
         .unwrap()
         .contains("health_endpoint")));
@@ -494,6 +495,7 @@ rules: [{{ listen: '127.0.0.1:{listen}', backends: ['127.0.0.1:1'], health_check
     node.wait_for_exit(TIMEOUT).expect("the node did not exit");
     let _node = start_with_last_good(&file);
     assert!(becomes_true(TIMEOUT, || status(admin).contains("LAST GOOD CONFIGURATION")));
+    assert!(is_listening(added) && !is_listening(listen), "the node runs outdated rules");
 }
 
 #[test]
