@@ -69,13 +69,14 @@ impl BackendMonitor {
         addresses: &[IpAddr],
     ) -> BTreeMap<IpAddr, UnreachablePools> {
         let (mut previous, mut outages) = (std::mem::take(&mut self.pools), Vec::new());
+        let idle = snapshot.idle_pools();
         for rule in &snapshot.rules {
             for (index, pool) in rule.serving_pools().enumerate() {
                 let mut backends = pool.snapshot().backends;
                 backends.retain(|backend| {
                     backend.state != BackendState::Draining && backend.weight > 0
                 });
-                if !backends.is_empty() {
+                if !backends.is_empty() && !idle.contains(pool) {
                     let key = (rule.plan.name.to_string(), index);
                     let mut history = previous.remove(&key).unwrap_or_default();
                     history.update(now, pool, &backends);

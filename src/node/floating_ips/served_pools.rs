@@ -16,11 +16,13 @@ pub(super) fn list(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<(IpAddr, Po
     let mut lists: Vec<_> = addresses.iter().map(|address| (*address, Pools::default())).collect();
     let mut rules: Vec<_> = snapshot.rules.iter().collect();
     rules.sort_by_cached_key(|rule| rule.plan.name.to_string());
+    let idle = snapshot.idle_pools();
     for rule in rules {
         for pool in rule.serving_pools().filter(|pool| pool.plan().check.kind.is_some()) {
             let (name, check) = (pool.plan().rule.to_string(), &pool.plan().check);
             let delay = check.interval * CONFIRMING_CHECKS + check.timeout + VOTE_DELAY;
-            let is_served = pool.snapshot().backends.iter().any(is_healthy);
+            // No client uses a group with weight 0, so its failure is no reason to move.
+            let is_served = idle.contains(pool) || pool.snapshot().backends.iter().any(is_healthy);
             for (address, pools) in &mut lists {
                 if rule.plan.listen.iter().any(|listener| accepts(listener, *address)) {
                     pools.push(&name, is_served, delay);

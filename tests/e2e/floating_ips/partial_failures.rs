@@ -211,7 +211,7 @@ fn holder_that_loses_one_local_pool_hands_over_until_it_recovers() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
     let dir = site.dir.path().to_owned();
-    let _backends = ["shared", "n0", "n1"].map(|name| {
+    let _backends = ["shared", "n0", "n1", "n0-canary"].map(|name| {
         let backend = UnixListener::bind(dir.join(name)).unwrap();
         // The backlog holds all health checks of the test.
         socket2::SockRef::from(&backend).listen(4096).unwrap();
@@ -226,7 +226,14 @@ fn holder_that_loses_one_local_pool_hands_over_until_it_recovers() {
                 dir.join(name).display()
             )
         });
-        config.replace("rules:", &format!("rules:{}", rules.concat()))
+        // Only n0 runs the canary, which must not matter while its weight is 0.
+        let idle_canary = format!(
+            "\n  - {{ name: split, listen: '[::]:83', protocol: http, routes: [{{ name: app, \
+             match: {{ path_prefix: / }}, groups: [{{ weight: 1, backends: ['unix:{0}/shared'] }}, \
+             {{ weight: 0, backends: ['unix:{0}/{local}-canary'] }}] }}] }}",
+            dir.display()
+        );
+        config.replace("rules:", &format!("rules:{}{idle_canary}", rules.concat()))
     });
     std::fs::rename(dir.join("n0"), dir.join("moved")).unwrap();
     wait_holder(&site, 1);
