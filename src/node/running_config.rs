@@ -60,7 +60,10 @@ impl Node {
         bytes: u64,
     ) -> Result<String, CommandError> {
         let deadline = time::now() + MEMORY_TIMEOUT;
-        while !self.memory.has_room_for(bytes) {
+        let _reservation = loop {
+            if let Some(reservation) = self.memory.reserve(bytes) {
+                break reservation;
+            }
             if time::now() >= deadline {
                 return Err(Unavailable(format!(
                     "showing this configuration needs about {} MiB of memory, which would make the \
@@ -70,7 +73,7 @@ impl Node {
             }
             release_free_memory();
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
-        }
+        };
         let node = Arc::clone(self);
         let render = move || {
             let text = node.render_config(&query);

@@ -25,6 +25,8 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 /// A search that finds no connection to close is followed by a pause of this many times its
 /// duration, which bounds its CPU use on a node with many idle connections.
 const SEARCH_PAUSE_FACTOR: u32 = 10;
+/// How long a reservation still applies after it is dropped, so that a response can be sent and freed.
+const RESERVATION_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The node's handle to the thread, which stops when this is dropped.
 pub(in crate::node) struct MemoryMonitor {
@@ -45,13 +47,27 @@ impl Drop for JoinOnDrop {
     }
 }
 
-/// The latest state, for metrics.
+/// Keeps the node from closing connections because of a temporary allocation.
+pub(in crate::node) struct MemoryReservation(Arc<Mutex<Status>>);
+
+impl Drop for MemoryReservation {
+    fn drop(&mut self) {
+        let mut status = self.0.lock();
+        status.reservations -= 1;
+        status.grace_period_end = Some(time::now() + RESERVATION_GRACE_PERIOD);
+    }
+}
+
+/// The state that the thread shares with the node.
 #[derive(Clone, Copy, Default)]
 struct Status {
     budget: Budget,
     pressure: MemoryPressure,
     /// How often each step has started, indexed by [`MemoryPressure`].
     starts: [u64; 4],
+    reservations: usize,
+    /// When the last dropped reservation stops applying.
+    grace_period_end: Option<Instant>,
 }
 
 impl MemoryMonitor {
@@ -101,14 +117,20 @@ impl MemoryMonitor {
         Budget::new(setting, self.first_sample).limit
     }
 
-    /// Whether the node can allocate `bytes` more without starting to reject requests.
-    pub(in crate::node) fn has_room_for(&self, bytes: u64) -> bool {
-        let budget = self.status.lock().budget;
-        !Budget { used: budget.used + bytes, ..budget }.starts(RejectRequests)
+    /// Admits a temporary allocation of `bytes`, unless it would make the node reject requests.
+    /// Callers must take turns, because only memory that is already allocated counts as used.
+    pub(in crate::node) fn reserve(&self, bytes: u64) -> Option<MemoryReservation> {
+        let mut status = self.status.lock();
+        let expected = Budget { used: status.budget.used + bytes, ..status.budget };
+        if expected.starts(RejectRequests) {
+            return None;
+        }
+        status.reservations += 1;
+        Some(MemoryReservation(Arc::clone(&self.status)))
     }
 
     pub(in crate::node) fn collect(&self, out: &mut dyn Sink) {
-        let Status { budget, pressure, starts } = *self.status.lock();
+        let Status { budget, pressure, starts, .. } = *self.status.lock();
         let help = "Memory that counts against the memory limit.";
         out.gauge("tidegate_memory_used_bytes", help, &[], budget.used as f64);
         let help = "The memory limit in effect, or 0 if there is none.";
@@ -184,7 +206,7 @@ impl MonitorThread {
     /// Samples the usage. Near the limit, it first returns freed memory to the kernel, so that this
     /// memory does not trigger a step.
     fn measure(&mut self, now: Instant) -> Budget {
-        let budget = Budget::new(self.setting, self.source.sample(now));
+        let budget = self.sample(now);
         let is_closing = self.state.pressure() >= CloseConnections;
         let may_close = is_closing || budget.starts(CloseConnections);
         let is_near_limit = self.state.pressure() > Normal || budget.starts(StopCompressing);
@@ -195,9 +217,17 @@ impl MonitorThread {
         {
             self.next_release = now + RELEASE_INTERVAL;
             self.source.release();
-            return Budget::new(self.setting, self.source.sample(now));
+            return self.sample(now);
         }
         budget
+    }
+
+    fn sample(&mut self, now: Instant) -> Budget {
+        let budget = Budget::new(self.setting, self.source.sample(now));
+        // Read after sampling, so that no sample includes an allocation without its reservation.
+        let Status { reservations, grace_period_end, .. } = *self.status.lock();
+        let has_reservation = reservations > 0 || grace_period_end.is_some_and(|end| now < end);
+        Budget { has_reservation, ..budget }
     }
 
     /// Closes HTTP connections without a request in flight, oldest first. Returns the updated `idle`.

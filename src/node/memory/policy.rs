@@ -38,6 +38,9 @@ pub(super) struct Budget {
     pub(super) limit: Option<u64>,
     /// Whether `used` includes socket buffers.
     pub(super) includes_sockets: bool,
+    /// Whether `used` includes a temporary allocation. Connections are then closed only to avoid
+    /// rejecting requests.
+    pub(super) has_reservation: bool,
 }
 
 impl Budget {
@@ -52,17 +55,17 @@ impl Budget {
         let room = auto.zip(limit).map_or(0, |(auto, limit)| auto.saturating_sub(limit));
         let kernel = sample.kernel.saturating_sub(room);
         let includes_sockets = kernel > 0 && sample.has_socket_buffers;
-        Budget { used: sample.process + kernel, limit, includes_sockets }
+        Budget { used: sample.process + kernel, limit, includes_sockets, has_reservation: false }
     }
 
     /// Whether usage is high enough for `step` to start.
     pub(super) fn starts(&self, step: MemoryPressure) -> bool {
-        self.limit.is_some_and(|limit| self.used >= percent(limit, threshold_percent(step)))
+        self.limit.is_some_and(|limit| self.used >= percent(limit, self.threshold_percent(step)))
     }
 
     /// How many bytes must be freed for `step` to end.
     pub(super) fn excess(&self, step: MemoryPressure) -> u64 {
-        let end_percent = threshold_percent(step).saturating_sub(HYSTERESIS_PERCENT);
+        let end_percent = self.threshold_percent(step).saturating_sub(HYSTERESIS_PERCENT);
         self.limit.map_or(0, |limit| self.used.saturating_sub(percent(limit, end_percent)))
     }
 
@@ -86,10 +89,21 @@ impl Budget {
     /// threshold for closing connections by much.
     pub(super) fn sample_interval(&self, workers: usize) -> Duration {
         let Some(limit) = self.limit else { return MAX_SAMPLE_INTERVAL };
-        let room = percent(limit, threshold_percent(StopCompressing)).saturating_sub(self.used);
+        let room =
+            percent(limit, self.threshold_percent(StopCompressing)).saturating_sub(self.used);
         let bytes = room.max(percent(limit, HYSTERESIS_PERCENT));
         Duration::from_secs_f64(bytes as f64 / (MAX_GROWTH_PER_WORKER * workers.max(1) as f64))
             .clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL)
+    }
+
+    /// The usage at which `step` starts, in percent of the limit.
+    fn threshold_percent(&self, step: MemoryPressure) -> u64 {
+        match step {
+            Normal => 0,
+            StopCompressing => 70,
+            CloseConnections if !self.has_reservation => 80,
+            CloseConnections | RejectRequests => 95,
+        }
     }
 }
 
@@ -150,16 +164,6 @@ pub(super) fn count_to_close(sizes: &[usize], excess: u64) -> usize {
     sizes.iter().take(sizes.len().div_ceil(4)).take_while(is_needed).count()
 }
 
-/// The usage at which `step` starts, in percent of the limit.
-fn threshold_percent(step: MemoryPressure) -> u64 {
-    match step {
-        Normal => 0,
-        StopCompressing => 70,
-        CloseConnections => 80,
-        RejectRequests => 95,
-    }
-}
-
 fn percent(bytes: u64, percent: u64) -> u64 {
     (u128::from(bytes) * u128::from(percent) / 100) as u64
 }
@@ -170,7 +174,7 @@ mod tests {
     use crate::base::time;
 
     fn budget(used: u64) -> Budget {
-        Budget { used, limit: Some(100), includes_sockets: false }
+        Budget { used, limit: Some(100), ..Budget::default() }
     }
 
     #[test]
@@ -224,6 +228,14 @@ mod tests {
     }
 
     #[test]
+    fn reservation_defers_closing_until_requests_would_be_rejected() {
+        let (mut state, now) = (PressureState::default(), time::now());
+        let steps = [94, 94, 95, 90]
+            .map(|used| state.update(Budget { has_reservation: true, ..budget(used) }, 0, now));
+        assert_eq!(steps, [StopCompressing, StopCompressing, CloseConnections, StopCompressing]);
+    }
+
+    #[test]
     fn sudden_rise_leaves_time_to_close_idle_connections() {
         let (mut state, start) = (PressureState::default(), time::now());
         let steps = [0, 1, 249, 250]
@@ -253,7 +265,7 @@ mod tests {
     #[test]
     fn sampling_speeds_up_near_the_limit() {
         let interval = |used, limit, workers| {
-            Budget { used, limit, includes_sockets: false }.sample_interval(workers).as_millis()
+            Budget { used, limit, ..Budget::default() }.sample_interval(workers).as_millis()
         };
         assert_eq!(interval(0, None, 1), 1000);
         assert_eq!(interval(0, Some(1 << 40), 1), 1000);

@@ -109,3 +109,25 @@ async fn idle_http3_connections_and_unfinished_handshakes_close() {
     assert_eq!(read_to_end(handshake).await, b"");
     assert_eq!(streaming.get("https://localhost/").await.head.status(), 200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_show_defers_closing_connections() {
+    let fixture = Fixture::start().await;
+    let route = |i| format!("{{ match: {{ host: h{i}.test }}, respond: {{ status: 200 }} }}");
+    let routes: Vec<_> = (0..2000).map(route).collect();
+    let keys = format!("compression: true, routes: [{}]", routes.join(", "));
+    let config =
+        format!("max_memory: 100MiB\n{}", fixture.rules.replace("compression: true", &keys));
+    assert_eq!(fixture.node.reload(&config).await, ReloadOutcome::Applied);
+    let _downloads = fixture.open_streams(10).await;
+
+    let requested_at = Instant::now();
+    fixture.node.get_json::<Value>("/api/v1/config").await;
+    fixture.usage.0.store(85, SeqCst);
+    wait_until("the reservation ends", async || {
+        fixture.metric("closed_connections_total").await == 1
+    })
+    .await;
+    // This is a lower bound, so a slow host cannot break it.
+    assert!(requested_at.elapsed().as_secs() >= 5, "a download was reset in the grace period");
+}
