@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::policy::{Budget, MIN_CLOSED_BYTES, MIN_IDLE_TIME, PressureState, count_to_close};
+use super::policy::{
+    Budget, MIN_CLOSED_BYTES, MIN_IDLE_TIME, PressureState, count_to_close, frees_enough,
+};
 use super::source::{MemorySample, MemorySource};
 use crate::base::metrics::Sink;
 use crate::base::{NodeName, time};
@@ -233,8 +235,11 @@ impl MonitorThread {
     /// Closes HTTP connections without a request in flight, oldest first. Returns the updated `idle`.
     fn close_idle(&mut self, idle: IdleMemory, budget: Budget, now: Instant) -> IdleMemory {
         let budget = budget.without(idle.closing);
-        let mut selected =
-            self.control.close_idle(budget.excess(CloseConnections), now - MIN_IDLE_TIME);
+        let excess = match budget.is_worth_closing_idle(idle.open, self.state.pressure()) {
+            true => budget.excess(CloseConnections),
+            false => 0,
+        };
+        let mut selected = self.control.close_idle(excess, now - MIN_IDLE_TIME);
         let urgent = budget.without(selected).urgent_excess(idle.open.saturating_sub(selected));
         selected += self.control.close_idle(urgent, now);
         let closing = idle.closing + selected;
@@ -254,7 +259,7 @@ impl MonitorThread {
         let mut holders = self.control.holders(MIN_CLOSED_BYTES, budget.includes_sockets);
         let total: u64 = holders.iter().map(|holder| holder.bytes as u64).sum();
         // If almost all of the excess is held elsewhere, closing would only break healthy transfers.
-        let is_futile = self.state.pressure() < RejectRequests && total < excess / 10;
+        let is_futile = self.state.pressure() < RejectRequests && !frees_enough(total, excess);
         if holders.is_empty() || is_futile {
             self.next_search = started + (time::now() - started) * SEARCH_PAUSE_FACTOR;
             return;

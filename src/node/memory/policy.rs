@@ -79,6 +79,16 @@ impl Budget {
         self.limit.map_or(0, |limit| idle.saturating_sub(percent(limit, SPARED_IDLE_PERCENT)))
     }
 
+    /// Whether the `idle` bytes justify closing their connections, which fails any request that is
+    /// already on its way. Any amount does if the alternative is to reject requests.
+    pub(super) fn is_worth_closing_idle(&self, idle: u64, pressure: MemoryPressure) -> bool {
+        // Without a minimum, a node that stays just above the end of the step would close them all.
+        let min_excess = percent(self.limit.unwrap_or(0), HYSTERESIS_PERCENT);
+        pressure == RejectRequests
+            || self.starts(RejectRequests)
+            || frees_enough(idle, self.excess(CloseConnections).max(min_excess))
+    }
+
     /// How many of the `idle` bytes to free without waiting for [`MIN_IDLE_TIME`].
     pub(super) fn urgent_excess(&self, idle: u64) -> u64 {
         let Some(limit) = self.limit else { return 0 };
@@ -148,6 +158,11 @@ impl PressureState {
         };
         self.pressure
     }
+}
+
+/// Whether closing connections that hold `bytes` removes a useful part of `excess`.
+pub(super) fn frees_enough(bytes: u64, excess: u64) -> bool {
+    bytes >= excess / 10
 }
 
 /// How many connections to close to free `excess` bytes. `sizes` are their sizes, largest first.
@@ -249,6 +264,21 @@ mod tests {
         assert_eq!(budget(99).urgent_excess(50), 14);
         assert_eq!(budget(99).urgent_excess(8), 3);
         assert_eq!(budget(99).urgent_excess(5), 0);
+    }
+
+    #[test]
+    fn idle_connections_are_closed_only_for_a_benefit() {
+        for (used, idle, pressure, expected) in [
+            (751, 4, CloseConnections, false),
+            (751, 5, CloseConnections, true),
+            (940, 18, CloseConnections, false),
+            (940, 19, CloseConnections, true),
+            (950, 1, CloseConnections, true),
+            (910, 1, RejectRequests, true),
+        ] {
+            let budget = Budget { limit: Some(1000), ..budget(used) };
+            assert_eq!(budget.is_worth_closing_idle(idle, pressure), expected, "{idle} of {used}");
+        }
     }
 
     #[test]

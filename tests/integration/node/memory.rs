@@ -102,7 +102,7 @@ impl Fixture {
 }
 
 /// Responds with 2000 bytes of text. For `/endless`, they are the start of a much longer body.
-/// `/socket` switches protocols and echoes.
+/// `/socket` switches protocols and echoes. `/upload` waits for a body that ends with an empty line.
 async fn serve_text(socket: TcpStream) {
     let mut socket = BufReader::new(socket);
     let mut head = String::new();
@@ -115,6 +115,11 @@ async fn serve_text(socket: TcpStream) {
                 let (mut reader, mut writer) = socket.get_mut().split();
                 let _ = tokio::io::copy(&mut reader, &mut writer).await;
                 return;
+            }
+            if head.starts_with("POST /upload") {
+                head.clear();
+                let _ = socket.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await;
+                continue;
             }
             let length =
                 if std::mem::take(&mut head).contains("/endless") { 1 << 30 } else { 2000 };
