@@ -36,6 +36,9 @@ async fn preflights_skip_metered_limits_and_limits_by_api_key() {
         ("key: 'cookie:session'", "", FREE),
         ("key: 'header:X-Api-Key'", "X-Api-Key: k\r\n", COUNTED),
         (METERED, "Authorization: Bearer a\r\n", COUNTED),
+        ("key: 'query:key'", "", FREE),
+        ("key: [client, 'query:key']", "", FREE),
+        ("key: 'query:key'", "Cookie: a=b\r\n", COUNTED),
         ("key: client", "", COUNTED),
         ("key: 'header:X-Forwarded-For'", "", COUNTED),
     ] {

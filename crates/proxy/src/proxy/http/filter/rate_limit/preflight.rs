@@ -31,7 +31,7 @@ impl RateLimitFilter {
     }
 
     /// Removes the metered and per-user limits from `keys` if the request is a preflight. Browsers
-    /// send neither a token nor an API key with a preflight, so a request with either still counts.
+    /// send neither a token nor an API key header with a preflight, so a request with either counts.
     #[cold]
     pub(in crate::proxy::http::filter) fn exempt_preflight(
         &self,
@@ -51,7 +51,12 @@ impl RateLimitFilter {
 
 fn is_metered_or_per_user(limit: &RequestLimit) -> bool {
     let plan = limit.plan();
-    plan.charge.is_some() || plan.needs_auth() || credential_names(limit).next().is_some()
+    // A preflight has the URL of the call that it announces, so the key would pay for both.
+    let has_query_key = limit.value_names().any(|name| name.starts_with("query:"));
+    plan.charge.is_some()
+        || plan.needs_auth()
+        || has_query_key
+        || credential_names(limit).next().is_some()
 }
 
 /// The headers and cookies in the key of `limit` that a browser omits from a preflight.
