@@ -21,6 +21,16 @@ impl Node {
         LimitSummary::new(&self.plan().rules, self.boot_plan.cluster.as_ref())
     }
 
+    /// The warnings about single limits from an automatic reload that no command has reported. The
+    /// file watcher usually applies an edit before the operator starts the upgrade.
+    pub(super) fn unreported_limit_warnings(&self) -> Vec<String> {
+        let warnings = self.reload_status.unreported_warnings().into_iter();
+        warnings
+            .filter(|warning| warning.starts_with(limit_edits::WARNING_PREFIX))
+            .map(|warning| format!("{warning} (already applied by the last reload)"))
+            .collect()
+    }
+
     /// Compares `next` with the running configuration. The lookups run concurrently, so that their
     /// timeouts do not add up. `next` must have passed [`Node::check_new_services`].
     pub(super) async fn change_warnings(&self, next: &Plan) -> ChangeWarnings {

@@ -141,6 +141,11 @@ impl ReloadStatus {
         ConfigStatus { reloads: applied + rejected, ..ConfigStatus::clone(&self.status.load()) }
     }
 
+    /// The warnings of the last change, unless a `tidegate reload` has reported them.
+    pub(super) fn unreported_warnings(&self) -> Vec<String> {
+        if self.unreported.load(Relaxed) { self.status.load().warnings.clone() } else { Vec::new() }
+    }
+
     /// The numbers of applied and rejected reloads.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.applied.load(Acquire), self.rejected.load(Acquire))

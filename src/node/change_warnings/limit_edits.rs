@@ -9,6 +9,8 @@ use humantime::format_duration;
 use super::limit_summary::{CountedLimit, LimitSummary, UserSource};
 use crate::traffic::request_limits::find_counterparts;
 
+/// The start of each warning about a single limit.
+pub(super) const WARNING_PREFIX: &str = "rate limit ";
 /// The counts of a shorter window expire too soon to be worth a warning.
 const MIN_WINDOW_MS: u64 = 10_000;
 /// Maximum number of warnings that are listed individually.
@@ -59,8 +61,9 @@ pub(in crate::node) fn limit_warnings(
             }
         }
         effects.extend(unmatched_overrides(old, new));
-        warnings
-            .extend(effects.iter().map(|effect| format!("rate limit `{}`: {effect}", new.name)));
+        warnings.extend(
+            effects.iter().map(|effect| format!("{WARNING_PREFIX}`{}`: {effect}", new.name)),
+        );
     }
     if warnings.len() > MAX_WARNINGS {
         let omitted = warnings.split_off(MAX_WARNINGS - 1).len();

@@ -148,8 +148,9 @@ impl Node {
         }
         let previous = NodeProcess { pid: std::process::id(), version: local_version().to_owned() };
         let (current, connections) = (NodeProcess { pid, version }, self.workers.live());
-        let warnings = prepared.warnings;
+        let mut warnings = prepared.warnings;
         warnings.iter().for_each(|warning| tracing::warn!("upgrade: {warning}"));
+        warnings.extend(self.unreported_limit_warnings());
         Ok((Upgraded { previous, current, connections, warnings }, link, requests))
     }
 }

@@ -5,7 +5,7 @@ use std::{fs, thread};
 
 use serde_json::Value;
 
-use super::{UpgradableNode, get};
+use super::{TIMEOUT, UpgradableNode, get, wait_until};
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{acquire_permit, binary};
 
@@ -74,4 +74,23 @@ fn upgrade_and_reload_warn_about_a_new_window() {
     fs::rename(node.path("edited"), node.config_path()).unwrap();
     let output = node.command("reload").unwrap();
     assert!(output.contains(&format!("{warning} from 1h to 2h")), "{output}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn upgrade_warns_about_edits_that_the_file_watcher_has_reloaded() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (node, _) = start("", OVERRIDE);
+    let config = fs::read_to_string(node.config_path()).unwrap().replace("300d", "1h");
+    let cluster = format!("cluster: {{ node_name: n, bind_addr: '{}' }}", free_loopback_addr());
+    fs::write(node.path("edited"), format!("{config}\n{cluster}\n")).unwrap();
+    fs::rename(node.path("edited"), node.config_path()).unwrap();
+    wait_until("the edit is reloaded", TIMEOUT, || {
+        node.status()["config"]["warnings"].to_string().contains("window changes").then_some(())
+    });
+    let output = node.command("upgrade").unwrap();
+    assert!(output.contains("to 1h (already applied by the last reload)"), "{output}");
+    assert_eq!(output.matches("adding `cluster` restarts").count(), 1, "{output}");
+    let output = node.command("upgrade").unwrap();
+    assert!(!output.contains("usage counts"), "{output}");
 }
