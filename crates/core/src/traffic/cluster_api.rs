@@ -125,6 +125,16 @@ pub trait LevelSink: Send + Sync {
     #[doc(hidden)]
     fn restore_buckets(&self, _saved: SavedBuckets) {}
 
+    /// The IDs of the tiers of all plans.
+    #[doc(hidden)]
+    fn plan_ids(&self) -> Vec<LimitId> {
+        Vec::new()
+    }
+
+    /// Receives the [`LevelSink::plan_ids`] of the previous process, before its buckets.
+    #[doc(hidden)]
+    fn restore_plan_ids(&self, _saved: Vec<LimitId>) {}
+
     /// The identities of the HTTP limits, which are saved together with their usage.
     #[doc(hidden)]
     fn identities(&self) -> Vec<LimitIdentity> {

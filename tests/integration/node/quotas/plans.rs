@@ -104,3 +104,39 @@ async fn plan_that_is_lowered_and_then_raised_keeps_its_usage() {
     }
     assert_eq!(admitted_as(&node, "alice-pro").await, 4);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_copies_the_base_usage_only_to_new_plans() {
+    let auth = auth_service().await;
+    // Both quotas refill 2 tokens per second. The first has the window of the base quota.
+    for pro in ["5184000", "{ requests_per_second: 2, burst: 20 }"] {
+        for is_clustered in [false, true] {
+            let (dir, host) = (tempfile::tempdir().unwrap(), unique_host());
+            let config = |host, more: &str| {
+                let rule = rule(&auth, &format!("key: user, plans: {{ pro: {pro}, {more} }}"));
+                let mut config = web_rule(host, &rule);
+                writeln!(config, "state_dir: {}", dir.path().display()).unwrap();
+                if is_clustered {
+                    writeln!(config, "cluster: {{ node_name: n, bind_addr: '{host}:7946' }}")
+                        .unwrap();
+                }
+                config
+            };
+            let node = TestNode::start(host, &config(host, "")).await;
+            assert_eq!(admitted_as(&node, "alice-free").await, 2);
+            wait_until("the plan has refilled", || async { pro_usage(&node).await == 0 }).await;
+            node.node.drain().await;
+            drop(node);
+
+            let host = unique_host();
+            let node = TestNode::start(host, &config(host, "internal: 5")).await;
+            assert_eq!(pro_usage(&node).await, 0, "{pro}, clustered: {is_clustered}");
+            assert_eq!(admitted_as(&node, "alice-internal").await, 3, "clustered: {is_clustered}");
+        }
+    }
+}
+
+async fn pro_usage(node: &TestNode) -> u64 {
+    let usage = key_usage(node, KeyAction::Show, "alice", None).await;
+    usage.limits.iter().find(|row| row.plan.as_deref() == Some("pro")).unwrap().used
+}

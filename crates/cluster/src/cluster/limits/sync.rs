@@ -127,6 +127,8 @@ pub struct LimitSync {
     tier_keys: TierKeys,
     /// When each tier became one of the plans of its limit.
     plans_since: BTreeMap<LimitId, Instant>,
+    /// The plans that have counted all current usage of their limit, also before a restart.
+    complete_plans: BTreeSet<LimitId>,
     legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     reservations: Reservations,
     catch_up: CatchUp,
@@ -189,6 +191,7 @@ impl LimitSync {
             resets: Resets::default(),
             tier_keys: TierKeys::default(),
             plans_since: BTreeMap::new(),
+            complete_plans: BTreeSet::new(),
             legacy_requests: BTreeMap::new(),
             reservations: Reservations::default(),
             catch_up: CatchUp::default(),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   file    | "tidegate usage 1\n" | block … | SipHash of all preceding bytes 8 |
-//!   block   | table 1 | Unix milliseconds 8 | length 2 | UsageRecords, resets or an identity |
+//!   block   | table 1 | Unix milliseconds 8 | length 2 | UsageRecords, resets, an identity or a tier ID |
 //! ```
 //!
 //! Numbers are big-endian. A reader skips blocks of an unknown table.
@@ -26,6 +26,10 @@ const IDENTITY: u8 = 4;
 /// The table number of a block of admissions that no owner has counted. Its only actor identifies
 /// the period of node scope.
 const UNREPORTED: u8 = 5;
+/// The table number of a block with the tier ID of one plan.
+const PLAN: u8 = 6;
+/// Like [`PLAN`], for a plan whose owner table needs no usage from the other plans.
+const COMPLETE_PLAN: u8 = 7;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
@@ -55,6 +59,8 @@ pub(super) struct Metadata {
     /// The resets that have not expired.
     pub(super) resets: Vec<ResetRow>,
     pub(super) identities: Vec<LimitIdentity>,
+    pub(super) plans: Vec<LimitId>,
+    pub(super) complete_plans: Vec<LimitId>,
     unreported: Vec<UsageRecords>,
 }
 
@@ -90,11 +96,20 @@ impl UsageFile {
     }
 
     /// Appends the identities of the limits in `levels`, so that the next process finds their usage
-    /// even if its configuration gives them other IDs.
+    /// even if its configuration gives them other IDs. Also lists their plans, so that the next
+    /// process can recognize new plans.
     pub fn push_identities(&mut self, unix_ms: u64, levels: &dyn LevelSink) {
         for identity in levels.identities() {
             self.push_block(IDENTITY, unix_ms, &identity);
         }
+        for plan in levels.plan_ids() {
+            self.push_block(PLAN, unix_ms, &plan.0);
+        }
+    }
+
+    /// Records that the owner table of `plan` needs no usage from the other plans.
+    pub(super) fn push_complete_plan(&mut self, unix_ms: u64, plan: LimitId) {
+        self.push_block(COMPLETE_PLAN, unix_ms, &plan.0);
     }
 
     fn push_block(&mut self, table: u8, unix_ms: u64, content: &impl Serialize) {
@@ -171,6 +186,7 @@ pub fn restore_locally(
     })?;
     buckets.extend(metadata.unreported(now));
     levels.restore_identities(metadata.identities);
+    levels.restore_plan_ids(metadata.plans);
     buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
     Ok(())
 }
@@ -201,6 +217,10 @@ pub(super) fn read_with_metadata(
         let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
         if *table == IDENTITY {
             metadata.identities.push(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == PLAN {
+            metadata.plans.push(LimitId(decode(body).map_err(|_| Corrupt)?));
+        } else if *table == COMPLETE_PLAN {
+            metadata.complete_plans.push(LimitId(decode(body).map_err(|_| Corrupt)?));
         } else if *table == UNREPORTED {
             metadata.unreported.push(decode(body).map_err(|_| Corrupt)?);
         } else if *table == RESETS {

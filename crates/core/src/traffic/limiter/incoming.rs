@@ -91,6 +91,13 @@ impl Limiter {
         }
     }
 
+    /// Undoes [`Limiter::expect_all_keys`] and [`Limiter::expect_excess_usage`].
+    pub(super) fn cancel_plan_carry_over(&self) {
+        let mut incoming = self.incoming.lock();
+        incoming.all_keys = None;
+        incoming.larger_plans.clear();
+    }
+
     /// Whether other nodes or the gossip agent keep this limiter's usage in owner tables.
     pub(in crate::traffic) fn has_owners(&self) -> bool {
         self.owner_client.get().is_some()

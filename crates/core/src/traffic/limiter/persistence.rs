@@ -1,11 +1,12 @@
 //! Saving and restoring a limiter's local table across a restart, or a change that is undone.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use super::former_usage::FormerUsage;
 use super::limiter_set::LimiterSet;
 use super::meter::Meter;
+use super::renames::Renames;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
 use super::{Accounting, Limiter};
@@ -18,6 +19,24 @@ pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
 const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
 /// A 32-bit level represents every whole number of tokens up to this value.
 const MAX_EXACT_LEVEL: f64 = 16_777_216.0;
+
+/// The plans of the process that saved the usage. Older versions do not list their plans.
+#[derive(Clone, Copy)]
+pub(super) struct SavedPlans<'a> {
+    pub(super) ids: &'a HashSet<LimitId>,
+    pub(super) renames: &'a Renames,
+}
+
+impl SavedPlans<'_> {
+    /// Whether `tier` was a plan, under the current or the previous ID of its limit.
+    pub(super) fn contains(self, tier: &Limiter) -> bool {
+        self.ids.contains(&tier.plan.id)
+            || self.renames.iter().any(|(old, new)| {
+                tier.parent == Some(*new)
+                    && self.ids.contains(&old.part(&tier_name(tier.plan.algorithm)))
+            })
+    }
+}
 
 impl Limiter {
     /// Passes the buckets that need more than `min_refill` to refill to `save`, one shard at a time.
@@ -114,7 +133,7 @@ impl Limiter {
 
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
 /// restored into the limiter that counts it now.
-pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
+pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets, saved_plans: SavedPlans<'_>) {
     let find = |id| limiters.find(id);
     let parent = if let Some(limiter) = find(saved.limit) {
         limiter.restore(saved, &saved.used);
@@ -124,7 +143,7 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
     };
     let Some(parent) = parent else {
         if let Some(limit) = current_id(limiters, saved).filter(|limit| *limit != saved.limit) {
-            restore(limiters, &SavedBuckets { limit, ..saved.clone() });
+            restore(limiters, &SavedBuckets { limit, ..saved.clone() }, saved_plans);
         }
         return;
     };
@@ -141,9 +160,15 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets) {
     }
     // The key may have moved long ago, so usage from a longer period may no longer apply.
     let source = Meter::new(saved.algorithm, 0);
-    // A plan may be new, and then only the limit's own bucket has the usage.
     let is_from_plan = saved.limit != parent.plan.id && index.plans.contains(&saved.limit);
     for (target, buckets) in moved {
+        // Only a new plan needs the usage in the limit's own bucket. A saved plan has counted the
+        // same requests, and may have refilled them.
+        if saved.limit == parent.plan.id
+            && find(target).is_some_and(|tier| saved_plans.contains(tier))
+        {
+            continue;
+        }
         // Both plans have counted the same requests, and the faster bucket has refilled more of them.
         if is_from_plan
             && index.plans.contains(&target)

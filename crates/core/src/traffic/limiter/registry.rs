@@ -14,7 +14,7 @@ use super::former_usage::FormerUsage;
 use super::incoming::CopyObserver;
 use super::limiter_set::LimiterSet;
 use super::owner_client::OwnerClient;
-use super::persistence::{MIN_REFILL_TIME, restore};
+use super::persistence::{MIN_REFILL_TIME, SavedPlans, restore};
 use super::renames::{Renames, find_renames, identities_of, rename};
 use super::ticks::duration;
 use super::urgent::UrgentLimits;
@@ -63,6 +63,8 @@ struct InitialState {
     saved: Vec<SavedBuckets>,
     /// The limits of the previous process, until the limits are loaded.
     saved_identities: Vec<LimitIdentity>,
+    /// The tiers of the plans of the previous process.
+    saved_plans: HashSet<LimitId>,
     renames: Renames,
     /// The current parent and the quota of each tier that only the previous process had.
     previous_tiers: HashMap<LimitId, (LimitId, Algorithm)>,
@@ -70,6 +72,12 @@ struct InitialState {
     former_totals: FormerTotals,
     /// Set while another process decides for all limiters.
     delegate: Option<Arc<dyn OwnerClient>>,
+}
+
+impl InitialState {
+    fn saved_plans(&self) -> SavedPlans<'_> {
+        SavedPlans { ids: &self.saved_plans, renames: &self.renames }
+    }
 }
 
 impl Default for LimiterRegistry {
@@ -95,6 +103,7 @@ impl LimiterRegistry {
                 cluster_size: ClusterSize::ALONE,
                 saved: Vec::new(),
                 saved_identities: Vec::new(),
+                saved_plans: HashSet::new(),
                 renames: Renames::new(),
                 previous_tiers: HashMap::new(),
                 former: FormerUsage::default(),
@@ -154,7 +163,13 @@ impl LimiterRegistry {
         let saved_identities = std::mem::take(&mut initial.saved_identities);
         initial.renames.extend(find_renames(&saved_identities, &identities_of(&limiters)));
         for saved in std::mem::take(&mut initial.saved) {
-            self.restore(&limiters, &rename(&initial.renames, saved));
+            self.restore(&limiters, &rename(&initial.renames, saved), initial.saved_plans());
+        }
+        if self.catalog().is_none() {
+            // The first load regards every plan as new, but a saved plan has its own usage.
+            for plan in limiters.iter().filter(|tier| initial.saved_plans().contains(tier)) {
+                plan.cancel_plan_carry_over();
+            }
         }
         if !initial.renames.is_empty() {
             let ids: HashSet<_> = limiters.iter().map(|limiter| limiter.plan().id).collect();
@@ -251,10 +266,10 @@ impl LimiterRegistry {
         }
     }
 
-    fn restore(&self, limiters: &LimiterSet, saved: &SavedBuckets) {
+    fn restore(&self, limiters: &LimiterSet, saved: &SavedBuckets, plans: SavedPlans<'_>) {
         match saved.node_period {
             Some(period) => self.queue_node_usage(scope_change::restore(limiters, saved, period)),
-            None => restore(limiters, saved),
+            None => restore(limiters, saved, plans),
         }
     }
 
@@ -461,7 +476,23 @@ impl LevelSink for LimiterRegistry {
         {
             initial.previous_tiers.insert(previous_id, (parent.plan().id, saved.algorithm));
         }
-        self.restore(&limiters, &saved);
+        self.restore(&limiters, &saved, initial.saved_plans());
+    }
+
+    fn plan_ids(&self) -> Vec<LimitId> {
+        if self.catalog().is_none() {
+            return self.initial.lock().saved_plans.iter().copied().collect();
+        }
+        let limiters = self.all_limiters.lock().clone();
+        let mut ids = Vec::new();
+        for index in limiters.limits().filter_map(|limit| limit.tier_index.lock().clone()) {
+            ids.extend(index.plans.iter().skip(1));
+        }
+        ids
+    }
+
+    fn restore_plan_ids(&self, saved: Vec<LimitId>) {
+        self.initial.lock().saved_plans.extend(saved);
     }
 }
 

@@ -4,12 +4,14 @@
 //! periods. An owner therefore adds each report to all of them as it arrives. It uses the same
 //! reporter names as a copy between tiers, so that a later copy counts nothing twice.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::LimitSync;
 use crate::base::{Actor, LimitId};
 use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::usage_file::UsageFile;
 use crate::traffic::LevelSink;
 
 impl LimitSync {
@@ -25,6 +27,42 @@ impl LimitSync {
         let tiers = self.catalog.iter().flat_map(|catalog| catalog.plans.values());
         let since = |tier: &LimitId| (*tier, self.plans_since.get(tier).copied().unwrap_or(now));
         self.plans_since = tiers.flat_map(|tiers| tiers.iter()).map(since).collect();
+        let Some(catalog) = &self.catalog else { return };
+        self.complete_plans.retain(|tier| self.plans_since.contains_key(tier));
+        let in_use: BTreeSet<_> =
+            self.tables.keys().map(|id| self.resolve_limit_id(id.0)).collect();
+        for tiers in catalog.plans.values() {
+            if !tiers.iter().any(|tier| in_use.contains(tier)) {
+                self.complete_plans.extend(tiers.iter());
+            }
+        }
+    }
+
+    /// Lists the plans that have no earlier usage left to copy. A usage file lacks the
+    /// times of admissions, so [`Self::was_mirrored`] does not recognize restored usage.
+    pub(super) fn save_complete_plans(
+        &self,
+        (now, unix_ms): (Instant, u64),
+        file: &mut UsageFile,
+        levels: &dyn LevelSink,
+    ) {
+        for (&tier, &since) in &self.plans_since {
+            let age = now.saturating_duration_since(since).as_secs_f64();
+            let has_refilled =
+                self.meter(tier, levels).is_some_and(|meter| age * meter.rate() >= meter.burst());
+            if has_refilled || self.complete_plans.contains(&tier) {
+                file.push_complete_plan(unix_ms, tier);
+            }
+        }
+    }
+
+    /// Whether the plan `to` has counted all current usage of `from`. The limit's own quota does not
+    /// qualify as `to`, because it keeps its ID when an edit raises it.
+    pub(super) fn has_counted_all(&self, from: LimitId, to: LimitId) -> bool {
+        let limit = self.owners.family(to);
+        to != limit
+            && self.complete_plans.contains(&to)
+            && (from == limit || self.complete_plans.contains(&from))
     }
 
     /// Copies the earlier usage of `key` to the plans that have not counted it yet. Call this before

@@ -46,6 +46,7 @@ impl LimitSync {
             let rows: Vec<_> = self.resets.log.after(now, 0).map(|(_, row)| row).collect();
             snapshot.file.push_resets(unix_ms, &rows);
             snapshot.file.push_identities(unix_ms, levels);
+            self.save_complete_plans((now, unix_ms), &mut snapshot.file, levels);
         }
         let (first_limit, position) = snapshot.cursor;
         let mut budget = SCAN_STEP;
@@ -97,6 +98,8 @@ impl LimitSync {
             })?;
         buckets.extend(metadata.unreported(now));
         levels.restore_identities(metadata.identities);
+        levels.restore_plan_ids(metadata.plans);
+        self.complete_plans.extend(metadata.complete_plans);
         buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
         metadata.resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
         Ok(())

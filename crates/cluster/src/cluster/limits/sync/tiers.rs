@@ -258,7 +258,9 @@ impl LimitSync {
         (to, meter): (LimitId, &Meter),
     ) -> Option<KeyCopy> {
         // A bucket has counted this usage already, and may have refilled it and dropped its rows.
-        if meter.refills() && self.was_mirrored(now, (from, copy.key), to) {
+        if meter.refills()
+            && (self.has_counted_all(from, to) || self.was_mirrored(now, (from, copy.key), to))
+        {
             return None;
         }
         let (source, target, now) =
