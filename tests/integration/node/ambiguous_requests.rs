@@ -178,15 +178,14 @@ async fn alias_or_port_of_the_same_site_is_not_another_host() {
     let site = Site::start(
         "APP, routes: [{ match: { host: [localhost, www.test] }, APP }, \
          { match: { host: www.test, path: /admin }, PRIVATE, OTHER }, \
-         { match: { host: 'localhost:8443', path: /console }, PRIVATE, OTHER }]",
+         { match: { host: 'app.test:8443', path: /console }, PRIVATE, OTHER }]",
     )
     .await;
-    let cases = [
-        ("GET /|X-Forwarded-Host: www.test", 200),
-        ("GET /admin|X-Forwarded-Host: www.test", 400),
-        ("GET /console", 400),
-    ];
+    let cases =
+        [("GET /|X-Forwarded-Host: www.test", 200), ("GET /admin|X-Forwarded-Host: www.test", 400)];
     site.assert_statuses(PROXY, &cases).await;
+    let other_port = "GET /console HTTP/1.1\r\nHost: app.test:1\r\nConnection: close\r\n\r\n";
+    assert_eq!(status(&send_text(&site.node, 2, other_port).await), 400);
 }
 
 #[tokio::test(flavor = "multi_thread")]
