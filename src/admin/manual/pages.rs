@@ -61,6 +61,7 @@ pub(super) static ALL: &[Document] = documents![
     "troubleshooting",
     "upgrades",
     "reference/access-log",
+    "reference/masking",
     "reference/tracing",
     "reference/acme",
     "reference/admin-api",
