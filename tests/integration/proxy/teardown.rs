@@ -53,9 +53,11 @@ async fn removed_listener_serves_its_accept_queue() {
     for round in 0..5 {
         let backend = Backend::greeting("!").await;
         let proxy = Proxy::for_backends(&[backend.address]).await;
-        // Ensure that the accept loop knows the listener before the rule is removed.
-        proxy.connect().await.read_u8().await.unwrap();
-        proxy.connect().await.read_u8().await.unwrap();
+        // An accept loop learns its rule from its first connection. The kernel selects the worker by
+        // a hash, so it takes many connections to be sure that each worker has had one.
+        for _ in 0..32 {
+            proxy.connect().await.read_u8().await.unwrap();
+        }
         // These clients are connected, but may still be in the accept queue.
         let mut clients = Vec::new();
         for _ in 0..200 {
