@@ -1,8 +1,15 @@
 //! A limiter's counters, striped so that threads do not share a cache line.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 const STRIPES: usize = 16;
+
+static NEXT_THREAD_NUMBER: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// Selects the thread's stripe. Threads are numbered in the order of their first count.
+    static THREAD_NUMBER: usize = NEXT_THREAD_NUMBER.fetch_add(1, Ordering::Relaxed);
+}
 
 /// A limiter's counters. All are cumulative except `keys`, which is a gauge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,9 +54,9 @@ pub(in crate::traffic) struct Stripe {
 }
 
 impl StripedCounters {
-    /// The stripe for the table shard with index `shard`.
-    pub(super) fn stripe(&self, shard: usize) -> &Stripe {
-        &self.0[shard % STRIPES]
+    /// The calling thread's stripe. With more than [`STRIPES`] threads, some share a stripe.
+    pub(super) fn stripe(&self) -> &Stripe {
+        &self.0[THREAD_NUMBER.with(|number| *number) % STRIPES]
     }
 
     /// Sums the stripes. `keys` is left at 0, because the table tracks it.
@@ -75,4 +82,25 @@ impl StripedCounters {
 /// Adds `n` to `counter`.
 pub(in crate::traffic) fn add(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_thread_counts_in_one_stripe_and_the_sum_covers_all() {
+        let counters = StripedCounters::default();
+        std::thread::scope(|scope| {
+            for _ in 0..2 * STRIPES {
+                scope.spawn(|| (0..3).for_each(|_| add(&counters.stripe().admitted, 1)));
+            }
+        });
+        let total = counters.sum().admitted;
+        assert_eq!(total, 6 * STRIPES as u64);
+        for stripe in &counters.0 {
+            let admitted = stripe.admitted.load(Ordering::Relaxed);
+            assert!(admitted.is_multiple_of(3) && admitted < total, "{admitted} of {total}");
+        }
+    }
 }

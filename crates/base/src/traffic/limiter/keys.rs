@@ -91,9 +91,7 @@ impl Limiter {
         let used = meter.debit(meter.full(now), now, tokens);
         match table.find_or_insert(&mut shard, (location, key), used, meter.full(now)) {
             Insertion::Found(entry) => entry.slot.used = entry.slot.used.max(used),
-            Insertion::New(entry, evicted) => {
-                self.init_slot(entry.slot, evicted, &meter, location, now)
-            }
+            Insertion::New(entry, evicted) => self.init_slot(entry.slot, evicted, &meter, now),
         }
     }
 

@@ -407,7 +407,7 @@ impl Limiter {
             self.count_rejection();
             return None;
         }
-        add(&self.state.counts.stripe(0).delayed, 1);
+        add(&self.state.counts.stripe().delayed, 1);
         Some(QueuePlace::new(Arc::clone(self)))
     }
 
@@ -544,7 +544,7 @@ impl Limiter {
     }
 
     pub(super) fn count_rejection(&self) {
-        add(&self.state.counts.stripe(0).rejected, 1);
+        add(&self.state.counts.stripe().rejected, 1);
     }
 }
 

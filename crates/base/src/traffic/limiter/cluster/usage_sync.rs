@@ -101,7 +101,7 @@ impl Limiter {
             }
         }
         drop(shard);
-        let counts = self.state.counts.stripe(location.shard);
+        let counts = self.state.counts.stripe();
         add(&counts.levels_received, 1);
         add(&counts.unsynced, u64::from(unsynced));
         add(&counts.level_error, (local_level - level).abs().round() as u64);
@@ -139,7 +139,7 @@ impl Limiter {
                 slot
             }
             Insertion::New(entry, evicted) => {
-                self.init_slot(entry.slot, evicted, &meter, location, now);
+                self.init_slot(entry.slot, evicted, &meter, now);
                 entry.slot
             }
         };
@@ -149,10 +149,7 @@ impl Limiter {
         }
         let level_drop = local_level - meter.level(slot.used, now);
         drop(shard);
-        add(
-            &self.state.counts.stripe(location.shard).remote_tokens,
-            level_drop.max(0.0).round() as u64,
-        );
+        add(&self.state.counts.stripe().remote_tokens, level_drop.max(0.0).round() as u64);
     }
 
     /// Deducts the tokens that other nodes probably used during `silence`, a further period in
@@ -242,7 +239,6 @@ impl Limiter {
         slot: &mut Slot,
         evicted: Option<KeyState>,
         meter: &Meter,
-        location: Location,
         now: Ticks,
     ) {
         // Backdate both timestamps, so that the key counts as neither just reported nor low.
@@ -253,7 +249,7 @@ impl Limiter {
         let harmless = if is_fast { slot.used } else { meter.full(now) };
         let Some(KeyState { key, slot, reports }) = evicted else { return };
         if slot.used > harmless {
-            add(&self.state.counts.stripe(location.shard).untracked, 1);
+            add(&self.state.counts.stripe().untracked, 1);
             self.record_full_table(now);
         }
         if slot.unreported() == 0 || slot.used <= meter.full(now) {
@@ -268,10 +264,7 @@ impl Limiter {
                 evicted.push(self.build_report(key, &slot, &reports, meter, now));
                 self.list_as_urgent();
             }
-            _ => add(
-                &self.state.counts.stripe(location.shard).unreported,
-                u64::from(slot.unreported()),
-            ),
+            _ => add(&self.state.counts.stripe().unreported, u64::from(slot.unreported())),
         }
     }
 

@@ -107,7 +107,7 @@ impl LockedKey<'_> {
                 entry
             }
             Insertion::New(entry, evicted) => {
-                limiter.init_slot(entry.slot, evicted, &meter, location, now);
+                limiter.init_slot(entry.slot, evicted, &meter, now);
                 entry
             }
         }

@@ -128,7 +128,7 @@ impl Limiter {
             if let Insertion::New(entry, evicted) =
                 table.find_or_insert(&mut shard, (location, key), used, meter.full(now))
             {
-                self.init_slot(entry.slot, evicted, &meter, location, now);
+                self.init_slot(entry.slot, evicted, &meter, now);
             }
         }
         LockedKey { limiter: self, shard, location, key, mode, now, cost: 1 }
@@ -319,10 +319,10 @@ impl LockedKey<'_> {
 
     /// Unlocks the shard, updates the admission counter if `decision` admits, and returns it.
     fn finish(self, decision: Decision) -> Decision {
-        let LockedKey { limiter, shard, location, .. } = self;
+        let LockedKey { limiter, shard, .. } = self;
         drop(shard);
         if decision == Decision::Admit {
-            add(&limiter.state.counts.stripe(location.shard).admitted, 1);
+            add(&limiter.state.counts.stripe().admitted, 1);
         }
         decision
     }
@@ -347,7 +347,7 @@ impl LockedKey<'_> {
                 };
                 let table = &limiter.state.table;
                 let (entry, evicted) = table.insert(&mut self.shard, (location, key), used, full);
-                limiter.init_slot(entry.slot, evicted, meter, location, now);
+                limiter.init_slot(entry.slot, evicted, meter, now);
                 entry
             }
         };
@@ -384,11 +384,11 @@ impl LockedKey<'_> {
         let entry = match table.find_or_insert(&mut self.shard, (location, key), used, full) {
             Insertion::Found(entry) => entry,
             Insertion::New(entry, evicted) => {
-                limiter.init_slot(entry.slot, evicted, meter, location, now);
+                limiter.init_slot(entry.slot, evicted, meter, now);
                 entry
             }
         };
-        let counts = limiter.state.counts.stripe(location.shard);
+        let counts = limiter.state.counts.stripe();
         let remote_tokens =
             meter.level(entry.slot.used, now) - meter.level(used, now) - f64::from(self.cost);
         add(&counts.levels_received, 1);
