@@ -101,8 +101,8 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         return Err(error.into());
     }
     // The token of a validation request can expire before its headers are complete.
-    let route = match &cx.request.route {
-        Some(route) if !cx.session.is_validation_only() => Arc::clone(route),
+    let route = match cx.request.route_in(cx.http) {
+        Some(route) if !cx.session.is_validation_only() => route,
         _ => {
             let Some(response) = cx.request.acme_response.take() else {
                 return Ok(Disposition::Close);
@@ -264,6 +264,6 @@ mod tests {
     fn request_future_is_small() {
         let size = future_size(run);
         println!("run {size}, context {}", size_of::<RequestContext<'_>>());
-        assert!(size <= 1376, "{size} bytes");
+        assert!(size <= 1392, "{size} bytes");
     }
 }

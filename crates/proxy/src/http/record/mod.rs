@@ -23,7 +23,7 @@ use super::record::backend_timings::BackendTimings;
 use super::record::request_strings::RequestStrings;
 use super::request::Request;
 use super::request::grpc_call::GrpcCall;
-use super::route::Route;
+use super::request::route_ref::RouteRef;
 use crate::access_log::{BackendNames, Record, RequestDetails};
 use crate::outcome::{Outcome, Reason, Side};
 use crate::plan::AccessLogFormat;
@@ -37,7 +37,7 @@ use crate::upstream::Lease;
 pub(super) struct RequestRecord<'c> {
     session: &'c SessionRecord,
     rule: &'c Rule,
-    route: Option<Arc<Route>>,
+    route: Option<RouteRef<'c>>,
     grpc: Option<GrpcCall>,
     started_at: Instant,
     pub(super) timings: BackendTimings,
@@ -129,7 +129,7 @@ impl<'c> RequestRecord<'c> {
         RequestRecord {
             session,
             rule,
-            route: request.route.clone(),
+            route: rule.http.as_deref().and_then(|http| request.route_in(http)),
             grpc: request.grpc.clone(),
             started_at: request.started_at,
             timings: BackendTimings::new(request.started_at),

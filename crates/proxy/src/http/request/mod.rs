@@ -5,6 +5,7 @@ pub(super) mod buffer;
 mod edit_variables;
 pub(super) mod grpc_call;
 mod reader;
+pub(super) mod route_ref;
 mod server_span;
 pub(super) mod timeouts;
 
@@ -78,6 +79,8 @@ pub(super) struct Request {
     pub(super) websocket_accept: Option<Box<str>>,
     pub(super) grpc: Option<GrpcCall>,
     pub(super) route: Option<Arc<Route>>,
+    /// The router's result, which is `None` for the rule's default backends.
+    route_index: Option<usize>,
     /// The groups of the route's `path_regex`, if its templates use them.
     pub(super) captures: Option<Box<Captures>>,
     /// Set if the request was rejected while it was read.
@@ -156,6 +159,7 @@ impl Request {
             websocket_accept: None,
             grpc: head.is_grpc.then(|| GrpcCall::new(head.fields)),
             route: None,
+            route_index: None,
             captures: None,
             rejection: None,
             acme_response: None,

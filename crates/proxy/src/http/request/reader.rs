@@ -213,6 +213,7 @@ impl RequestReader<'_> {
         let route = self.http.route_at(index);
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
         request.route = Some(Arc::clone(route));
+        request.route_index = index;
         if let Some(patterns) = &route.capture_patterns {
             request.captures = patterns.capture(&normal_path).map(Box::new);
         }
