@@ -69,6 +69,8 @@ struct Writer {
 
 /// The queue between the workers and the writer.
 #[derive(Debug, Default)]
+// The alignment keeps other allocations off the cache line of the lock.
+#[repr(align(64))]
 struct LogQueue {
     pending: Mutex<LogBatch>,
     /// Notified on the first record for an idle writer, on reopen and on close.

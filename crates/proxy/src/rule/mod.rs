@@ -27,6 +27,8 @@ use crate::stats::RuleStats;
 use crate::upstream::Pool;
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
+// The alignment keeps the reference count, which all workers write, off the fields' cache lines.
+#[repr(align(64))]
 pub struct Rule {
     /// The rule's configuration, shared with the node's plan.
     pub plan: Arc<RuleSpec>,

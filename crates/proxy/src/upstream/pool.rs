@@ -49,10 +49,7 @@ pub struct Pool {
     view: View<BackendSet>,
     /// Set if this value is a handle to another pool; see [`Pool::variant`].
     variant: Option<Variant>,
-    /// The round-robin position, which all workers share.
-    dial_counter: AtomicU64,
-    /// Counts filtered dials, to seed their random choices.
-    filtered_dial_counter: AtomicU64,
+    dials: DialCounters,
     /// Allocated on first use, and inherited by the replacement pool.
     retry_budget: Arc<OnceLock<Box<RetryBudget>>>,
     serves_grpc: Arc<AtomicBool>,
@@ -60,6 +57,22 @@ pub struct Pool {
     /// Another pool was started to replace this one, or has adopted its connections.
     replaced: AtomicBool,
     started_at: Instant,
+}
+
+/// The counters that all workers advance. They have their own cache line, because selections only
+/// read the rest of the pool.
+#[repr(align(64))]
+struct DialCounters {
+    /// The round-robin position.
+    position: AtomicU64,
+    /// Counts filtered dials, to seed their random choices.
+    filtered: AtomicU64,
+}
+
+impl DialCounters {
+    fn starting_at(position: u64) -> Self {
+        DialCounters { position: AtomicU64::new(position), filtered: AtomicU64::new(0) }
+    }
 }
 
 /// The pool behind a variant, and the settings with which the variant uses it.
@@ -173,10 +186,9 @@ impl Pool {
             inner,
             view,
             variant: None,
-            dial_counter: AtomicU64::new(
-                previous.map_or(seed >> 32, |old| old.dial_counter.load(Ordering::Relaxed)),
+            dials: DialCounters::starting_at(
+                previous.map_or(seed >> 32, |old| old.dials.position.load(Ordering::Relaxed)),
             ),
-            filtered_dial_counter: AtomicU64::new(0),
             retry_budget: previous.map_or_else(Arc::default, |old| Arc::clone(&old.retry_budget)),
             serves_grpc: previous.map_or_else(Arc::default, |old| Arc::clone(&old.serves_grpc)),
             generation: previous.map_or(0, |old| old.generation + 1),
@@ -192,8 +204,7 @@ impl Pool {
             inner: Arc::clone(&self.inner),
             view: self.view.clone(),
             variant: Some(Variant { base: Arc::clone(self), plan: Box::new(plan) }),
-            dial_counter: AtomicU64::new(self.dial_counter.load(Ordering::Relaxed)),
-            filtered_dial_counter: AtomicU64::new(0),
+            dials: DialCounters::starting_at(self.dials.position.load(Ordering::Relaxed)),
             retry_budget: Arc::clone(&self.retry_budget),
             serves_grpc: Arc::clone(&self.serves_grpc),
             generation: self.generation,
@@ -487,7 +498,7 @@ impl Pool {
     pub(super) fn next_seed(&self, client_key: u64) -> PickSeed {
         PickSeed::new(
             self.inner.seed,
-            self.dial_counter.fetch_add(1, Ordering::Relaxed),
+            self.dials.position.fetch_add(1, Ordering::Relaxed),
             client_key,
         )
     }
@@ -497,7 +508,7 @@ impl Pool {
     pub(super) fn filtered_seed(&self, client_key: u64) -> PickSeed {
         PickSeed::new(
             !self.inner.seed,
-            self.filtered_dial_counter.fetch_add(1, Ordering::Relaxed),
+            self.dials.filtered.fetch_add(1, Ordering::Relaxed),
             client_key,
         )
     }

@@ -16,6 +16,8 @@ use crate::rule::SnapshotView;
 
 /// The state that the listeners and connections of one worker share.
 #[derive(Debug)]
+// The alignment keeps the state of different workers on separate cache lines.
+#[repr(align(64))]
 pub(crate) struct WorkerContext {
     pub(crate) index: usize,
     pub(crate) snapshot: SnapshotView,

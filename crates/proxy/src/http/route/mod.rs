@@ -35,6 +35,8 @@ use crate::plan::http_plan::{HttpOptions, RouteAction, RouteLog, RoutePlan};
 use crate::upstream::Pool;
 
 /// One route of an HTTP rule.
+// The alignment keeps the reference count, which all workers write, off the fields' cache lines.
+#[repr(align(64))]
 pub struct Route {
     /// The route's name in limits, metrics and commands. It is empty for the rule's default backends.
     pub name: Arc<str>,

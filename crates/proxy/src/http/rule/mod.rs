@@ -32,6 +32,8 @@ use crate::plan::http_plan::{HeaderEdits, HttpOptions, HttpPlan, RouteMatch, Rou
 const NO_ROUTE: &str = "#none";
 
 /// The running state of a rule with `protocol: http`.
+// The alignment keeps the reference count, which all workers write, off the fields' cache lines.
+#[repr(align(64))]
 pub struct HttpRule {
     pub(crate) options: Arc<HttpOptions>,
     /// The proxies whose forwarded headers are trusted.

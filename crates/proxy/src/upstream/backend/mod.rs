@@ -249,6 +249,8 @@ impl BackendCounters {
 
 /// A backend's counters together with its settings in one pool.
 #[derive(Debug)]
+// The alignment keeps the reference count, which all workers write, off the fields' cache lines.
+#[repr(align(64))]
 pub(super) struct PoolBackend {
     pub(super) counters: Arc<BackendCounters>,
     /// Receives failure reports while the pool exists.

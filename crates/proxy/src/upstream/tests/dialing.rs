@@ -171,3 +171,9 @@ async fn pool_can_be_dialed_from_other_runtimes() {
     let status = backend_status(&pool, live.address);
     assert_eq!((status.connections, status.active), (100, 0));
 }
+
+#[test]
+fn pools_and_backends_are_aligned_to_cache_lines() {
+    assert_eq!(align_of::<crate::upstream::Pool>(), 64);
+    assert_eq!(align_of::<crate::upstream::backend::PoolBackend>(), 64);
+}

@@ -76,6 +76,8 @@ impl From<CloseReason> for Outcome {
 
 /// The open sessions of one worker.
 #[derive(Debug)]
+// The alignment keeps the state of different workers on separate cache lines.
+#[repr(align(64))]
 pub(crate) struct ConnectionRegistry {
     /// Incremented when sessions must check their slots, and set to [`SHUTDOWN_GENERATION`] at shutdown.
     generation: AtomicU32,
