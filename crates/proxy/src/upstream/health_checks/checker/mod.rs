@@ -4,29 +4,26 @@
 //! `fall` to the results. A check has a task only while it is in flight, because a node can have
 //! tens of thousands of checks.
 
+mod cadence;
 mod subscriber;
 mod table;
 mod votes;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::Instant;
 
 use parking_lot::Mutex;
-use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
 use tidegate_base::common::{spawn_supervised, time};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
+use self::cadence::Cadence;
 pub(in crate::upstream) use self::subscriber::{CheckedPool, Demand, Subscriber};
 use self::table::{CheckId, CheckRun, SubscriberId, Table};
 pub(in crate::upstream) use self::votes::VOTES_INTERVAL;
 use self::votes::VotePoller;
 use super::check_slots::{CheckSlot, CheckSlots};
-
-/// Minimum time between two periodic checks, whatever the configuration.
-const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The health checks that the pools of a node share.
 #[derive(Clone, Default)]
@@ -77,7 +74,7 @@ impl Checker {
 
     /// Starts each check when it is due. Returns when no check is left.
     async fn schedule(self, seed: u64) {
-        let (slots, mut rng) = (CheckSlots::default(), SmallRng::seed_from_u64(seed));
+        let (slots, mut cadence) = (CheckSlots::default(), Cadence::new(seed, time::now()));
         loop {
             let slot = slots.acquire().await;
             let now = time::now();
@@ -88,9 +85,8 @@ impl Checker {
                     return;
                 }
                 table.start_next(now, |id, run| {
-                    // Jitter of up to 10%, always early: nodes that started together drift apart,
-                    // and a dead backend is still detected within the documented time.
-                    let task = self.clone().run(id, run, slot, rng.random_range(0.9..=1.0));
+                    let next_due_at = cadence.next_start(run.interval, now);
+                    let task = self.clone().run(id, run, slot, next_due_at);
                     spawn_supervised("health check", task).abort_handle()
                 });
                 table.next_start()
@@ -106,12 +102,10 @@ impl Checker {
 
     /// Runs one health check, delivers its result to the subscribed pools, and schedules the next
     /// check. The check is skipped if other nodes perform it for all of these pools.
-    async fn run(self, id: CheckId, run: CheckRun, slot: CheckSlot, jitter: f64) {
-        let CheckRun { subscribers, tls, mut mysql, due_at } = run;
+    async fn run(self, id: CheckId, run: CheckRun, slot: CheckSlot, mut next_due_at: Instant) {
+        let CheckRun { subscribers, tls, mut mysql, due_at, .. } = run;
         let Some(first) = subscribers.first() else { return };
         let started_at = time::now();
-        let delay = first.pool.plan().check.interval.mul_f64(jitter).max(MIN_INTERVAL);
-        let mut next_due_at = started_at + delay;
         if subscribers.iter().any(Subscriber::is_active) {
             let outcome = slot.run(Box::pin(first.check(tls.as_deref(), &mut mysql))).await;
             let now = time::now();

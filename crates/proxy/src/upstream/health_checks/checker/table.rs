@@ -37,12 +37,14 @@ pub(super) struct CheckRun {
     pub(super) subscribers: Vec<Subscriber>,
     pub(super) tls: Option<Arc<Originator>>,
     pub(super) mysql: MysqlTransport,
+    pub(super) interval: Duration,
     pub(super) due_at: Instant,
 }
 
 struct Check {
     tls: Option<Arc<Originator>>,
     mysql: MysqlTransport,
+    interval: Duration,
     /// The start of the next periodic check.
     due_at: Instant,
     earliest_extra_at: Instant,
@@ -72,6 +74,7 @@ impl Table {
             Check {
                 tls: subscriber.originator(),
                 mysql: MysqlTransport::default(),
+                interval: subscriber.pool.plan().check.interval,
                 due_at: now,
                 earliest_extra_at: now,
                 progress: Progress::Queued(now),
@@ -118,6 +121,7 @@ impl Table {
             subscribers,
             tls: check.tls.clone(),
             mysql: check.mysql,
+            interval: check.interval,
             due_at: check.due_at,
         };
         check.earliest_extra_at = now + EXTRA_CHECK_SPACING;
