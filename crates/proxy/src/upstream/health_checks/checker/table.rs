@@ -1,7 +1,6 @@
 //! The distinct checks of a node, their subscribers and their schedule.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,9 +21,7 @@ pub(super) type SubscriberId = (CheckId, u64);
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// Every check has at least one subscriber, which provides its settings.
     checks: BTreeMap<CheckId, Check>,
-    subscribers: BTreeMap<SubscriberId, Subscriber>,
     /// The checks that are not in flight, by their next start.
     queue: BTreeSet<(Instant, CheckId)>,
     last_serial: u64,
@@ -42,6 +39,8 @@ pub(super) struct CheckRun {
 }
 
 struct Check {
+    /// Sorted by serial number. There is at least one subscriber, which provides the settings.
+    subscribers: VecDeque<(u64, Subscriber)>,
     tls: Option<Arc<Originator>>,
     mysql: MysqlTransport,
     interval: Duration,
@@ -69,9 +68,10 @@ impl Table {
     pub(super) fn insert(&mut self, mut subscriber: Subscriber, now: Instant) -> SubscriberId {
         self.last_serial += 1;
         let id = self.check_id(&subscriber);
-        self.checks.entry(id).or_insert_with(|| {
+        let check = self.checks.entry(id).or_insert_with(|| {
             subscriber.demand = Demand::NextResult;
             Check {
+                subscribers: VecDeque::with_capacity(1),
                 tls: subscriber.originator(),
                 mysql: MysqlTransport::default(),
                 interval: subscriber.pool.plan().check.interval,
@@ -80,17 +80,20 @@ impl Table {
                 progress: Progress::Queued(now),
             }
         });
-        if subscriber.demand != Demand::Periodic {
+        let needs_result = subscriber.demand != Demand::Periodic;
+        check.subscribers.push_back((self.last_serial, subscriber));
+        if needs_result {
             self.queue_early(id, now);
         }
-        self.subscribers.insert((id, self.last_serial), subscriber);
         (id, self.last_serial)
     }
 
     /// Removes a subscriber. Its check stops if it has no other subscriber.
     pub(super) fn remove(&mut self, (id, serial): SubscriberId) -> Option<Subscriber> {
-        let subscriber = self.subscribers.remove(&(id, serial));
-        if self.subscribers_of(id).next().is_none() {
+        let check = self.checks.get_mut(&id)?;
+        let index = check.position(serial)?;
+        let subscriber = check.subscribers.remove(index).map(|(_, subscriber)| subscriber);
+        if check.subscribers.is_empty() {
             match self.checks.remove(&id)?.progress {
                 Progress::Queued(at) => _ = self.queue.remove(&(at, id)),
                 Progress::InFlight(task) => task.abort(),
@@ -101,8 +104,10 @@ impl Table {
 
     /// Schedules an extra check for one subscriber.
     pub(super) fn request_check(&mut self, (id, serial): SubscriberId, now: Instant) {
-        if let Some(subscriber) = self.subscribers.get_mut(&(id, serial)) {
-            subscriber.demand = Demand::NewCheck;
+        if let Some(check) = self.checks.get_mut(&id)
+            && let Some(index) = check.position(serial)
+        {
+            check.subscribers[index].1.demand = Demand::NewCheck;
             self.queue_early(id, now);
         }
     }
@@ -115,10 +120,9 @@ impl Table {
     ) {
         let Some(&(_, id)) = self.queue.first().filter(|(at, _)| *at <= now) else { return };
         self.queue.pop_first();
-        let subscribers = self.replace_demand(id, Demand::NewCheck, Demand::NextResult);
         let Some(check) = self.checks.get_mut(&id) else { return };
         let run = CheckRun {
-            subscribers,
+            subscribers: check.replace_demand(Demand::NewCheck, Demand::NextResult),
             tls: check.tls.clone(),
             mysql: check.mysql,
             interval: check.interval,
@@ -130,14 +134,15 @@ impl Table {
 
     /// Returns the subscribers of a check that has a result, and clears the demands that it meets.
     pub(super) fn take_recipients(&mut self, id: CheckId) -> Vec<Subscriber> {
-        self.replace_demand(id, Demand::NextResult, Demand::Periodic)
+        let Some(check) = self.checks.get_mut(&id) else { return Vec::new() };
+        check.replace_demand(Demand::NextResult, Demand::Periodic)
     }
 
     /// Queues a check again after it has run.
     pub(super) fn finish(&mut self, id: CheckId, mysql: MysqlTransport, due_at: Instant) {
-        let needs_extra =
-            self.subscribers_of(id).any(|subscriber| subscriber.demand != Demand::Periodic);
         let Some(check) = self.checks.get_mut(&id) else { return };
+        let needs_extra =
+            check.subscribers().any(|subscriber| subscriber.demand != Demand::Periodic);
         let at = if needs_extra { due_at.min(check.earliest_extra_at) } else { due_at };
         (check.mysql, check.due_at, check.progress) = (mysql, due_at, Progress::Queued(at));
         self.queue.insert((at, id));
@@ -147,11 +152,12 @@ impl Table {
     fn check_id(&self, subscriber: &Subscriber) -> CheckId {
         let settings = subscriber.settings();
         let fingerprint = settings.fingerprint();
-        let mut similar = self.checks.range(all_serials(fingerprint)).map(|(id, _)| *id);
-        let is_identical = |id: &CheckId| {
-            self.subscribers_of(*id).next().is_some_and(|other| other.settings() == settings)
-        };
-        similar.find(is_identical).unwrap_or((fingerprint, self.last_serial))
+        for (id, check) in self.checks.range((fingerprint, 0)..=(fingerprint, u64::MAX)) {
+            if check.subscribers().next().is_some_and(|other| other.settings() == settings) {
+                return *id;
+            }
+        }
+        (fingerprint, self.last_serial)
     }
 
     /// Queues a check for the earliest possible start, unless it is in flight.
@@ -163,24 +169,25 @@ impl Table {
             self.queue.insert((*at, id));
         }
     }
+}
+
+impl Check {
+    fn subscribers(&self) -> impl Iterator<Item = &Subscriber> {
+        self.subscribers.iter().map(|(_, subscriber)| subscriber)
+    }
+
+    fn position(&self, serial: u64) -> Option<usize> {
+        self.subscribers.binary_search_by_key(&serial, |(serial, _)| *serial).ok()
+    }
 
     /// Replaces the demand `old` with `new`, and returns all subscribers as they were before.
-    fn replace_demand(&mut self, id: CheckId, old: Demand, new: Demand) -> Vec<Subscriber> {
-        let previous = self.subscribers_of(id).cloned().collect();
-        for (_, subscriber) in self.subscribers.range_mut(all_serials(id)) {
+    fn replace_demand(&mut self, old: Demand, new: Demand) -> Vec<Subscriber> {
+        let previous = self.subscribers().cloned().collect();
+        for (_, subscriber) in &mut self.subscribers {
             if subscriber.demand == old {
                 subscriber.demand = new;
             }
         }
         previous
     }
-
-    fn subscribers_of(&self, id: CheckId) -> impl Iterator<Item = &Subscriber> {
-        self.subscribers.range(all_serials(id)).map(|(_, subscriber)| subscriber)
-    }
-}
-
-/// The range of all IDs that consist of `prefix` and any serial number.
-fn all_serials<T: Copy>(prefix: T) -> RangeInclusive<(T, u64)> {
-    (prefix, 0)..=(prefix, u64::MAX)
 }
