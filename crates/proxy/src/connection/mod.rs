@@ -12,6 +12,8 @@ use std::os::fd::AsRawFd as _;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
+use parked::{Woken, park};
+
 use crate::http::{ParkedClient, Served};
 use crate::listener::client::Accepted;
 use crate::listener::pending_close::PendingClose;
@@ -20,9 +22,10 @@ use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;
 use crate::worker::registry::{CloseReason, ConnectionHandle};
 
+mod parked;
 mod requests;
 
-/// Serves one connection from accept to close, and logs it.
+/// Serves one connection until it is parked, or until it closes and is logged.
 ///
 /// Each stage has its own allocation, because a single future would always occupy the memory of its
 /// largest stage.
@@ -31,16 +34,8 @@ pub(crate) struct ConnectionTask(Stage);
 enum Stage {
     /// The future returns the next stage.
     Running(Pin<Box<dyn Future<Output = Stage> + Send>>),
-    /// Any wakeup resumes the connection, so this stage handles no events itself.
-    Parked(Box<Parked>),
-    Closed,
-}
-
-/// An idle HTTP/1 connection.
-struct Parked {
-    client: ParkedClient,
-    handle: ConnectionHandle,
-    record: SessionRecord,
+    Woken(Woken),
+    Done,
 }
 
 impl ConnectionTask {
@@ -55,17 +50,16 @@ impl Future for ConnectionTask {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let stage = &mut self.0;
         loop {
-            if let Stage::Running(future) = stage {
-                *stage = ready!(future.as_mut().poll(cx));
-                if matches!(stage, Stage::Parked(_)) {
-                    // The socket or an alarm wakes the task, and that poll resumes the connection.
-                    return Poll::Pending;
-                }
-            } else if let Stage::Parked(parked) = std::mem::replace(stage, Stage::Closed) {
-                *stage = Stage::Running(Box::pin(resume(*parked)));
-            } else {
-                return Poll::Ready(());
-            }
+            *stage = match stage {
+                Stage::Running(future) => ready!(future.as_mut().poll(cx)),
+                Stage::Woken(woken) => match woken.take() {
+                    Some((client, handle, record)) => {
+                        Stage::Running(Box::pin(resume(client, handle, record)))
+                    }
+                    None => Stage::Done,
+                },
+                Stage::Done => return Poll::Ready(()),
+            };
         }
     }
 }
@@ -89,8 +83,12 @@ fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Future<Output = 
 }
 
 /// Serves a parked connection until it ends or is parked again.
-fn resume(parked: Parked) -> impl Future<Output = Stage> {
-    let Parked { client, mut handle, mut record } = parked;
+#[expect(clippy::manual_async_fn, reason = "memory per connection")]
+fn resume(
+    client: ParkedClient,
+    mut handle: ConnectionHandle,
+    mut record: SessionRecord,
+) -> impl Future<Output = Stage> {
     async move {
         let result = handle.run_until_closed(pin!(client.resume(&mut record))).await;
         next_stage(result, record, handle)
@@ -104,9 +102,7 @@ fn next_stage(
     mut handle: ConnectionHandle,
 ) -> Stage {
     match result {
-        Ok(Ok(Served::Parked(client))) => {
-            return Stage::Parked(Box::new(Parked { client, handle, record }));
-        }
+        Ok(Ok(Served::Parked(client))) => park(client, handle, record),
         Ok(Ok(Served::Closed(outcome))) => record.finish(outcome),
         Ok(Err(pending_close)) => {
             record.finish(pending_close.outcome);
@@ -116,12 +112,12 @@ fn next_stage(
                 let _ = handle
                     .run_until_closed(pin!(record.with_activity(Activity::Closing, closing)))
                     .await;
-                Stage::Closed
+                Stage::Done
             }));
         }
         Err(reason) => record.finish(reason.into()),
     }
-    Stage::Closed
+    Stage::Done
 }
 
 /// Runs the steps of a connection, from admission to the end of the relay.
@@ -165,12 +161,6 @@ mod tests {
             size_of::<Connected>()
         );
         assert!(size <= 864, "{size} bytes");
-    }
-
-    /// With 128 bytes for the task, 256 for the socket and 40 in the registry, the total is 744.
-    #[test]
-    fn parked_connection_is_small() {
-        assert!(size_of::<Parked>() <= 320, "{} bytes", size_of::<Parked>());
         assert!(size_of::<ConnectionTask>() <= 24, "the task would exceed 128 bytes");
     }
 }

@@ -26,6 +26,9 @@ use crate::stats::Phase;
 
 mod idle;
 mod live;
+mod parked;
+
+pub(crate) use parked::ParkedRecord;
 
 /// The log target, which `log.level` filters can name.
 const LOG_TARGET: &str = "tidegate::proxy::tale";
@@ -55,7 +58,7 @@ pub(crate) struct SessionRecord {
     is_validation_only: AtomicBool,
     /// Whether the session reached the dial step.
     dialed: bool,
-    finished: bool,
+    state: State,
     /// Whether the session has started to serve HTTP requests.
     pub(crate) serves_requests: bool,
     /// The client has yet to receive the end of a response whose request is already logged.
@@ -65,6 +68,15 @@ pub(crate) struct SessionRecord {
     down: AtomicU64,
     memory: OnceBox<MemoryAccount>,
     log_details: Option<Box<LogDetails>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Open,
+    /// The session continues in a [`ParkedRecord`].
+    Parked,
+    /// The outcome has been counted and logged.
+    Finished,
 }
 
 /// Details for the access log that many sessions lack.
@@ -101,7 +113,7 @@ impl SessionRecord {
             is_shadow_rejected: AtomicBool::new(false),
             is_validation_only: AtomicBool::new(false),
             dialed: false,
-            finished: false,
+            state: State::Open,
             serves_requests: false,
             is_delivering: AtomicBool::new(false),
             up: AtomicU64::new(0),
@@ -234,7 +246,7 @@ impl SessionRecord {
 
     /// Counts and logs the outcome. Only the first call has an effect.
     pub(crate) fn finish(&mut self, outcome: Outcome) {
-        if std::mem::replace(&mut self.finished, true) {
+        if std::mem::replace(&mut self.state, State::Finished) == State::Finished {
             return;
         }
         // A health check may disconnect as soon as it is accepted.
@@ -345,6 +357,9 @@ impl ByteCounter for SessionRecord {
 
 impl Drop for SessionRecord {
     fn drop(&mut self) {
+        if self.state == State::Parked {
+            return;
+        }
         let reason = if thread::panicking() { Reason::Panic } else { Reason::ShutdownCut };
         self.finish(Outcome::new(reason, Side::Proxy));
         self.listener.worker.connections.decrement();

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tidegate_base::net::Pauses;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::registry::ConnectionRegistry;
@@ -26,6 +27,8 @@ pub(crate) struct WorkerContext {
     /// Notified when the connections to a backend must close, for fetches without a client connection.
     pub(crate) cuts_changed: Notify,
     pub(crate) registry: Arc<ConnectionRegistry>,
+    /// Set when the first connection is parked, so that any thread can spawn the task that resumes it.
+    pub(crate) runtime: OnceLock<Handle>,
     pub(crate) connections: ConnectionCount,
     pub(crate) pauses: Pauses,
     pub(crate) lingering: AtomicU32,
@@ -61,6 +64,7 @@ impl WorkerContext {
             reloaded: Notify::new(),
             cuts_changed: Notify::new(),
             registry: Arc::default(),
+            runtime: OnceLock::new(),
             connections: ConnectionCount::default(),
             pauses: Pauses::default(),
             lingering: AtomicU32::new(0),

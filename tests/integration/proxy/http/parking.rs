@@ -67,3 +67,29 @@ async fn parked_connections_stay_open_across_a_reload_until_they_are_cut() {
     assert!(unused.closes_cleanly().await);
     proxy.wait_for_outcome("shutdown_cut", 1).await;
 }
+
+#[tokio::test]
+async fn parking_keeps_the_client_address_and_byte_counts() {
+    let backend = Backend::echo().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = idle_client(&proxy, 1).await;
+    let list = async || {
+        let aim = SurveyAim::List(ConnectionOrder::Oldest, 1);
+        proxy.workers.survey(ConnectionFilter::default(), aim).await.connections.remove(0)
+    };
+    let first = list().await;
+    assert!(client.request(GET).await.starts_with("HTTP/1.1 200 "));
+    let second = list().await;
+    assert!(first.client.ip().is_loopback());
+    assert_eq!((second.id, second.client), (first.id, first.client));
+    assert!(first.down > 0 && second.down > first.down);
+}
+
+#[tokio::test]
+async fn dropping_the_workers_closes_parked_connections() {
+    let backend = Backend::echo().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = idle_client(&proxy, 1).await;
+    drop(proxy);
+    assert!(client.closes_cleanly().await);
+}

@@ -21,6 +21,28 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
+    /// A client that has no properties other than `connection`.
+    pub(super) fn with_only(connection: Connection) -> Self {
+        ClientInfo {
+            connection,
+            certificate: None,
+            _permit: None,
+            proxy: ProxyProtocolInfo(None),
+            private_connections: PrivateConnections::default(),
+        }
+    }
+
+    /// Whether [`ClientInfo::with_only`] can rebuild this value from `expected`.
+    pub(super) fn has_only(&self, expected: Connection) -> bool {
+        let ClientInfo { connection, certificate, _permit: permit, proxy, private_connections } =
+            self;
+        *connection == expected
+            && certificate.is_none()
+            && permit.is_none()
+            && proxy.0.is_none()
+            && private_connections.is_unused()
+    }
+
     pub(in crate::http) fn identity(&self) -> Option<&str> {
         self.full_identity().map(Identity::name)
     }

@@ -87,6 +87,11 @@ enum Connection {
 }
 
 impl PrivateConnections {
+    /// Whether no request of the client has needed a private connection.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.0.get().is_none()
+    }
+
     /// Returns a handle to the backend connections that NTLM or Negotiate has bound to the client
     /// `owner`. Returns `None` if the request can use shared connections, because it has no such
     /// credentials and the client has no bound connection to a backend in `pools`.

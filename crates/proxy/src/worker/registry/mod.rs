@@ -28,6 +28,7 @@ mod alarms;
 mod idle;
 mod local_addresses;
 mod memory;
+mod parking;
 mod round;
 
 pub(crate) use alarms::Tick;
@@ -213,6 +214,7 @@ impl ConnectionRegistry {
     /// Wakes every session.
     pub(crate) fn wake_all(&self) {
         self.wake_count.fetch_add(1, Ordering::SeqCst);
+        self.advance_generation();
         let wakers: Vec<Waker> = {
             let slots = self.slots.lock();
             slots.sessions.iter().filter_map(|session| session.waker.clone()).collect()
@@ -245,13 +247,13 @@ impl ConnectionRegistry {
                     wakers.push(session.waker.clone());
                 }
             }
+            if !wakers.is_empty() {
+                self.advance_generation();
+            }
             if end == slots.sessions.len() {
                 break;
             }
             start = end;
-        }
-        if !wakers.is_empty() {
-            self.advance_generation();
         }
         let cut_count = wakers.len();
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -264,6 +266,9 @@ impl ConnectionRegistry {
 
     /// Increments the generation counter, so that every session checks on its next poll whether it
     /// must close or report its state. The shutdown value is never overwritten.
+    ///
+    /// To wake a session that can be parked, call this before releasing the lock under which its
+    /// waker is cloned. See [`ConnectionHandle::poll_parked`].
     fn advance_generation(&self) {
         let increment = |generation| {
             (generation != SHUTDOWN_GENERATION).then(|| (generation + 1) % SHUTDOWN_GENERATION)

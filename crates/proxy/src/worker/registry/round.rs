@@ -38,9 +38,6 @@ impl ConnectionRegistry {
         while let Some(RoundWakeups { next_slot, wakers, completed }) =
             self.start_round(survey, start)
         {
-            if !wakers.is_empty() {
-                self.advance_generation();
-            }
             wakers.into_iter().for_each(Waker::wake);
             // The sender is dropped rather than used.
             if timeout_at(deadline, completed).await.is_err() {
@@ -82,6 +79,7 @@ impl ConnectionRegistry {
             let survey = Arc::clone(survey);
             slots.round =
                 Some(Round { survey, first_slot: start, pending, pending_count, _done: done });
+            self.advance_generation();
         }
         Some(RoundWakeups { next_slot, wakers, completed })
     }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use parking::Parking;
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::MaybeTlsStream;
 use tidegate_http::h1::partial::read_partial;
 use tidegate_http::transport::message_stream::MessageStream;
 
@@ -28,7 +27,10 @@ use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;
 use crate::worker::registry::IdleState;
 
+mod parked;
 mod parking;
+
+pub(crate) use parked::ParkedClient;
 
 /// At shutdown, a connection that has been idle for this long is closed immediately.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
@@ -61,7 +63,7 @@ pub(crate) enum ClientProtocol {
 /// Why a connection is no longer being served.
 pub(crate) enum Served {
     Closed(Outcome),
-    /// Resume the client when its task is next woken.
+    /// Resume the client when it has input, or when the registry wakes its session.
     Parked(ParkedClient),
 }
 
@@ -71,27 +73,6 @@ pub(crate) struct HttpClient {
     info: ClientInfo,
     protocol: ClientProtocol,
     parking: Parking,
-}
-
-/// An HTTP/1 connection between two requests. Its socket still holds the task's waker.
-pub(crate) struct ParkedClient {
-    stream: MaybeTlsStream,
-    info: ClientInfo,
-    parking: Parking,
-    /// The end of the keep-alive timeout.
-    deadline: Instant,
-}
-
-impl ParkedClient {
-    /// Continues [`HttpClient::serve`].
-    pub(crate) fn resume(
-        self,
-        session: &mut SessionRecord,
-    ) -> impl Future<Output = Result<Served, PendingClose>> {
-        let ParkedClient { stream, info, parking, deadline } = self;
-        HttpClient { stream: stream.into(), info, protocol: ClientProtocol::Http1, parking }
-            .serve(session, Some(deadline))
-    }
 }
 
 impl HttpClient {
@@ -133,7 +114,7 @@ impl HttpClient {
                         let serving = h2::serve(self.stream, self.info, session, http);
                         return Box::pin(serving).await.map(Served::Closed);
                     }
-                    Ok(NextMessage::Idle) => return Ok(self.park(timer.deadline())),
+                    Ok(NextMessage::Idle) => return Ok(self.park(session, timer.deadline())),
                     Err(outcome) if self.awaits_delivery(session, outcome) => break outcome,
                     Err(outcome) => {
                         poll_fn(|cx| {
@@ -321,17 +302,6 @@ impl HttpClient {
                 }
             })
         })
-    }
-
-    /// Reduces an idle connection to the state that is needed to resume it. `deadline` is the end
-    /// of its keep-alive timeout.
-    fn park(self, deadline: Instant) -> Served {
-        let HttpClient { stream, info, parking, .. } = self;
-        match stream.into_connection() {
-            Some((stream, _)) => Served::Parked(ParkedClient { stream, info, parking, deadline }),
-            // A multiplexed stream carries only one request.
-            None => Served::Closed(Outcome::new(Reason::Ok, Side::Proxy)),
-        }
     }
 
     /// Whether dropping the connection now could lose the end of a response.

@@ -1,4 +1,4 @@
-//! Decides when an idle HTTP/1 connection is parked, which frees its future and its timer.
+//! Decides when an idle HTTP/1 connection is parked, which frees its task and its timer.
 //!
 //! A connection is parked as soon as it waits for another request, so that a burst of clients leaves
 //! no unused memory behind. A busy connection is parked only once per tick.
