@@ -48,7 +48,7 @@ class Bench:
         write_config(file, admin_port, sections, workers)
         return self.stack.enter_context(run_node(self.binary, file, admin_port))
 
-    def start_cluster(self, configs: list[str]) -> list[Node]:
+    def start_cluster(self, configs: list[str], workers: list[int] | None = None) -> list[Node]:
         """Starts a node for each of `configs`, and waits until all have joined."""
         output(self.binary, "keys", "generate", "--file", self.directory / "keys")
         peers = [f"127.0.0.1:{free_port()}" for _ in configs]
@@ -57,6 +57,7 @@ class Bench:
                 f"n{index}",
                 f'cluster: {{ node_name: n{index}, bind_addr: "{peers[index]}", '
                 f"peers: {json.dumps(peers)}, keys_file: keys }}\n{sections}",
+                workers[index] if workers else 1,
             )
             for index, sections in enumerate(configs)
         ]
