@@ -5,15 +5,16 @@ use tidegate::auth::api_keys::{ApiKeys, KeyHash, edit};
 /// Reads `bytes` as a keys file.
 pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    assert_eq!(ApiKeys::parse("").unwrap().without_revoked(&text), None);
+    if let Ok(Err(invalid)) = ApiKeys::read(bytes, bytes.len() as u64) {
+        assert_eq!(ApiKeys::parse("").unwrap().without_revoked(invalid), None);
+    }
     let Ok(keys) = ApiKeys::parse(&text) else { return };
-    assert_eq!(keys.without_revoked(&text), None);
     // The file cannot contain its own hash, so this key is new.
     let hash = KeyHash::of(text.as_bytes());
     let expiry = [("expires".to_owned(), "2030-01-31".to_owned())];
     let Ok(added) = edit::add(&text, "#a,\"b", hash, &expiry) else { return };
     let more = ApiKeys::parse(&added).unwrap();
-    assert_eq!(more.verify(text.as_bytes()).unwrap().subject(), Some("#a,\"b"));
+    assert_eq!(more.verify(text.as_bytes()).unwrap().key_user(), Some("#a,\"b"));
     assert!(ApiKeys::parse(&more.to_text()).unwrap().rows().eq(more.rows()));
     let (revoked, count) = edit::revoke(&added, None, Some(&hash.id())).unwrap();
     assert_eq!((ApiKeys::parse(&revoked).unwrap().count(), count), (keys.count(), 1));

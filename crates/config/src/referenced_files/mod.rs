@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tidegate_base::traffic::NetworkList;
 
+use api_keys::RejectedKeys;
 use material::{Material, read_material, read_rule_material, update_material};
 use saved_copies::Originals;
 use tidegate_base::net::tls::{
@@ -44,9 +45,7 @@ pub(crate) struct FileCache {
     roots: HashMap<PathBuf, ReadResult<Roots>>,
     crls: HashMap<PathBuf, ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
-    api_keys: HashMap<PathBuf, Result<Arc<ApiKeyFile>, Vec<Problem>>>,
-    /// The keys that remain of each invalid file, if it revokes any.
-    remaining_api_keys: HashMap<PathBuf, Option<Arc<ApiKeyFile>>>,
+    api_keys: HashMap<PathBuf, Result<Arc<ApiKeyFile>, RejectedKeys>>,
     jwt_keys: HashMap<(PathBuf, KeyFileFormat), Result<Arc<KeyFile>, Problem>>,
     networks: HashMap<PathBuf, Result<Arc<NetworkList>, Vec<Problem>>>,
     pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
@@ -104,7 +103,7 @@ impl FileCache {
         &mut self,
         file: PathBuf,
         current: Option<&Arc<ApiKeyFile>>,
-    ) -> Result<Arc<ApiKeyFile>, Vec<Problem>> {
+    ) -> Result<Arc<ApiKeyFile>, RejectedKeys> {
         self.fingerprints.record(&file);
         self.api_keys.entry(file).or_insert_with_key(|file| api_keys::read(file, current)).clone()
     }
@@ -326,13 +325,11 @@ fn reload_api_keys(
     cache: &mut FileCache,
 ) -> Result<(), MaterialError> {
     let file = originals.path(&current.path);
-    match cache.api_keys(file.clone(), Some(&*current)) {
+    match cache.api_keys(file, Some(&*current)) {
         Ok(keys) => *current = keys,
-        Err(mut problems) => {
-            let revoke = |file: &PathBuf| api_keys::without_revoked(&current.keys, file);
-            let remaining = cache.remaining_api_keys.entry(file).or_insert_with_key(revoke);
+        Err(RejectedKeys { mut problems, remaining }) => {
             if let Some(remaining) = remaining {
-                *current = Arc::clone(remaining);
+                *current = remaining;
             }
             return Err(file_error(problems.swap_remove(0)));
         }

@@ -79,7 +79,7 @@ async fn one_route_accepts_keys_and_jwts_with_the_required_claims() {
          require_claims: {{ org: 7 }}, request_headers: {{ set: {{ X-User: '{{identity}}' }} }}"
     );
     let api = keys.start(&settings).await;
-    // The second round uses the cache.
+    // The second round finds the JWT in the cache.
     for _ in 0..2 {
         let response = api.get("/", &[&key, "X-Org: forged"]).await;
         let (_, request) = response.split_once("\r\n\r\n").unwrap();
@@ -94,7 +94,7 @@ async fn one_route_accepts_keys_and_jwts_with_the_required_claims() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_applies_to_a_cached_key_even_if_the_file_is_invalid() {
+async fn revocation_applies_even_if_the_file_is_invalid() {
     let keys = KeysFile::new();
     let [first, second, third] = ["a", "b", "c"].map(|user| keys.add(user));
     let api = keys.start("auth: { api_keys: { file: FILE } }").await;

@@ -33,6 +33,9 @@ pub enum LineError {
     /// The text is probably UTF-16 without a byte order mark.
     #[error("the row contains a NUL character")]
     Nul,
+    /// The file has a legacy encoding.
+    #[error("the line is not UTF-8 text")]
+    Encoding,
     /// The user name is unusable.
     #[error("`user` is empty or contains an invisible character")]
     User,
@@ -57,7 +60,7 @@ impl LineError {
             Self::MissingColumn(_) => "start the file with a row such as `user,sha256,plan`",
             Self::RepeatedColumn(_) | Self::RepeatedKey(_) => "keep one of them",
             Self::PlaintextColumn(_) => "remove the column, or rename it if it is not secret",
-            Self::Nul => "save the file as UTF-8",
+            Self::Nul | Self::Encoding => "save the file as UTF-8",
             Self::User => "write the name of the key's owner",
             Self::Hash => "write the key's hash, or create a key with `tidegate api-keys add`",
             Self::Expiry => "write `2030-01-31` or `2030-01-31T12:00:00Z`, or leave it empty",

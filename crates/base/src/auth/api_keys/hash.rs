@@ -2,7 +2,20 @@
 
 use std::fmt;
 
-use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::digest::{Digest, SHA256, digest};
+
+pub(super) const HASH_DIGITS: usize = 64;
+
+/// The value of each byte as a hexadecimal digit. A branch between numerals and letters would be
+/// mispredicted for about a third of all digits.
+static DIGIT_VALUES: [Option<u32>; 256] = {
+    let (mut values, mut byte) = ([None; 256], 0);
+    while byte < 256 {
+        values[byte] = (byte as u8 as char).to_digit(16);
+        byte += 1;
+    }
+    values
+};
 
 /// The SHA-256 hash of a key. Words compare faster than bytes when a large file is sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,7 +24,10 @@ pub struct KeyHash([u64; 4]);
 impl KeyHash {
     /// Hashes `key`.
     pub fn of(key: &[u8]) -> Self {
-        let digest = digest(&SHA256, key);
+        Self::from_digest(&digest(&SHA256, key))
+    }
+
+    pub(super) fn from_digest(digest: &Digest) -> Self {
         let (words, _) = digest.as_ref().as_chunks::<8>();
         KeyHash(std::array::from_fn(|index| u64::from_be_bytes(words[index])))
     }
@@ -21,16 +37,21 @@ impl KeyHash {
         format!("{:012x}", self.0[0] >> 16)
     }
 
+    /// Divides all hashes into `count` equal ranges, and returns the index of this hash's range.
+    pub(super) fn bucket(&self, count: usize) -> usize {
+        (((self.0[0] >> 32) * count as u64) >> 32) as usize
+    }
+
     /// Parses hexadecimal digits. Databases export a binary column with a prefix.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix("\\x").or(text.strip_prefix("0x")).unwrap_or(text);
-        if digits.len() != 64 {
+        if digits.len() != HASH_DIGITS {
             return None;
         }
         let mut words = [0_u64; 4];
         for (word, chunk) in words.iter_mut().zip(digits.as_bytes().chunks(16)) {
             for digit in chunk {
-                *word = (*word << 4) | u64::from(char::from(*digit).to_digit(16)?);
+                *word = (*word << 4) | u64::from(DIGIT_VALUES[usize::from(*digit)]?);
             }
         }
         Some(KeyHash(words))

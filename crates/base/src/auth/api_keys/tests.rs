@@ -1,3 +1,5 @@
+use proptest::prelude::*;
+
 use super::*;
 
 /// Replaces `<a>`, `<b>` and `<c>` with the hashes of these keys.
@@ -7,14 +9,22 @@ fn file(template: &str) -> String {
     })
 }
 
+fn read(bytes: &[u8]) -> Result<ApiKeys, InvalidFile> {
+    ApiKeys::read(bytes, bytes.len() as u64).unwrap()
+}
+
 fn parse(template: &str) -> ApiKeys {
-    ApiKeys::parse(&file(template)).expect(template)
+    read(file(template).as_bytes()).expect(template)
+}
+
+fn invalid(template: &str) -> InvalidFile {
+    read(file(template).as_bytes()).expect_err(template)
 }
 
 /// The keys that are valid in September 2001.
 fn accepted(keys: &ApiKeys) -> String {
     let is_valid = |key: &&str| {
-        keys.verify(key.as_bytes()).is_some_and(|key| !key.claims().is_expired(1_000_000_000_000))
+        keys.verify(key.as_bytes()).is_some_and(|key| !key.is_expired(1_000_000_000_000))
     };
     ["a", "b", "c"].into_iter().filter(is_valid).collect()
 }
@@ -36,9 +46,9 @@ fn exports_of_spreadsheets_and_databases_give_the_same_key() {
         "user,sha256,plan,expires\n\u{feff}user,sha256,plan,expires\nacme,<a>,pro",
     ] {
         let key = parse(template).verify(b"a").expect(template);
-        assert_eq!(key.subject(), Some("acme"));
-        assert!(key.claims().contains("plan", "pro") && key.claims().contains("Plan", "pro"));
-        assert_eq!(key.claims().text("sha256"), None);
+        assert_eq!(key.key_user(), Some("acme"));
+        assert!(key.contains("plan", "pro") && key.contains("Plan", "pro"));
+        assert_eq!(key.text("sha256"), None);
     }
 }
 
@@ -78,20 +88,19 @@ fn errors_name_the_line_and_the_cause() {
 #[test]
 fn invalid_file_revokes_keys_but_adds_none() {
     let keys = parse("user,sha256\nx,<a>\ny,<b>");
-    let cached = keys.verify(b"a").unwrap();
     for template in [
         "user,sha256\n\"invalid\ny,<b>\nz,<c>",
         "user,sha256,expires\nx,<a>,yesterday\ny,<b>",
         "user,sha256,expires\nx,<a>\ny,<b>\nx,<a>,2000-01-01",
         "# x,<a>\ny,<b>\nz,<c>",
     ] {
-        let remaining = keys.without_revoked(&file(template)).expect(template);
+        let remaining = keys.without_revoked(invalid(template)).expect(template);
         assert_eq!(accepted(&remaining), "b", "{template}");
         assert_eq!(accepted(&parse(&remaining.to_text())), "b", "{template}");
-        assert!(!remaining.has_verified(&cached));
-        assert_eq!(remaining.without_revoked(&file("user,sha256\nx,<a>\ny,<b>\n?")), None);
+        assert_ne!(remaining, keys);
+        assert_eq!(remaining.without_revoked(invalid("user,sha256\nx,<a>\ny,<b>\n?")), None);
     }
-    assert_eq!(keys.without_revoked("connection refused"), None);
+    assert_eq!(keys.without_revoked(invalid("connection refused")), None);
 }
 
 #[test]
@@ -101,4 +110,66 @@ fn rotation_keeps_the_claims_and_the_format() {
     let new = file("# Keys\r\nUser;sha256;plan;expires;org\r\nx;<b>;pro;;\"1;2\"\r\n");
     assert_eq!(edit::revoke(&both, None, Some(&KeyHash::of(b"a").id())), Ok((new, 1)));
     assert_eq!(edit::revoke(&format!("{both}invalid"), Some("x"), None).unwrap().1, 2);
+}
+
+#[test]
+fn index_finds_exactly_the_listed_keys() {
+    for count in [0, 1, 2, 200_u8] {
+        let rows = Vec::from_iter((0..count).map(|key| format!("{key},{}", KeyHash::of(&[key]))));
+        let keys = parse(&format!("user,sha256\n{}", rows.join("\n")));
+        for key in 0..=u8::MAX {
+            let user = keys.verify(&[key]).map(|claims| claims.key_user().unwrap().to_owned());
+            assert_eq!(user, (key < count).then(|| key.to_string()));
+        }
+    }
+}
+
+#[test]
+fn claims_come_only_from_the_row_of_the_key() {
+    let keys = parse("user,sha256,org.id,note,plan\nx,<a>,7,\"1\n2\"\ny,<b>,8,,pro");
+    let claims = keys.verify(b"a").unwrap();
+    for (name, value) in [("User", "x"), ("sub", "x"), ("ORG.id", "7")] {
+        assert_eq!(claims.header_value(name).as_deref(), Some(value));
+    }
+    assert_eq!(claims.text("note").as_deref(), Some("1\n2"));
+    assert_eq!((claims.header_value("note"), claims.text("plan")), (None, None));
+}
+
+#[test]
+fn byte_order_marks_are_accepted_and_a_legacy_encoding_is_reported() {
+    let text = file("\u{feff}sep=;\nuser;sha256\nx;<a>\n");
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [text.as_bytes(), utf16.as_slice()] {
+        assert_eq!(accepted(&read(bytes).unwrap()), "a");
+    }
+    let legacy = [text.as_bytes(), b"\n# M\xfcller\n".as_slice()].concat();
+    let expected = InvalidLine { line: 5, cause: LineError::Encoding };
+    assert_eq!(read(&legacy).unwrap_err().errors, [expected]);
+}
+
+#[test]
+fn comparison_reads_only_a_file_of_the_same_length() {
+    let keys = parse("user,sha256\nx,<a>");
+    for (row, expected) in
+        [("x,<a>", (true, true)), ("x,<b>", (false, true)), ("xy,<a>", (false, false))]
+    {
+        let text = file(&format!("user,sha256\n{row}"));
+        let mut unread = text.as_bytes();
+        let is_equal = keys.is_read_from(&mut unread, text.len() as u64).unwrap();
+        assert_eq!((is_equal, unread.is_empty()), expected, "{row}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn block_boundaries_do_not_change_the_result(
+        start in "(sep=;\n)?(# a, comment\n){0,2}",
+        rows in "((x;<[abc]>;(\"[ä;\n]{0,20}\")?|[\"#;]{0,3})\r?\n){0,4}",
+    ) {
+        let text = file(&format!("{start}user;sha256;note\n{rows}"));
+        let in_blocks = read(text.as_bytes()).map_err(|invalid| invalid.errors);
+        let [in_blocks, complete] = [in_blocks, ApiKeys::parse(&text)]
+            .map(|result| result.map(|keys| (keys.to_text(), keys)));
+        prop_assert_eq!(in_blocks, complete);
+    }
 }

@@ -6,6 +6,7 @@ use std::slice;
 use serde_json::{Map, Value};
 
 use super::TokenError;
+use super::key_row::KeyRow;
 
 /// From this magnitude on, different integers parse to the same `f64`.
 const MIN_INEXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
@@ -28,8 +29,8 @@ pub struct Claims {
     pub(super) expires_ms: u64,
     /// `nbf` in Unix milliseconds, or 0.
     pub(super) not_before_ms: u64,
-    /// Whether the names in `all` are lowercase, and match in any case.
-    ignores_case: bool,
+    /// The claims of an API key, for which `all` is empty.
+    key_row: Option<KeyRow>,
 }
 
 /// The name of a claim, or the names of nested claims separated by dots.
@@ -83,8 +84,7 @@ impl Claims {
         let not_before_ms = date_ms(&all, "nbf")?.unwrap_or(0);
         let issuer = all.get("iss").and_then(Value::as_str).map(Box::<str>::from);
         let audiences = scalars(all.get("aud")).map(Cow::into_owned).collect();
-        let claims =
-            Claims { all, issuer, audiences, expires_ms, not_before_ms, ignores_case: false };
+        let claims = Claims { all, issuer, audiences, expires_ms, not_before_ms, key_row: None };
         // The subject reaches backends as `{identity}`.
         if claims.subject().is_some_and(|subject| !is_header_safe(&subject)) {
             return Err(TokenError::InvalidSubject);
@@ -93,19 +93,15 @@ impl Claims {
         has_valid_issuer.then_some(claims).ok_or(TokenError::WrongIssuer)
     }
 
-    /// Creates the claims of an API key from lowercase column names and their values.
-    pub(in crate::auth) fn from_columns<'a>(
-        columns: impl Iterator<Item = (&'a str, &'a str)>,
-        expires_ms: u64,
-    ) -> Self {
-        let all = columns.map(|(name, value)| (name.to_owned(), Value::from(value))).collect();
+    /// Creates the claims of an API key. [`KeyRow::new`] describes `values` and `names`.
+    pub(in crate::auth) fn of_api_key(values: &str, names: &str, expires_ms: u64) -> Self {
         Claims {
-            all,
+            all: Map::new(),
             issuer: None,
             audiences: Vec::new(),
             expires_ms,
             not_before_ms: 0,
-            ignores_case: true,
+            key_row: Some(KeyRow::new(values, names)),
         }
     }
 
@@ -119,14 +115,19 @@ impl Claims {
         self.issuer.as_deref()
     }
 
-    /// The `sub` claim. Some issuers write it as a number.
+    /// The `user` column, if these are the claims of an API key.
+    pub fn key_user(&self) -> Option<&str> {
+        self.key_row.as_ref().map(KeyRow::user)
+    }
+
+    /// The `sub` claim of a JWT. Some issuers write it as a number.
     pub fn subject(&self) -> Option<Cow<'_, str>> {
         scalar_text(self.all.get("sub")?)
     }
 
     /// The scalar at `path`, or the scalars in the list at `path`.
     pub fn values<'c>(&'c self, path: &str) -> impl Iterator<Item = Cow<'c, str>> + use<'c> {
-        scalars(self.find(path))
+        scalars(find(&self.all, path)).chain(self.column(path))
     }
 
     /// Whether the claim at `path` is `wanted`, or lists it. For a scope claim, `wanted` can name
@@ -143,13 +144,16 @@ impl Claims {
     /// The scalar at `path`, or the scalars of a list joined by commas. A comma inside a list item
     /// becomes `%2C`, so that one item cannot pose as two. The text is never empty.
     pub fn text(&self, path: &str) -> Option<Cow<'_, str>> {
-        joined_text(self.find(path)?, |_| true)
+        self.column(path).or_else(|| joined_text(find(&self.all, path)?, |_| true))
     }
 
     /// Like [`Claims::text`], but nested data becomes JSON. Returns `None` if a header cannot carry
     /// the value unchanged. List items are omitted individually.
     pub fn header_value(&self, path: &str) -> Option<Cow<'_, str>> {
-        let value = self.find(path)?;
+        if let Some(text) = self.column(path) {
+            return is_header_safe(&text).then_some(text);
+        }
+        let value = find(&self.all, path)?;
         let is_container = |item: &Value| item.is_object() || item.is_array();
         let is_nested = value.is_object()
             || value.as_array().is_some_and(|items| items.iter().any(is_container));
@@ -166,11 +170,8 @@ impl Claims {
             + self.audiences.iter().map(String::capacity).sum::<usize>()
     }
 
-    fn find(&self, path: &str) -> Option<&Value> {
-        match find(&self.all, path) {
-            None if self.ignores_case => self.all.get(&path.to_lowercase()),
-            found => found,
-        }
+    fn column(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.key_row.as_ref()?.get(name).map(Cow::Borrowed)
     }
 }
 

@@ -8,6 +8,7 @@
 mod cache;
 mod claims;
 mod error;
+mod key_row;
 mod policy;
 #[cfg(test)]
 mod tests;

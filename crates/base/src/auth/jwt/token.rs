@@ -23,7 +23,7 @@ pub struct UnverifiedToken {
     claims: Arc<Claims>,
 }
 
-/// A token with a valid signature, or a known API key. Its claims must still be checked.
+/// A token with a valid signature. Its claims must still be checked.
 pub struct VerifiedToken {
     pub(super) text: Arc<str>,
     key: KeyFingerprint,
@@ -81,26 +81,6 @@ impl UnverifiedToken {
 }
 
 impl VerifiedToken {
-    /// Creates the token for an API key that the keys file with the fingerprint `file` lists.
-    pub(in crate::auth) fn for_api_key(
-        text: &str,
-        file: KeyFingerprint,
-        user: &str,
-        claims: Claims,
-    ) -> Self {
-        VerifiedToken {
-            text: text.into(),
-            key: file,
-            claims: Arc::new(claims),
-            subject: Some(user.into()),
-        }
-    }
-
-    /// The signing key or the keys file that verified the token.
-    pub(in crate::auth) fn verifier(&self) -> KeyFingerprint {
-        self.key
-    }
-
     /// The signed claims.
     pub fn claims(&self) -> &Claims {
         &self.claims

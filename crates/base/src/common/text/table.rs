@@ -29,6 +29,14 @@ pub struct Row<'a> {
     pub cells: Result<Vec<Cow<'a, str>>, RowError>,
 }
 
+/// The state of [`Rows`] between two rows, for a table that is read in parts.
+#[derive(Clone, Copy)]
+pub(crate) struct Position {
+    /// The number of the next line.
+    pub(crate) line: usize,
+    separator: char,
+}
+
 /// Why a row cannot be split into cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
@@ -58,6 +66,16 @@ impl<'a> Rows<'a> {
     /// The character between cells.
     pub fn separator(&self) -> char {
         self.separator
+    }
+
+    /// Continues a table with `text`, which starts at `position`.
+    pub(crate) fn resume(text: &'a str, position: Position) -> Self {
+        Rows { text, rest: text, line: position.line, separator: position.separator }
+    }
+
+    /// The position after the last row that was read.
+    pub(crate) fn next_position(&self) -> Position {
+        Position { line: self.line, separator: self.separator }
     }
 
     fn offset(&self) -> usize {

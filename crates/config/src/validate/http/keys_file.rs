@@ -23,8 +23,8 @@ pub(super) fn load(
             }
             Some(file)
         }
-        Err(problems) => {
-            for problem in problems {
+        Err(rejected) => {
+            for problem in rejected.problems {
                 diagnostics.error(field, problem.message, problem.hint);
             }
             None

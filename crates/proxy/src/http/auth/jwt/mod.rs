@@ -1,6 +1,7 @@
 //! Token auth: looks up a request's API key, or finds the issuer that accepts its JWT and verifies
 //! the signature.
 
+mod accepted;
 mod counters;
 mod location;
 mod throttle;
@@ -8,6 +9,8 @@ mod throttle;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub(in crate::http) use accepted::AcceptedToken;
+use accepted::Credential;
 pub(super) use counters::JwtCounters;
 use location::find_token;
 use parking_lot::Mutex;
@@ -20,6 +23,9 @@ use tidegate_http::message::sink::FieldSink as _;
 
 use crate::jwt_keys::{KeyRegistry, KeySource, KeySourcePlan};
 use crate::plan::jwt_plan::{ApiKeysPlan, JwtPlan, TokenLocation};
+
+/// Longer API keys are hashed only after the rate limits by address have admitted the request.
+const MAX_EARLY_KEY_LEN: usize = 256;
 
 /// The running state of a route's `auth.jwt` and `auth.api_keys`.
 pub(in crate::http) struct JwtAuth {
@@ -39,15 +45,6 @@ pub(in crate::http) struct PendingToken {
     token: UnverifiedToken,
     /// The indexes of the issuers that accept its claims. There are several while a secret is rotated.
     issuers: Vec<usize>,
-}
-
-/// A token that authenticates a request.
-pub(in crate::http) struct AcceptedToken {
-    token: Arc<VerifiedToken>,
-    /// The index of the issuer in the route's plan, or `None` for an API key.
-    issuer: Option<usize>,
-    user_prefix: Option<Arc<str>>,
-    prefixed_user: Option<String>,
 }
 
 impl JwtAuth {
@@ -80,20 +77,20 @@ impl JwtAuth {
         find_token(&self.locations, fields) != Err(TokenError::Missing)
     }
 
-    /// Accepts the request's token if it is valid and was verified earlier.
-    pub(in crate::http) fn accept_cached(
+    /// Accepts the request's token if it is valid and needs no signature check, because it is an API
+    /// key or a cached JWT.
+    pub(in crate::http) fn accept_known(
         &self,
         fields: &[Field<'_>],
         now_ms: u64,
     ) -> Option<Arc<AcceptedToken>> {
-        let token = self.cache.get(find_token(&self.locations, fields).ok()?)?;
-        if let Some(plan) = &self.plan.api_keys
-            && plan.file.keys.has_verified(&token)
+        let text = find_token(&self.locations, fields).ok()?;
+        if text.len() <= MAX_EARLY_KEY_LEN
+            && let Some(key) = self.look_up_api_key(text, fields, now_ms).ok()?
         {
-            let is_valid =
-                self.is_in_key_header(plan, fields) && !token.claims().is_expired(now_ms);
-            return is_valid.then(|| AcceptedToken::new(token, None, plan.user_prefix.clone()));
+            return Some(key);
         }
+        let token = self.cache.get(text)?;
         let issuer = (0..self.keys.len()).find(|&issuer| {
             self.check(issuer, token.claims(), fields, now_ms).is_ok()
                 && self.keys[issuer].with_keys(|keys| token.is_signed_by(keys)) == Some(true)
@@ -115,28 +112,35 @@ impl JwtAuth {
         self.plan.api_keys.as_ref()
     }
 
-    /// Looks up the request's API key, and caches it if it is valid. Returns `None` if the token
-    /// must be verified as a JWT instead.
+    /// Looks up the request's API key. Returns `None` if the token must be verified as a JWT instead.
     pub(in crate::http) fn verify_api_key(
         &self,
         fields: &[Field<'_>],
         now_ms: u64,
     ) -> Result<Option<Arc<AcceptedToken>>, TokenError> {
+        self.look_up_api_key(find_token(&self.locations, fields)?, fields, now_ms)
+    }
+
+    /// Like [`Self::verify_api_key`], for the token `text` that was found in `fields`.
+    fn look_up_api_key(
+        &self,
+        text: &[u8],
+        fields: &[Field<'_>],
+        now_ms: u64,
+    ) -> Result<Option<Arc<AcceptedToken>>, TokenError> {
         let Some(plan) = &self.plan.api_keys else { return Ok(None) };
-        let text = find_token(&self.locations, fields)?;
         if !self.is_in_key_header(plan, fields) {
             return Ok(None);
         }
-        let Some(token) = plan.file.keys.verify(text).map(Arc::new) else {
+        let Some(claims) = plan.file.keys.verify(text) else {
             // The parts of a JWT are separated by dots.
             let may_be_jwt = !self.plan.issuers.is_empty() && text.contains(&b'.');
             return if may_be_jwt { Ok(None) } else { Err(TokenError::UnknownApiKey) };
         };
-        if token.claims().is_expired(now_ms) {
+        if claims.is_expired(now_ms) {
             return Err(TokenError::ExpiredApiKey);
         }
-        self.cache.insert(Arc::clone(&token));
-        Ok(Some(AcceptedToken::new(token, None, plan.user_prefix.clone())))
+        Ok(Some(AcceptedToken::new(Credential::ApiKey(claims), plan.user_prefix.clone())))
     }
 
     /// Parses the request's token, and runs every check that needs no key.
@@ -191,7 +195,11 @@ impl JwtAuth {
         token: &AcceptedToken,
         backend_headers: &mut HeaderList,
     ) -> Result<(), TokenError> {
-        self.authorize_claims(token.issuer, token.claims(), backend_headers)
+        let issuer = match token.credential {
+            Credential::Jwt { issuer, .. } => Some(issuer),
+            Credential::ApiKey(_) => None,
+        };
+        self.authorize_claims(issuer, token.claims(), backend_headers)
     }
 
     /// Predicts the result of [`Self::authorize`] if the signature is valid, for `tidegate explain`.
@@ -262,8 +270,10 @@ impl JwtAuth {
         client: IpAddr,
     ) -> Result<Arc<AcceptedToken>, TokenError> {
         let result = self.check_signature(pending);
-        if let Ok(accepted) = &result {
-            self.cache.insert(Arc::clone(&accepted.token));
+        if let Ok(accepted) = &result
+            && let Credential::Jwt { token, .. } = &accepted.credential
+        {
+            self.cache.insert(Arc::clone(token));
         } else if matches!(result, Err(TokenError::BadSignature)) {
             self.throttle.lock().record_failure(client, time::now());
         }
@@ -290,32 +300,7 @@ impl JwtAuth {
     }
 
     fn accept(&self, token: Arc<VerifiedToken>, issuer: usize) -> Arc<AcceptedToken> {
-        AcceptedToken::new(token, Some(issuer), self.plan.issuers[issuer].user_prefix.clone())
-    }
-}
-
-impl AcceptedToken {
-    fn new(
-        token: Arc<VerifiedToken>,
-        issuer: Option<usize>,
-        user_prefix: Option<Arc<str>>,
-    ) -> Arc<Self> {
-        let parts = user_prefix.as_deref().zip(token.subject());
-        let prefixed_user = parts.map(|(prefix, subject)| [prefix, subject].concat());
-        Arc::new(AcceptedToken { token, issuer, user_prefix, prefixed_user })
-    }
-
-    pub(in crate::http) fn claims(&self) -> &Claims {
-        self.token.claims()
-    }
-
-    /// The `sub` claim, after the issuer's prefix.
-    pub(in crate::http) fn user(&self) -> Option<&str> {
-        self.prefixed_user.as_deref().or(self.token.subject())
-    }
-
-    /// The text that separates this issuer's rate limit keys from other issuers' keys.
-    pub(in crate::http) fn user_prefix(&self) -> &str {
-        self.user_prefix.as_deref().unwrap_or_default()
+        let user_prefix = self.plan.issuers[issuer].user_prefix.clone();
+        AcceptedToken::new(Credential::Jwt { token, issuer }, user_prefix)
     }
 }

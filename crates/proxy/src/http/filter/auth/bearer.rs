@@ -12,7 +12,7 @@ use crate::http::filter::context::RequestContext;
 use crate::http::filter::response::Response;
 use crate::http::response::reply::Reply;
 
-/// Verifies the request's token unless it was found in the cache, and then authorizes the request.
+/// Verifies the request's token unless it is already accepted, and then authorizes the request.
 pub(super) async fn authenticate(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
     if cx.request.token().is_none() {
         // Boxed so that other requests do not pay for the larger future.
@@ -58,7 +58,7 @@ pub(super) fn add_challenge(realm: &str, response: &mut Response<'_>) {
     response.exempt_from_edits(|name| names_equal(name, "www-authenticate"));
 }
 
-/// Verifies an API key or JWT that was not cached, and stores the accepted token in the request. A
+/// Verifies an API key or JWT that is not yet accepted, and stores it in the request. A
 /// client that has sent too many bad signatures gets 429 without a signature check.
 async fn verify(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
     let key = cx.request.head.with_head(|head| jwt.verify_api_key(head.fields, time::unix_ms()));

@@ -56,8 +56,8 @@ impl AuthFilter {
         })
     }
 
-    /// Stores the request's Basic credentials or cached JWT, and whether it is a CORS preflight that
-    /// needs neither.
+    /// Stores the request's Basic credentials, valid API key or cached JWT, and whether it is a CORS
+    /// preflight that needs none of them.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         if self.plan.exempt.contains(cx.origin.client) {
             // Its credentials are not verified, so they must not name a user.
@@ -68,14 +68,14 @@ impl AuthFilter {
         let is_exempt = self.plan.allow_preflight
             && is_browser_preflight(cx.head)
             && !jwt.is_some_and(|jwt| jwt.has_token(cx.head.fields));
-        let token = jwt.and_then(|jwt| jwt.accept_cached(cx.head.fields, time::unix_ms()));
+        let token = jwt.and_then(|jwt| jwt.accept_known(cx.head.fields, time::unix_ms()));
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
         let credentials = if is_basic { parse_credentials(cx.head.fields) } else { None };
         request.auth =
             Some(Box::new(AuthState { is_exempt, credentials, token, ..Default::default() }));
     }
 
-    /// Whether the request's JWT was accepted from the cache, and no rate limit is keyed by user.
+    /// Whether the request's token is already accepted, and no rate limit is keyed by user.
     pub(super) fn needs_only_authorization(&self, request: &Request) -> bool {
         self.user_limits.is_none() && request.token().is_some()
     }

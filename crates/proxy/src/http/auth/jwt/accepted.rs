@@ -1,0 +1,55 @@
+//! The verified JWT or API key of a request.
+
+use std::sync::Arc;
+
+use tidegate_base::auth::jwt::{Claims, VerifiedToken};
+
+/// A token that authenticates a request.
+pub(in crate::http) struct AcceptedToken {
+    pub(super) credential: Credential,
+    user_prefix: Option<Arc<str>>,
+    prefixed_user: Option<String>,
+}
+
+pub(super) enum Credential {
+    /// `issuer` is an index into the issuers of the route's plan.
+    Jwt {
+        token: Arc<VerifiedToken>,
+        issuer: usize,
+    },
+    ApiKey(Claims),
+}
+
+impl AcceptedToken {
+    pub(super) fn new(credential: Credential, user_prefix: Option<Arc<str>>) -> Arc<Self> {
+        let parts = user_prefix.as_deref().zip(credential.user());
+        let prefixed_user = parts.map(|(prefix, user)| [prefix, user].concat());
+        Arc::new(AcceptedToken { credential, user_prefix, prefixed_user })
+    }
+
+    pub(in crate::http) fn claims(&self) -> &Claims {
+        match &self.credential {
+            Credential::Jwt { token, .. } => token.claims(),
+            Credential::ApiKey(claims) => claims,
+        }
+    }
+
+    /// The `sub` claim or the key's user, after the prefix.
+    pub(in crate::http) fn user(&self) -> Option<&str> {
+        self.prefixed_user.as_deref().or(self.credential.user())
+    }
+
+    /// The text that separates this issuer's rate limit keys from other issuers' keys.
+    pub(in crate::http) fn user_prefix(&self) -> &str {
+        self.user_prefix.as_deref().unwrap_or_default()
+    }
+}
+
+impl Credential {
+    fn user(&self) -> Option<&str> {
+        match self {
+            Credential::Jwt { token, .. } => token.subject(),
+            Credential::ApiKey(claims) => claims.key_user(),
+        }
+    }
+}
