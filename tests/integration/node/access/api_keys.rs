@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::json;
+use tidegate::auth::api_keys::KeyHash;
 
 use super::jwt::{Api, ISSUER_A, bearer};
 use crate::node::http::raw_http::{header, status};
@@ -166,4 +167,21 @@ fn concurrent_commands_lose_no_key() {
     let (id, _) = list.lines().last().unwrap().split_once(' ').unwrap();
     assert_eq!(keys.run(&format!("revoke --id {id}")), "revoked 1 key");
     assert_eq!(keys.run("revoke acme"), "revoked 5 keys");
+}
+
+/// A long key is verified later than a short one, which must not change the outcome.
+#[tokio::test(flavor = "multi_thread")]
+async fn key_of_any_length_is_charged_even_if_it_lacks_a_claim() {
+    let keys = KeysFile::new();
+    let cases = [(32, "pro", 200), (33, "free", 403), (300, "pro", 200), (301, "free", 403)];
+    let rows = cases
+        .map(|(len, plan, _)| format!("{len},{},{plan}", KeyHash::of("k".repeat(len).as_bytes())));
+    fs::write(keys.path(), format!("user,sha256,plan\n{}", rows.join("\n"))).unwrap();
+    let settings = "auth: { api_keys: { file: FILE } }, require_claims: { plan: pro }, \
+                    rate_limit: { key: user, limit: 1, window: 1d }";
+    let api = keys.start(settings).await;
+    for (len, _, expected) in cases {
+        let key = format!("Authorization: Bearer {}", "k".repeat(len));
+        assert_eq!([api.status("/", &key).await, api.status("/", &key).await], [expected, 429]);
+    }
 }

@@ -65,6 +65,9 @@ impl Filter {
             Filter::Auth(filter) if filter.needs_only_authorization(cx.request) => {
                 filter.authorize(cx)
             }
+            Filter::Auth(filter) if cx.request.token().is_some() => {
+                out_of_line(|| filter.authorize_and_limit(cx)).await
+            }
             Filter::Auth(filter) => out_of_line(|| filter.on_request(cx)).await,
             Filter::Concurrency(filter) => filter.on_request(cx).await,
             Filter::ClientCert => client_cert::on_request(cx),

@@ -12,12 +12,10 @@ use crate::http::filter::context::RequestContext;
 use crate::http::filter::response::Response;
 use crate::http::response::reply::Reply;
 
-/// Verifies the request's token unless it is already accepted, and then authorizes the request.
+/// Verifies the request's token, and then authorizes the request.
 pub(super) async fn authenticate(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-    if cx.request.token().is_none() {
-        // Boxed so that other requests do not pay for the larger future.
-        Box::pin(verify(jwt, cx)).await?;
-    }
+    // Boxed so that other requests do not pay for the larger future.
+    Box::pin(verify(jwt, cx)).await?;
     authorize(jwt, cx)
 }
 

@@ -26,6 +26,26 @@ enum Login<'a> {
 }
 
 impl AuthFilter {
+    /// Authorizes a request whose token is already accepted, and charges it to all rate limits or to
+    /// none. Such a token is no guess, so failed logins from its address do not block it.
+    pub(in crate::http::filter) async fn authorize_and_limit(
+        &self,
+        cx: &mut RequestContext<'_>,
+    ) -> Result<(), Reply> {
+        // A token that lacks a required claim is charged too.
+        let result = self.authorize(cx);
+        if let Some(filter) = &self.user_limits
+            && let Some(anonymous_keys) = &cx.request.limit_keys
+        {
+            let keys = filter.limits.keys_for_principal(
+                anonymous_keys,
+                &Authenticated { request: cx.request, forwarded_user: None },
+            );
+            charge_limits(filter, cx, keys, Login::Verified { forwarded_user: None }).await?;
+        }
+        result
+    }
+
     /// Authenticates the request, then charges it to all rate limits of `filter` or to none. Limits
     /// keyed by user need the user name, so they are only checked before authentication. Failed
     /// logins count in limits without `charge`, which throttles password guessing.
@@ -39,12 +59,7 @@ impl AuthFilter {
         };
         let limits = &filter.limits;
         let login_keys = failed_login_keys(limits, &anonymous_keys, &self.plan.by, None);
-        // A token that was verified earlier is no guess, so failed logins from its address do not
-        // block it.
-        let is_known = cx.request.token().is_some();
-        if !is_known {
-            check_login_limits(filter, cx, login_keys)?;
-        }
+        check_login_limits(filter, cx, login_keys)?;
         let keys_of = |cx: &RequestContext<'_>, forwarded_user: Option<&str>| {
             limits.keys_for_principal(
                 &anonymous_keys,
@@ -55,9 +70,7 @@ impl AuthFilter {
             Ok(user) => {
                 // Concurrent attempts all pass the first check. Without a second one, the correct
                 // guess among them would succeed however many had failed.
-                if !is_known {
-                    check_login_limits(filter, cx, login_keys)?;
-                }
+                check_login_limits(filter, cx, login_keys)?;
                 let forwarded_user = user.as_deref();
                 let mut keys = keys_of(cx, forwarded_user);
                 if forwarded_user.is_none() && matches!(self.plan.by, AuthMethod::Forward(_)) {
