@@ -129,3 +129,36 @@ fn claims_below_an_inherited_exemption_are_reported() {
         assert_eq!(has_warning, is_reported, "{warnings:?}");
     }
 }
+
+#[test]
+fn claims_of_a_parent_are_kept_or_reported_like_the_claims_of_a_rule() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("keys.csv"), format!("user,sha256\na,{:064}", 0)).unwrap();
+    std::fs::write(dir.path().join("htpasswd"), USERS).unwrap();
+    let outer = ["auth: { api_keys: { file: keys.csv } }", "require_claims: { plan: pro }"];
+    for (keys, expected_claims, is_reported) in [
+        ("require_claims: { org: a }", 2, false),
+        ("auth: { api_keys: { file: keys.csv, header: X-Key } }", 1, false),
+        ("auth: { enabled: false }", 0, false),
+        ("auth: { basic: htpasswd }", 0, true),
+        ("auth: { forward: 'http://127.0.0.1:1/' }", 0, true),
+    ] {
+        let inner = format!("match: {{ path: /a }}, backends: ['b:2'], {keys}");
+        for text in [
+            site(&format!("backends: ['b:1'], {}", outer.join(", ")), &inner),
+            http_rule(&format!("{}\nroutes: [{{ {inner} }}]", outer.join("\n"))),
+        ] {
+            let loaded = parse(&text, "lb.yaml", dir.path()).unwrap();
+            let options = &loaded.plan.rules[0].http.as_ref().unwrap().routes[0].options;
+            let plan = options.auth.as_ref().and_then(|auth| auth.jwt());
+            assert_eq!(
+                plan.map_or(0, |plan| plan.required_claims.len()),
+                expected_claims,
+                "{text}"
+            );
+            let has_warning =
+                loaded.warnings.iter().any(|warning| warning.message.contains("has no claims"));
+            assert_eq!(has_warning, is_reported, "{text}");
+        }
+    }
+}

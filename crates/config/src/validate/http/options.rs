@@ -90,6 +90,7 @@ impl OptionsPlanner {
         options.auth = auth.map(|auth| jwt::require_claims(auth, &config.require_claims));
         jwt::check_required_claims(&config.require_claims, route.auth(), context, diagnostics);
         check_inherited_exemption(route, diagnostics);
+        check_dropped_claims(route, diagnostics);
         auth::check_headers(&config.request_headers, options.auth.as_ref(), context, diagnostics);
         options.error_pages =
             pages::plan(&config.error_pages, &base.error_pages, context, diagnostics);
@@ -109,6 +110,19 @@ fn check_inherited_exemption(route: RouteContext<'_>, diagnostics: &mut Diagnost
         let message = "does not apply to the clients in the inherited `auth.exempt`";
         let hint = "give this route its own `auth`, with `exempt` only if they need no token here";
         diagnostics.warn(&route.position.field("require_claims"), message, hint);
+    }
+}
+
+/// Warns if a route replaces authentication that requires claims with a method that has none.
+/// `auth: { enabled: false }` is not reported, because it opens the route explicitly.
+fn check_dropped_claims(route: RouteContext<'_>, diagnostics: &mut Diagnostics<'_>) {
+    let inherited = route.inherited.http.options.auth.as_ref().and_then(|auth| auth.jwt());
+    if inherited.is_some_and(|plan| !plan.required_claims.is_empty())
+        && route.config.auth.as_ref().is_some_and(|auth| auth.enabled && !auth.has_claims())
+    {
+        let message = "has no claims, so the inherited `require_claims` does not apply here";
+        let hint = "use `jwt` or `api_keys`, or move `require_claims` to the routes that need it";
+        diagnostics.warn(&route.position.field("auth"), message, hint);
     }
 }
 
