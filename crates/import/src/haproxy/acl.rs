@@ -1,6 +1,6 @@
 //! ACLs and the conditions that combine them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use super::section::Section;
@@ -14,7 +14,8 @@ pub(super) enum Condition {
     Constant(bool),
     Tls,
     Port(u16),
-    Host(String),
+    /// The `Host` header is one of these names.
+    Hosts(HashSet<String>),
     /// The server name in a ClientHello that HAProxy does not decrypt.
     ServerName(String),
     Request(Matcher),
@@ -25,6 +26,23 @@ pub(super) enum Condition {
 }
 
 impl Condition {
+    /// Joins the lines of a named ACL. Their host names form one set, because the ACL is evaluated
+    /// once for each of these hosts.
+    fn from_lines(tests: Vec<Condition>) -> Condition {
+        let mut hosts = HashSet::new();
+        let mut parts = Vec::new();
+        for test in tests {
+            match test {
+                Condition::Hosts(names) => hosts.extend(names),
+                other => parts.push(other),
+            }
+        }
+        if !hosts.is_empty() {
+            parts.insert(0, Condition::Hosts(hosts));
+        }
+        Condition::Any(parts.into())
+    }
+
     /// Calls `visit` with every condition that has no parts.
     pub(super) fn for_each_test(&self, visit: &mut impl FnMut(&Condition)) {
         match self {
@@ -59,7 +77,7 @@ impl<'a> Acls<'a> {
                 .or_default()
                 .push(test(line.words().get(1..).unwrap_or_default(), line));
         }
-        Acls(tests.into_iter().map(|(name, tests)| (name, Condition::Any(tests.into()))).collect())
+        Acls(tests.into_iter().map(|(name, tests)| (name, Condition::from_lines(tests))).collect())
     }
 
     /// Splits a line into its arguments and its condition, and reports untranslated tests.
@@ -171,7 +189,7 @@ fn parse_test(words: &[&str]) -> Option<Condition> {
             return any_of(patterns, |name| host(name).map(Condition::ServerName));
         }
         ("hdr" | "req.hdr", "str") if argument == "host" => {
-            return any_of(patterns, |name| host(name).map(Condition::Host));
+            return patterns.iter().copied().map(host).collect::<Option<_>>().map(Condition::Hosts);
         }
         ("hdr" | "req.hdr", _) if values::is_token(&argument) => {
             // `hdr` tests each item of a comma-separated list.
@@ -233,4 +251,20 @@ fn expression(method: &str, patterns: &[&str], start: &str, end: &str) -> Option
         [only] => format!("{before}{only}{after}"),
         _ => format!("{before}(?:{}){after}", texts.join("|")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_hosts_of_an_acl_take_one_lookup() {
+        let lines = [["hdr(host)", "a", "b"], ["method", "GET", "PUT"], ["hdr(host)", "B", "c"]];
+        let acl =
+            Condition::from_lines(lines.iter().map(|words| parse_test(words).unwrap()).collect());
+        let [Condition::Hosts(hosts), Condition::Request(_)] = acl.alternatives()[..] else {
+            panic!("{acl:?}");
+        };
+        assert_eq!(hosts.len(), 3);
+    }
 }

@@ -224,9 +224,9 @@ impl<'a> Run<'a, '_> {
             Condition::Constant(value) => Ok(*value),
             Condition::Tls => Ok(self.frontend.is_tls),
             Condition::Port(port) => Ok(*port == self.frontend.port),
-            Condition::Host(host) => {
+            Condition::Hosts(hosts) => {
                 self.require_unedited("host", line)?;
-                Ok(self.host == Some(host))
+                Ok(self.host.is_some_and(|host| hosts.contains(host)))
             }
             Condition::Request(test) => self.passes(test, line),
             Condition::ServerName(_) => Err(Stop::Close(line.unsupported("match"))),

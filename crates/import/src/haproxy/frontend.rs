@@ -130,8 +130,8 @@ fn http_settings(
         used.iter().flat_map(|backend| &backend.rules.request).chain(&frontend.rules.request)
     {
         step.condition.for_each_test(&mut |test| {
-            if let Condition::Host(host) = test {
-                names.insert(host.clone());
+            if let Condition::Hosts(hosts) = test {
+                names.extend(hosts.iter().cloned());
             }
         });
     }

@@ -49,7 +49,7 @@ impl<'a> HostIndex<'a> {
 /// Returns the only hosts for which a condition can be true, or `None` if any host can meet it.
 fn required_hosts(condition: &Condition) -> Option<Vec<&str>> {
     match condition {
-        Condition::Host(host) => Some(vec![host.as_str()]),
+        Condition::Hosts(hosts) => Some(hosts.iter().map(String::as_str).collect()),
         Condition::All(parts) => parts.iter().find_map(required_hosts),
         Condition::Any(parts) => {
             let lists: Vec<Vec<&str>> = parts.iter().map(required_hosts).collect::<Option<_>>()?;
