@@ -75,6 +75,11 @@ impl Directive {
         self.args.iter().any(|arg| arg == word)
     }
 
+    /// Returns the rest of the first argument that starts with `prefix`, such as `zone=`.
+    pub(crate) fn option(&self, prefix: &str) -> Option<&str> {
+        self.args.iter().find_map(|arg| arg.strip_prefix(prefix))
+    }
+
     pub(crate) fn children<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Directive> {
         self.block.iter().filter(move |child| child.name == name)
     }

@@ -208,3 +208,13 @@ fn an_error_file_becomes_the_body_of_a_denial() {
     let Translation { yaml, findings } = haproxy::import(&Source::open(&path).unwrap()).unwrap();
     assert!(findings.is_empty() && yaml.contains("body: Private"), "{yaml}");
 }
+
+#[test]
+fn a_limit_zone_is_found_by_its_complete_name() {
+    let zones = "limit_req_zone $remote_addr zone=ab:1m rate=7r/s; limit_req_zone $remote_addr zone=a:1m rate=9r/s;";
+    for (zone, expected) in [("ab", "limit: 7"), ("a", "limit: 9"), ("b", "respond: 503")] {
+        let text = format!("{zones} limit_req zone={zone}; {NGINX}");
+        let yaml = run(nginx::import, &text).unwrap().yaml;
+        assert!(yaml.contains(expected), "{yaml}");
+    }
+}

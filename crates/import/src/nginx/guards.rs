@@ -59,20 +59,17 @@ fn exempt_networks(scope: &Scope<'_>) -> Option<Value> {
 /// Translates a `limit_req` directive and its `limit_req_zone` into the zone's name and the
 /// settings of a rate limit. Returns `None` if the zone is missing or cannot be translated.
 fn rate_limit<'a>(directive: &'a Directive, scope: &Scope<'_>) -> Option<(&'a str, Value)> {
-    let name = option(directive, "zone=")?;
-    let zone = scope
-        .all("limit_req_zone")
-        .iter()
-        .find(|zone| option(zone, &format!("zone={name}:")).is_some())?;
-    let (count, unit) = option(zone, "rate=")?.split_once("r/")?;
+    let name = directive.option("zone=")?;
+    let zone = scope.limit_zones.get(name)?;
+    let (count, unit) = zone.option("rate=")?.split_once("r/")?;
     let count: u64 = count.parse().ok()?;
     let window = format!("1{unit}");
     let interval_ms = values::milliseconds(&window, 1000)?.checked_div(count)?;
-    let burst: u32 = option(directive, "burst=").unwrap_or("0").parse().ok()?;
+    let burst: u32 = directive.option("burst=").unwrap_or("0").parse().ok()?;
     let undelayed = if directive.has("nodelay") {
         burst
     } else {
-        option(directive, "delay=").unwrap_or("0").parse().ok()?
+        directive.option("delay=").unwrap_or("0").parse().ok()?
     };
     // nginx's burst excludes the request that the rate itself allows.
     let mut limit =
@@ -93,8 +90,4 @@ fn rate_limit<'a>(directive: &'a Directive, scope: &Scope<'_>) -> Option<(&'a st
         limit["key"] = upstream::request_key(zone.arg(0))?.into();
     }
     Some((name, limit))
-}
-
-fn option<'a>(directive: &'a Directive, prefix: &str) -> Option<&'a str> {
-    directive.args.iter().find_map(|arg| arg.strip_prefix(prefix))
 }

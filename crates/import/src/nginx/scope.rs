@@ -20,12 +20,21 @@ pub(super) struct Scope<'a> {
     levels: Vec<Rc<HashMap<&'a str, Vec<&'a Directive>>>>,
     /// The `upstream` blocks, by their name in lowercase.
     pub(super) upstreams: Rc<HashMap<String, &'a Directive>>,
+    /// The `limit_req_zone` directives, by the name of their zone.
+    pub(super) limit_zones: Rc<HashMap<&'a str, &'a Directive>>,
     directory: &'a Path,
 }
 
 impl<'a> Scope<'a> {
     pub(super) fn empty(block: &'a Directive, directory: &'a Path) -> Scope<'a> {
-        Scope { block, blocker: None, levels: Vec::new(), upstreams: Rc::default(), directory }
+        Scope {
+            block,
+            blocker: None,
+            levels: Vec::new(),
+            upstreams: Rc::default(),
+            limit_zones: Rc::default(),
+            directory,
+        }
     }
 
     /// Enters a block, and reports its untranslated directives.
@@ -45,10 +54,17 @@ impl<'a> Scope<'a> {
         for upstream in block.children("upstream") {
             Rc::make_mut(&mut upstreams).insert(upstream.arg(0).to_ascii_lowercase(), upstream);
         }
+        let mut limit_zones = Rc::clone(&self.limit_zones);
+        for zone in block.children("limit_req_zone") {
+            if let Some((name, _size)) = zone.option("zone=").and_then(|text| text.split_once(':'))
+            {
+                Rc::make_mut(&mut limit_zones).insert(name, zone);
+            }
+        }
         let mut levels = self.levels.clone();
         levels.push(Rc::new(by_name));
         let blocker = self.blocker.clone().or(catalog::review(block, context, output));
-        Scope { block, blocker, levels, upstreams, directory: self.directory }
+        Scope { block, blocker, levels, upstreams, limit_zones, directory: self.directory }
     }
 
     /// Returns the directives called `name` from the innermost block that has any. The name `allow`
