@@ -34,6 +34,7 @@ fn untranslated_nginx_restrictions_close_their_location() {
         "mystery on;",
         "include missing.conf;",
         "internal;",
+        "real_ip_recursive off;",
         "if ($arg_a) { return 403; }",
         "access_by_lua_block { f('}') }",
         "proxy_set_header X-User $ssl_client_s_dn;",
@@ -149,6 +150,27 @@ fn access_lists_that_would_be_weaker_are_closed() {
     ] {
         let findings = run(import, &text).unwrap().findings;
         assert!(findings.concat().contains("traffic is blocked"), "{text}");
+    }
+}
+
+#[test]
+fn trust_in_one_hop_is_reported_and_closes_only_access_lists() {
+    for header in ["X-Forwarded-For", "proxy_protocol", "proxy_protocol; real_ip_recursive on"] {
+        for (guard, is_closed) in [
+            ("", false),
+            ("deny 10.0.0.1;", true),
+            ("satisfy any; allow 10.0.0.1; auth_basic a; auth_basic_user_file a;", true),
+        ] {
+            let text = format!(
+                "set_real_ip_from 10.0.0.0/8; real_ip_header {header};
+                location / {{ proxy_pass http://public; }}
+                location /a {{ {guard} proxy_pass http://private; }}"
+            );
+            let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
+            assert!(findings.len() == 1 && findings[0].contains("could forge"), "{yaml}");
+            assert!(yaml.contains("public:80"), "{yaml}");
+            assert_eq!(yaml.contains("private:80"), !is_closed, "{yaml}");
+        }
     }
 }
 

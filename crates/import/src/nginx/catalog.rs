@@ -11,8 +11,8 @@ const HTTP: &str = "add_header allow deny satisfy auth_basic auth_basic_user_fil
     proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_name \
     proxy_ssl_certificate proxy_ssl_certificate_key root alias access_log keepalive_timeout";
 const LISTENER: &str = "ssl ssl_certificate ssl_certificate_key ssl_protocols ssl_verify_client \
-    ssl_client_certificate ssl_crl set_real_ip_from real_ip_header client_header_timeout \
-    large_client_header_buffers";
+    ssl_client_certificate ssl_crl set_real_ip_from real_ip_header real_ip_recursive \
+    client_header_timeout large_client_header_buffers";
 const STREAM: &str =
     "allow deny proxy_timeout proxy_connect_timeout proxy_protocol proxy_responses access_log";
 
@@ -25,7 +25,7 @@ const IGNORED: &str = "user pid daemon master_process worker_* events load_modul
     *send_timeout client_body_timeout *_socket_keepalive proxy_http_version proxy_pass_header gzip_* http2* \
     ssl_session_* ssl_ciphers ssl_prefer_server_ciphers ssl_dhparam ssl_ecdh_curve ssl_stapling_verify \
     proxy_ssl_server_name proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
-    proxy_cache_revalidate resolver_timeout real_ip_recursive map geo split_clients limit_req_zone \
+    proxy_cache_revalidate resolver_timeout map geo split_clients limit_req_zone \
     limit_conn_zone *_log_level fastcgi_* uwsgi_* scgi_* absolute_redirect port_in_redirect \
     chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate";
 

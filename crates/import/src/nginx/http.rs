@@ -38,7 +38,7 @@ pub(super) fn translate(http: &Scope<'_>, stream_trusts_proxies: bool, output: &
         || servers.iter().any(|server| listener::sets_trusted_proxies(&server.scope))
     {
         for server in &mut servers {
-            close_forgeable_access_lists(server);
+            report_forgeable_addresses(server, output);
         }
     }
     let mut listeners: BTreeMap<_, Vec<Member<'_>>> = BTreeMap::new();
@@ -71,18 +71,16 @@ pub(super) fn translate(http: &Scope<'_>, stream_trusts_proxies: bool, output: &
     }
 }
 
-/// Blocks the locations that filter by client address, unless `server` trusts proxies itself. The
-/// node-wide `trusted_proxies` would make them honor an `X-Forwarded-For` that nginx ignored.
-fn close_forgeable_access_lists(server: &mut Server<'_>) {
-    if listener::sets_trusted_proxies(&server.scope) {
-        return;
-    }
+/// Reports a server whose clients could forge their address through `trusted_proxies`, and blocks
+/// its locations that filter by that address.
+fn report_forgeable_addresses(server: &mut Server<'_>, output: &mut Output) {
+    let Some(finding) = listener::excess_trust(&server.scope) else { return };
     for Location { scope, .. } in &mut server.locations {
-        let entry = scope.all("allow").iter().copied().find(|entry| entry.arg(0) != "all");
-        if let Some(entry) = entry {
-            scope.blocker.get_or_insert(entry.finding("would trust the proxies of another server; use the same real IP settings for all servers"));
+        if scope.all("allow").iter().any(|entry| entry.arg(0) != "all") {
+            scope.blocker.get_or_insert_with(|| finding.clone());
         }
     }
+    output.report(finding);
 }
 
 fn have_same_servers(a: &[Member<'_>], b: &[Member<'_>]) -> bool {

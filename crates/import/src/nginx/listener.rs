@@ -79,6 +79,26 @@ pub(super) fn sets_trusted_proxies(scope: &Scope<'_>) -> bool {
         && is_listed("x-forwarded-for proxy_protocol", &real_ip_header(scope).to_ascii_lowercase())
 }
 
+/// Returns a finding if the node's `trusted_proxies` would make an HTTP server honor entries of
+/// `X-Forwarded-For` that nginx ignores. tidegate skips every trusted address in that header, which
+/// nginx does only with `real_ip_recursive on`.
+pub(super) fn excess_trust(server: &Scope<'_>) -> Option<Finding> {
+    if !sets_trusted_proxies(server) {
+        return Some(server.block.finding(
+            "would trust the proxies of another server; use the same real IP settings for all servers",
+        ));
+    }
+    let header = server.get("real_ip_header")?;
+    let advice = match (header.arg(0), server.value("real_ip_recursive")) {
+        ("proxy_protocol", _) => "make sure that only proxies are in `trusted_proxies`",
+        (_, "on") => return None,
+        _ => "list only your proxies, and add `real_ip_recursive on`",
+    };
+    Some(header.finding(format_args!(
+        "a client in a trusted network could forge its address with X-Forwarded-For; {advice}"
+    )))
+}
+
 /// Returns the source of the client's real address. The default is the PROXY protocol for a stream
 /// server, which is recognized by its `proxy_pass`, and otherwise `X-Real-IP`.
 fn real_ip_header<'a>(scope: &Scope<'a>) -> &'a str {
