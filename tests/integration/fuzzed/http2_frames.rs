@@ -48,6 +48,6 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn connections_survive_any_frame_sequence(frames in prop::collection::vec(any_frame(), 0..12)) {
-        crate::fuzzed::targets::http2::fuzz(&[frame(4, 0, 0, &[]), frames.concat()].concat());
+        crate::fuzzed::targets::http::http2::fuzz(&[frame(4, 0, 0, &[]), frames.concat()].concat());
     }
 }

@@ -11,7 +11,7 @@ mod seeds;
 use std::fs;
 use std::path::PathBuf;
 
-use targets::datagram::{Harness, source};
+use targets::cluster::datagram::{Harness, source};
 use tidegate::cluster::wire::Kind;
 
 fn corpus_dir(target: &str) -> PathBuf {
@@ -38,9 +38,13 @@ fn every_target_has_a_libfuzzer_entry_point() {
     let fuzz = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz"));
     let manifest = fs::read_to_string(fuzz.join(".package/Cargo.toml")).unwrap();
     for (name, _) in targets::ALL {
-        let path = format!("fuzz_targets/{name}.rs");
-        assert!(manifest.contains(&format!("name = \"{name}\"\npath = \"../{path}\"")), "{name}");
-        let call = format!("|bytes: &[u8]| tidegate_fuzz::{name}::fuzz(bytes)");
+        let entry = format!("name = \"{name}\"\npath = \"../fuzz_targets/");
+        let (_, rest) = manifest.split_once(&entry).expect(name);
+        let (module, _) = rest.split_once(".rs").unwrap();
+        assert!(module.replace('/', "_").ends_with(name), "{name} runs {module}");
+        let path = format!("fuzz_targets/{module}.rs");
+        let call =
+            format!("|bytes: &[u8]| tidegate_fuzz::{}::fuzz(bytes)", module.replace('/', "::"));
         let expected = format!("#![no_main]\nlibfuzzer_sys::fuzz_target!({call});\n");
         assert_eq!(fs::read_to_string(fuzz.join(path)).unwrap(), expected);
     }

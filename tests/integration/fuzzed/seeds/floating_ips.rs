@@ -3,7 +3,7 @@
 use tidegate::net::neighbor::packet::{announcement, objection, probe};
 use tidegate::net::netlink::message::{decode, decode_sockets};
 
-use crate::fuzzed::targets::neighbor::ADDRESSES;
+use crate::fuzzed::targets::net::neighbor::ADDRESSES;
 
 pub(super) fn neighbor_packets() -> Vec<Vec<u8>> {
     let (mac, addresses) = ([2, 0, 0, 0, 0, 1], ADDRESSES.map(|address| address.parse().unwrap()));

@@ -21,11 +21,11 @@ use tidegate::net::{
 use tidegate::traffic::cluster_api::SavedBuckets;
 use tidegate::traffic::{Algorithm, Quota};
 
-use crate::fuzzed::targets::datagram::{
+use crate::fuzzed::targets::cluster::datagram::{
     Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, identity, source,
 };
-use crate::fuzzed::targets::stream::{self, encode_piece, framing};
-use crate::fuzzed::targets::usage::RESTART_MS;
+use crate::fuzzed::targets::cluster::stream::{self, encode_piece, framing};
+use crate::fuzzed::targets::cluster::usage::RESTART_MS;
 
 mod acme;
 mod floating_ips;
@@ -41,35 +41,35 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "config" => config_files(),
         "credentials" => credentials(),
         "datagram" => datagram_sequences(),
-        "dns_check" => crate::fuzzed::targets::dns_check::seeds(),
+        "dns_check" => crate::fuzzed::targets::net::dns_check::seeds(),
         "grpc" => http::grpc(),
-        "haproxy" => crate::fuzzed::targets::haproxy::seeds(),
+        "haproxy" => crate::fuzzed::targets::operator::haproxy::seeds(),
         "hello" => client_hellos(),
         "http2" => http::frames(),
-        "http3" => crate::fuzzed::targets::http3::seeds(),
+        "http3" => crate::fuzzed::targets::http::http3::seeds(),
         "http_cache" => http::cache_exchanges(),
         "http_chunked" => http::bodies(),
         "http_coding" => http::encoding_exchanges(),
         "http_cookie" => http::cookies(),
-        "http_cost" => crate::fuzzed::targets::http_cost::seeds(),
+        "http_cost" => crate::fuzzed::targets::http::cost::seeds(),
         "http_path" => http::paths(),
         "http_request" => http::requests(),
         "http_response" => http::responses(),
-        "discovery" => crate::fuzzed::targets::discovery::seeds(),
-        "api_keys" => crate::fuzzed::targets::api_keys::seeds(),
-        "jwks" => crate::fuzzed::targets::jwks::seeds(),
-        "jwt" => crate::fuzzed::targets::jwt::seeds(),
+        "discovery" => crate::fuzzed::targets::net::discovery::seeds(),
+        "api_keys" => crate::fuzzed::targets::auth::api_keys::seeds(),
+        "jwks" => crate::fuzzed::targets::auth::jwks::seeds(),
+        "jwt" => crate::fuzzed::targets::auth::jwt::seeds(),
         "neighbor" => floating_ips::neighbor_packets(),
         "netlink" => floating_ips::netlink_replies(),
         "networks" => vec![b"# a\n10.0.0.0/8 ; b\n2001:db8::1\n".to_vec()],
-        "nginx" => crate::fuzzed::targets::nginx::seeds(),
+        "nginx" => crate::fuzzed::targets::operator::nginx::seeds(),
         "overrides" => overrides_files(),
         "proxy_header" => proxy_headers(),
         "records" => golden_records(),
         "replication" => shared_config::replication(),
         "state" => saved_states(),
         "stream" => push_pulls(),
-        "trace_context" => crate::fuzzed::targets::trace_context::seeds(),
+        "trace_context" => crate::fuzzed::targets::http::trace_context::seeds(),
         "usage" => usage_files(),
         "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),
