@@ -9,8 +9,7 @@ use tidegate_test_support::repository;
 
 use super::source::{entry_names, rust_files};
 
-/// `fuzz` is exempt, because it is a flat list with one file per target.
-const ROOTS: &[&str] = &["benches", "crates", "src", "tests"];
+const ROOTS: &[&str] = &["benches", "crates", "fuzz/fuzz_targets", "fuzz/src", "src", "tests"];
 
 /// The aim is 25 entries. The margin lets a small change add a file without regrouping others.
 const MAX_ENTRIES: usize = 28;
