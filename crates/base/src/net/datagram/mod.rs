@@ -13,6 +13,7 @@ mod receive;
 mod send;
 mod send_guard;
 mod socket;
+mod wake_set;
 
 pub use error_queue::{QueuedErrors, clear_errors};
 pub use listener::Listener;
@@ -22,6 +23,7 @@ pub use receive::ReceiveBatch;
 pub use send::{Transmit, send};
 pub use send_guard::SendGuard;
 pub use socket::{disconnect, enable_errors, has_unsent, open, socket_limit, source_for};
+pub use wake_set::WakeSet;
 
 /// Maximum number of datagrams per system call.
 pub const BATCH_SIZE: usize = 32;

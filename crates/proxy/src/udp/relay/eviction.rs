@@ -40,8 +40,7 @@ impl Relay {
         has_evicted
     }
 
-    /// Frees the flows and sockets that other flow tables have requested under the shared limits,
-    /// and publishes how many more this table could evict.
+    /// Frees the flows and sockets that other flow tables have requested under the shared limits.
     pub(super) fn evict_for_other_tables(&mut self, cx: &Context<'_>) {
         for _ in 0..self.share.take_eviction_requests(cx.waker()) {
             self.evict(None);
@@ -53,8 +52,6 @@ impl Relay {
                 self.sockets.close_any_spare();
             }
         }
-        self.share.advertise(self.evictable(None));
-        self.sockets.share.advertise(self.evictable(None));
     }
 
     /// Counts the evictable flows other than `active`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-use tidegate_base::net::datagram::{self, Listener, Poller, ReceiveBatch};
+use tidegate_base::net::datagram::{self, Listener, Poller, ReceiveBatch, WakeSet};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
@@ -43,6 +43,8 @@ const IDLE_TICK: Duration = Duration::from_secs(1);
 const SPOOL_TICK: Duration = Duration::from_millis(1);
 /// Maximum number of queued batches that a closing listener still admits.
 const MAX_FINAL_BATCHES: usize = 256;
+/// The event source for everything except datagrams: imports, woken flows, the timer and evictions.
+const MAINTENANCE: usize = 0;
 
 thread_local! {
     static BATCH: RefCell<Box<ReceiveBatch>> = RefCell::default();
@@ -61,6 +63,7 @@ pub(super) struct Relay {
     sockets: BackendSockets,
     retries: Retries,
     wakeups: Arc<Wakeups>,
+    events: WakeSet,
     log: FlowLog,
     timer: Pin<Box<Sleep>>,
     inherited: Option<mpsc::Receiver<Vec<ExportedFlow>>>,
@@ -87,6 +90,7 @@ impl Relay {
             sockets: BackendSockets::new(poller),
             retries: Retries::default(),
             wakeups: Arc::default(),
+            events: WakeSet::new(1),
             log: FlowLog::default(),
             timer: Box::pin(sleep(TICK)),
             inherited,
@@ -99,18 +103,15 @@ impl Relay {
     /// event wakes the task.
     pub(super) fn turn(&mut self, cx: &mut Context<'_>) -> bool {
         self.refresh();
-        let mut has_more = self.import_batch(cx);
-        has_more |= self.check_woken_flows(cx);
-        BATCH.with_borrow_mut(|batch| {
-            let poller = Arc::clone(&self.sockets.poller);
-            has_more |= poller.read_or_wait(cx, |ready| self.relay_responses(ready, batch));
-            if self.is_reading {
-                has_more |= self.listener.receive_or_wait(cx, batch);
-                self.relay_requests(batch);
-            }
-        });
-        has_more |= self.run_timer(cx);
-        self.evict_for_other_tables(cx);
+        let is_woken = self.events.take(cx).any(|source| source == MAINTENANCE);
+        // The first flow and the first spooled datagram shorten the timer's tick.
+        let has_more = if is_woken || self.flows.count() == 0 || self.is_importing() {
+            self.relay_with_maintenance(cx)
+        } else {
+            self.relay_datagrams(cx)
+        };
+        self.share.advertise(self.evictable(None));
+        self.sockets.share.advertise(self.evictable(None));
         self.share.settle(self.flows.count());
         self.sockets.settle();
         has_more
@@ -147,6 +148,38 @@ impl Relay {
         self.flows.iter().flat_map(|flow| &flow.links).any(awaits)
     }
 
+    /// Relays the datagrams that are ready in both directions. Returns whether more may be ready.
+    fn relay_datagrams(&mut self, cx: &mut Context<'_>) -> bool {
+        BATCH.with_borrow_mut(|batch| {
+            let poller = Arc::clone(&self.sockets.poller);
+            let mut has_more = poller.read_or_wait(cx, |ready| self.relay_responses(ready, batch));
+            if self.is_reading {
+                has_more |= self.listener.receive_or_wait(cx, batch);
+                if batch.count() > 0 {
+                    self.relay_requests(batch);
+                }
+            }
+            has_more
+        })
+    }
+
+    /// Like [`Relay::relay_datagrams`], but also polls for all other events. Bans and kills apply
+    /// before the queued datagrams, and timeouts after them.
+    #[inline(never)]
+    fn relay_with_maintenance(&mut self, cx: &mut Context<'_>) -> bool {
+        let waker = self.events.waker(MAINTENANCE).clone();
+        let maintenance = &mut Context::from_waker(&waker);
+        let mut is_unfinished = self.import_batch(maintenance);
+        is_unfinished |= self.check_woken_flows(maintenance);
+        let has_datagrams = self.relay_datagrams(cx);
+        is_unfinished |= self.run_timer(maintenance);
+        self.evict_for_other_tables(maintenance);
+        if is_unfinished {
+            self.events.mark(MAINTENANCE);
+        }
+        has_datagrams || is_unfinished
+    }
+
     fn rule_of(&self, id: FlowId) -> FlowRule<'_> {
         self.context.rule_of(&self.flows[id].record)
     }
@@ -161,6 +194,8 @@ impl Relay {
         if !Arc::ptr_eq(&previous.stats, &rule.stats) {
             self.share = BudgetShare::new(&rule.stats.udp().flows, plan.max_flows);
             self.share.settle(self.flows.count());
+            // The new share has no waker yet.
+            self.events.mark(MAINTENANCE);
             for _ in 0..self.flows.count() {
                 previous.stats.shard(worker.index).record_transfer();
                 self.context.stats().record_open();
