@@ -62,6 +62,8 @@ pub(super) struct Link {
     pub(super) sent_at: Timestamp,
     /// The number of responses that `responses` still expects.
     pub(super) pending: u32,
+    /// The number of reads since the last attempt to promote the socket in the poller.
+    pub(super) reads: u8,
     pub(super) is_waiting: bool,
     /// The backend is neither down nor ejected.
     pub(super) is_usable: bool,
@@ -136,6 +138,7 @@ impl Link {
             opened_at: now,
             sent_at: now,
             pending: 0,
+            reads: 0,
             is_waiting: false,
             is_usable: true,
             has_stale_source: false,

@@ -127,6 +127,11 @@ impl BudgetShare {
         self.budget.claimed.load(Relaxed) > self.limit
     }
 
+    /// Whether the tables use less than half of the limit.
+    pub(super) fn is_mostly_free(&self) -> bool {
+        self.budget.claimed.load(Relaxed) < self.limit / 2
+    }
+
     /// Sets the claim to `used` units, or to the reserve if that is larger.
     pub(crate) fn settle(&mut self, used: usize) {
         let reserve = self.limit / RESERVE_DIVISOR / self.budget.tables.load(Relaxed);

@@ -34,7 +34,7 @@ const STRICT_PORT_ATTEMPTS: u32 = 8;
 static SOCKET_BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(Arc::default);
 
 pub(super) struct BackendSockets {
-    pub(super) poller: Arc<Poller>,
+    pub(super) poller: Poller,
     pub(super) share: BudgetShare,
     pub(super) sources: SourceAddresses,
     owners: NumberMap<RawFd, (FlowId, PortSlot)>,
@@ -45,7 +45,7 @@ pub(super) struct BackendSockets {
 impl BackendSockets {
     pub(super) fn new(poller: Poller) -> Self {
         BackendSockets {
-            poller: Arc::new(poller),
+            poller,
             share: BudgetShare::new(&SOCKET_BUDGET, datagram::socket_limit()),
             sources: SourceAddresses::default(),
             owners: NumberMap::default(),
@@ -130,6 +130,7 @@ impl BackendSockets {
             return self.forget(&socket);
         }
         self.owners.remove(&socket.as_raw_fd());
+        self.poller.demote(&socket);
         spares.push_back((socket, clock.now));
     }
 
@@ -150,13 +151,30 @@ impl BackendSockets {
         }
     }
 
+    /// Makes the wakeups of a busy socket cheaper, unless flows may need the descriptor for that.
+    pub(super) fn promote(&mut self, socket: &UdpSocket) {
+        if self.share.is_mostly_free() && self.share.try_grow(self.count()) {
+            self.poller.promote(socket);
+        }
+    }
+
+    /// Demotes the sockets that have become idle, or all sockets if descriptors are getting scarce.
+    pub(super) fn review_promotions(&mut self) {
+        if self.share.is_mostly_free() {
+            self.poller.demote_idle();
+        } else {
+            self.poller.demote_all();
+        }
+    }
+
     /// Gives the unused part of the socket budget back to the other flow tables.
     pub(super) fn settle(&mut self) {
         self.share.settle(self.count());
     }
 
     fn count(&self) -> usize {
-        self.owners.len() + self.spares.iter().map(VecDeque::len).sum::<usize>()
+        let spares: usize = self.spares.iter().map(VecDeque::len).sum();
+        self.owners.len() + spares + self.poller.promoted_count()
     }
 
     /// Takes the oldest spare socket of the address family of `peer`, if it has been disconnected
@@ -240,6 +258,21 @@ mod tests {
         assert_eq!(sockets.connect(peer, 2, &clock).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         sockets.recycle(socket, peer, &clock);
         let _socket = sockets.connect(peer, 2, &clock).unwrap();
+        assert_eq!(sockets.count(), 1);
+    }
+
+    #[tokio::test]
+    async fn promoted_socket_returns_its_descriptor_to_the_budget() {
+        let (mut sockets, backend, clock) = fixture();
+        let peer = backend.local_addr().unwrap();
+        let socket = sockets.connect(peer, 1, &clock).unwrap();
+        for (limit, descriptors) in [(100, 2), (3, 1), (100, 2)] {
+            sockets.share.limit = limit;
+            sockets.review_promotions();
+            sockets.promote(&socket);
+            assert_eq!(sockets.count(), descriptors);
+        }
+        sockets.recycle(socket, peer, &clock);
         assert_eq!(sockets.count(), 1);
     }
 

@@ -28,6 +28,23 @@ async fn datagrams_of_every_size_and_bursts_pass_unchanged() {
 }
 
 #[tokio::test]
+async fn busy_flow_relays_a_burst_of_several_batches() {
+    let fixture = Fixture::start("backends: [$A]").await;
+    let client = fixture.client().await;
+    let path = fixture.exchange(&client).await;
+    // These responses promote the flow's socket in the poller.
+    for _ in 0..300 {
+        fixture.respond(&client, path, b"busy").await;
+    }
+    for number in 0..100_u8 {
+        fixture.backends[path.0].send_to(&[number], path.1).await.unwrap();
+    }
+    for number in 0..100_u8 {
+        assert_eq!(receive(&client).await.0, [number]);
+    }
+}
+
+#[tokio::test]
 async fn flow_ends_and_is_logged_after_the_expected_responses() {
     let fixture = Fixture::start("backends: [$A], udp: { responses: 2 }").await;
     let client = fixture.client().await;

@@ -1,4 +1,5 @@
 use std::net::{IpAddr, UdpSocket};
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::task::{Context, Waker};
 
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_until};
@@ -128,15 +129,57 @@ fn send_refused_datagram() -> (UdpSocket, UdpSocket) {
     (client, server)
 }
 
+fn ready_sockets(poller: &mut Poller) -> Vec<RawFd> {
+    poller.collect_ready(&Context::from_waker(Waker::noop()));
+    std::iter::from_fn(|| poller.next_ready()).collect()
+}
+
+async fn wait_until_ready(poller: &mut Poller, socket: &UdpSocket) {
+    wait_until("the socket is reported", || ready_sockets(poller) == [socket.as_raw_fd()]).await;
+}
+
 #[tokio::test]
 async fn poller_reports_a_socket_until_its_errors_are_cleared() {
-    let ((client, _server), poller) = (send_refused_datagram(), Poller::new().unwrap());
-    poller.add(&client).unwrap();
-    let has_more = || poller.read_or_wait(&mut Context::from_waker(Waker::noop()), |_| false);
-    wait_until("the poller reports the error", has_more).await;
-    assert!(has_more());
-    clear_errors(&client);
-    wait_until("the poller waits", || !has_more()).await;
+    for is_promoted in [false, true] {
+        let ((client, _server), mut poller) = (send_refused_datagram(), Poller::new().unwrap());
+        poller.add(&client).unwrap();
+        if is_promoted {
+            poller.promote(&client);
+        }
+        wait_until_ready(&mut poller, &client).await;
+        let cx = Context::from_waker(Waker::noop());
+        assert!(poller.collect_ready(&cx));
+        clear_errors(&client);
+        wait_until("the poller waits", || !poller.collect_ready(&cx)).await;
+    }
+}
+
+#[tokio::test]
+async fn poller_loses_no_event_when_sockets_are_promoted_and_demoted() {
+    let [idle, busy] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let (sender, mut poller) = (connect(busy.local_addr().unwrap()), Poller::new().unwrap());
+    sender.send(b"before the promotion").unwrap();
+    for socket in [&idle, &busy] {
+        poller.add(socket).unwrap();
+        poller.promote(socket);
+    }
+    poller.demote_idle();
+    wait_until_ready(&mut poller, &busy).await;
+    assert!(ready_sockets(&mut poller).is_empty());
+
+    // The busy socket moves to the slot of the idle socket.
+    poller.mark_unread(busy.as_raw_fd());
+    poller.demote_idle();
+    assert_eq!(poller.promoted_count(), 1);
+    assert_eq!(ready_sockets(&mut poller), [busy.as_raw_fd()]);
+    sender.send(b"after the move").unwrap();
+    wait_until_ready(&mut poller, &busy).await;
+
+    poller.demote_all();
+    wait_until_ready(&mut poller, &busy).await;
+    poller.promote(&busy);
+    poller.remove(&busy);
+    assert_eq!(poller.promoted_count(), 0);
 }
 
 #[tokio::test]

@@ -11,6 +11,10 @@ use crate::stats::udp::DropReason;
 use crate::udp::flow::{Flow, Traffic, try_charge};
 use crate::udp::table::FlowId;
 
+/// The number of reads between attempts to promote a socket. It keeps the cost of promotion and
+/// demotion small for a flow that is mostly idle.
+const READS_PER_PROMOTION: u8 = 250;
+
 /// The destination of a datagram in the batch. Its flow must stay open until the batch is sent.
 #[derive(Clone, Copy, Default)]
 struct Response {
@@ -19,11 +23,11 @@ struct Response {
 }
 
 impl Relay {
-    /// Reads each of the `ready` backend sockets once. Returns whether any may have more to read.
-    pub(super) fn relay_responses(&mut self, ready: &[RawFd], batch: &mut ReceiveBatch) -> bool {
+    /// Reads each ready backend socket once. Returns whether any may have more to read.
+    pub(super) fn relay_responses(&mut self, batch: &mut ReceiveBatch) -> bool {
         let (mut responses, mut has_more) = ([Response::default(); BATCH_SIZE], false);
         batch.clear();
-        for &fd in ready {
+        while let Some(fd) = self.sockets.poller.next_ready() {
             let Some((id, index)) = self.find_link(fd) else { continue };
             match self.read_link(id, index, batch, &mut responses) {
                 Ok(()) if !batch.is_full() => continue,
@@ -55,6 +59,7 @@ impl Relay {
                     }
                 }
             }
+            self.sockets.poller.mark_unread(fd);
             has_more = true;
         }
         self.send_responses(batch, &mut responses);
@@ -92,6 +97,11 @@ impl Relay {
             batch.receive_one(&link.socket)?;
         } else {
             batch.receive(&link.socket)?;
+        }
+        link.reads += 1;
+        if link.reads == READS_PER_PROMOTION {
+            link.reads = 0;
+            self.sockets.promote(&link.socket);
         }
         link.pending = link.pending.saturating_sub((batch.count() - first) as u32);
         link.is_waiting = false;

@@ -151,8 +151,8 @@ impl Relay {
     /// Relays the datagrams that are ready in both directions. Returns whether more may be ready.
     fn relay_datagrams(&mut self, cx: &mut Context<'_>) -> bool {
         BATCH.with_borrow_mut(|batch| {
-            let poller = Arc::clone(&self.sockets.poller);
-            let mut has_more = poller.read_or_wait(cx, |ready| self.relay_responses(ready, batch));
+            let mut has_more = self.sockets.poller.collect_ready(cx);
+            has_more |= self.relay_responses(batch);
             if self.is_reading {
                 has_more |= self.listener.receive_or_wait(cx, batch);
                 if batch.count() > 0 {
@@ -215,6 +215,7 @@ impl Relay {
             self.expire_retries();
             self.mark_stale_sources();
             self.sockets.close_unused_spares(&self.context.clock);
+            self.sockets.review_promotions();
         }
         let tick = match self.flows.count() {
             _ if !self.spool.is_empty() => SPOOL_TICK,
