@@ -1,8 +1,9 @@
 //! Batched I/O on UDP sockets. Nothing here blocks or queues: the caller decides what to do with a
 //! datagram that the kernel does not accept.
 
+use std::hash::{Hash, Hasher};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV4};
 
 mod address;
 mod error_queue;
@@ -29,12 +30,27 @@ pub use wake_set::WakeSet;
 pub const BATCH_SIZE: usize = 32;
 
 /// The two ends of a datagram on a listening socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressPair {
     /// The remote address. On a dual-stack socket, an IPv4 peer has an IPv4-mapped address.
     pub peer: SocketAddr,
     /// The address that the peer sent to, and from which it expects replies. It is never IPv4-mapped.
     pub local: SocketAddr,
+}
+
+impl Hash for AddressPair {
+    /// Packs an IPv4 pair into one write, because the default hasher has a high cost per write.
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        if let (SocketAddr::V4(peer), SocketAddr::V4(local)) = (self.peer, self.local) {
+            state.write_u128((pack(peer) << 64) | pack(local));
+        } else {
+            (self.peer, self.local).hash(state);
+        }
+    }
+}
+
+fn pack(address: SocketAddrV4) -> u128 {
+    (u128::from(address.ip().to_bits()) << 16) | u128::from(address.port())
 }
 
 /// Converts the return value of a system call.

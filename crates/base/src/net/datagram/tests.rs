@@ -1,3 +1,5 @@
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::task::{Context, Waker};
@@ -189,4 +191,16 @@ async fn icmp_errors_are_queued_until_cleared() {
     assert_eq!(clear_errors(&client).total, 0);
     client.send(&vec![0; 65_530]).unwrap_err();
     assert_eq!(clear_errors(&client).too_large, 0, "the send has reported this error");
+}
+
+#[test]
+fn hash_covers_both_addresses_and_ports() {
+    let addresses = ["192.0.2.1:1", "192.0.2.1:2", "192.0.2.2:1", "[::ffff:192.0.2.1]:1"]
+        .map(|address| address.parse::<SocketAddr>().unwrap());
+    let (hasher, mut keys) = (BuildHasherDefault::<DefaultHasher>::default(), HashSet::new());
+    for peer in addresses {
+        for local in addresses {
+            assert!(keys.insert(hasher.hash_one(AddressPair { peer, local })), "{peer} {local}");
+        }
+    }
 }
