@@ -64,6 +64,9 @@ async fn keys_of_one_user_share_the_quota_of_their_plan() {
         }
         assert!(api.node.metrics().await.contains(&format!("\"{reason}\"}} 2\n")), "{reason}");
     }
+    let metrics = api.node.metrics().await;
+    let tracked = metrics.lines().find(|line| line.starts_with("tidegate_limit_keys{")).unwrap();
+    assert!(tracked.ends_with(" 0"), "a rejected key has an entry: {tracked}");
     for (key, expected) in
         [(&free, 200), (&free, 429), (&old, 200), (&new, 200), (&old, 200), (&new, 429)]
     {

@@ -1,7 +1,8 @@
-//! Changes to htpasswd and token files take effect, even if another file is invalid.
+//! Changes to htpasswd, keys and token files take effect, even if another file is invalid.
 
 use std::fs;
 
+use tidegate::auth::api_keys::KeyHash;
 use tidegate::config;
 use tidegate::node::{Node, ReloadOutcome};
 
@@ -73,4 +74,24 @@ async fn invalid_file_does_not_block_revocations_in_other_files() {
     assert_eq!(client.log_in("alice:secret").await, Some(401));
     assert_eq!(client.log_in("bob:secret").await, Some(200));
     assert_eq!(admin.get("/api/v1/status", &new_token).await, Some(200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoked_api_key_is_rejected_on_an_open_connection() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("keys.csv");
+    fs::write(&file, "").unwrap();
+    let keys = format!("auth: {{ api_keys: {{ file: {} }} }}, {ALWAYS_200}", file.display());
+    let server = TestNode::start(host, &http_rule(host, &keys)).await;
+    for version in VERSIONS {
+        let mut client = Client::plain(version, server.address(8001)).await;
+        // The invalid last line must not restore the key.
+        for (key, last_line, status) in [(b"old", "", 200), (b"new", "", 401), (b"old", "?", 401)] {
+            let text = format!("user,sha256\nacme,{}\n{last_line}", KeyHash::of(key));
+            fs::write(&file, &text).unwrap();
+            server.node.reload_certificates().await;
+            let found = client.get("/", &[("authorization", "Bearer old")]).await;
+            assert_eq!(found, Some(status), "{version:?} {text}");
+        }
+    }
 }
