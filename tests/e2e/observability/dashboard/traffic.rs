@@ -212,3 +212,22 @@ fn check_charts(browser: &Browser) {
         (has_moved && browser.run_script(&format!("return {announced}")) == true).then_some(())
     });
 }
+
+#[test]
+#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+fn nested_routes_are_indented_below_their_parent() {
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let port = free_port([0, 0, 0, 0].into());
+    let nodes = start_cluster(1, |ip| {
+        format!(
+            "  - {{ name: web, listen: \"{ip}:{port}\", protocol: http, routes: [{{ name: shop, \
+             respond: 200, routes: [{{ name: cart, match: {{ path: /cart }} }}] }}] }}\n"
+        )
+    });
+    let browser = Browser::start();
+    browser.open(&format!("http://{}/#rule=web", nodes[0].admin));
+    for (selector, name) in [("td.nested a", "shop/cart"), ("tr:has(+ tr .nested) a", "shop")] {
+        let condition = format!("document.querySelector('{selector}')?.textContent === '{name}'");
+        browser.wait_until(name, &condition);
+    }
+}
