@@ -1,7 +1,7 @@
 //! Atomic file writes. A reader sees either the old content or the new content, even after a power
 //! failure.
 
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
@@ -30,6 +30,14 @@ impl Access {
 /// # Errors
 /// The path already exists, or the file cannot be written.
 pub fn create(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
+    create_with(path, access, |file| file.write_all(bytes))
+}
+
+fn create_with(
+    path: &Path,
+    access: Access,
+    write_content: impl Fn(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     // The file may contain a key. Exclusive creation ensures that no other process has it open or
     // has placed a symlink there.
     let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?;
@@ -38,7 +46,7 @@ pub fn create(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
         if let Some((user, group)) = access.owner.filter(|owner| *owner != current) {
             fchown(&file, Some(user), Some(group))?;
         }
-        file.write_all(bytes)?;
+        write_content(&mut file)?;
         if access.mode != OWNER_ONLY {
             file.set_permissions(Permissions::from_mode(access.mode))?;
         }
@@ -64,16 +72,30 @@ pub fn replace(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
 /// # Errors
 /// The same as for [`replace`].
 pub fn replace_by(temp_path: &Path, path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
+    replace_with(temp_path, path, access, |file| file.write_all(bytes))
+}
+
+/// Like [`replace_by`], for content that is too large to assemble in memory.
+///
+/// # Errors
+/// The same as for [`replace`].
+#[doc(hidden)]
+pub fn replace_with(
+    temp_path: &Path,
+    path: &Path,
+    access: Access,
+    write_content: impl Fn(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     may_be_replaced(path)?;
     match fs::remove_file(temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    create(temp_path, bytes, access)?;
+    create_with(temp_path, access, write_content)?;
     fs::rename(temp_path, path).inspect_err(|_| drop(fs::remove_file(temp_path)))?;
     // The rename survives a power failure only once the directory has been written.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]
@@ -96,6 +118,8 @@ mod tests {
         fs::write(&temp_path, "half").unwrap();
         replace_by(&temp_path, &path, b"two", Access::PRIVATE).unwrap();
         assert_eq!(file_state(), ("two".to_owned(), 0o600, 1));
+        let fail = |_: &mut File| Err(io::Error::other("the disk is full"));
+        replace_with(&temp_path, &path, Access::PRIVATE, fail).unwrap_err();
         let error = create(&path, b"three", Access::PRIVATE).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(file_state(), ("two".to_owned(), 0o600, 1));

@@ -12,7 +12,7 @@ mod saving;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
-use std::io;
+use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -190,7 +190,11 @@ impl LastGoodStore {
     fn write(&self, saved: &SavedConfig) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         let (temp_file, file) = (self.dir.join(TEMP_FILE_NAME), self.dir.join(FILE_NAME));
-        whole_file::replace_by(&temp_file, &file, &serde_json::to_vec(saved)?, Access::PRIVATE)
+        whole_file::replace_with(&temp_file, &file, Access::PRIVATE, |output| {
+            let mut output = BufWriter::new(output);
+            serde_json::to_writer(&mut output, saved)?;
+            output.flush()
+        })
     }
 
     /// Writes the saved contents of the referenced files to disk. Returns the path of each copy,
@@ -215,7 +219,13 @@ impl LastGoodStore {
 fn encode_contents(contents: BTreeMap<PathBuf, Vec<u8>>) -> io::Result<BTreeMap<PathBuf, String>> {
     let mut files = BTreeMap::new();
     for (file, bytes) in contents {
-        files.insert(std::path::absolute(file)?, bytes.into_iter().map(char::from).collect());
+        // ASCII needs no conversion, which saves a copy of a large file.
+        let text = if bytes.is_ascii() {
+            String::from_utf8(bytes).map_err(io::Error::other)?
+        } else {
+            bytes.into_iter().map(char::from).collect()
+        };
+        files.insert(std::path::absolute(file)?, text);
     }
     Ok(files)
 }
