@@ -11,7 +11,7 @@ export const limitKey = (limit) => `${limit.rule}\n${limit.counts}\n${limit.allo
 export const limitRows = ({ limits = [], clients = [] }) =>
   limits.map((limit) => ({ ...limit, clients: clients.filter((client) => client.limit === limit.rule && client.counts === limit.counts) }));
 
-const isMetered = (limit) => limit.charged !== undefined;
+const isMetered = (limit) => typeof limit.charged === "number";
 
 /** Nodes track the rate of a client only after rejecting it. */
 function topClientRate({ clients }) {

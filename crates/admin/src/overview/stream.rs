@@ -136,6 +136,10 @@ fn diff_rows<T: PartialEq + Serialize>(old: &[T], new: &[T]) -> Option<Value> {
         }
         let old_fields = to_object(old_row);
         let mut fields = to_object(new_row);
+        // Clients merge the fields into their row, so an omitted field must be cleared explicitly.
+        for name in old_fields.keys() {
+            fields.entry(name.as_str()).or_insert(Value::Null);
+        }
         fields.retain(|name, value| old_fields.get(name) != Some(value));
         changed.insert(index.to_string(), Value::from(fields));
     }
@@ -165,7 +169,7 @@ pub async fn next_overview(mut overviews: watch::Receiver<Arc<Overview>>) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::{BackendRow, NodeRow};
+    use crate::overview::{BackendRow, NodeRow, RuleRow};
 
     fn overview() -> Overview {
         let backend =
@@ -195,5 +199,12 @@ mod tests {
         let mut fewer = next.clone();
         fewer.backends.truncate(1);
         assert_eq!(diff_overview(&next, &fewer)["backends"].as_array().map(Vec::len), Some(1));
+    }
+
+    #[test]
+    fn omitted_field_is_sent_as_null() {
+        let dropping = RuleRow { dropped: Some(5.0), ..RuleRow::default() };
+        let update = diff_rows(&[dropping], &[RuleRow::default()]);
+        assert_eq!(update, Some(json!({ "0": { "dropped": null } })));
     }
 }
