@@ -142,6 +142,7 @@ fn rule_row(rule_row: &RuleRow) -> Row {
     };
     let is_route = rule_row.route.is_some();
     Row {
+        key: format!("{} {:?}", rule_row.rule, rule_row.route),
         cells: vec![
             name.into(),
             decimal_cell(rule_row.rate),
@@ -202,6 +203,7 @@ fn open_connections_cell(rule: &RuleRow) -> Cell {
 fn backend_row(backend_row: &BackendRow) -> Row {
     let up_votes = backend_row.votes.values().filter(|vote| *vote == "up").count();
     Row {
+        key: format!("{} {}", backend_row.rule, backend_row.address),
         cells: vec![
             (&backend_row.rule).into(),
             humanize::backend(backend_row.label.as_deref(), &backend_row.address).into(),
@@ -233,6 +235,7 @@ fn limit_row(limit_row: &LimitRow) -> Row {
     let counts = if limit_row.per_node { format!("{unit}, per node") } else { unit.to_owned() };
     let allowed = humanize::limit(&limit_row.allowed_text, limit_row.allowed);
     Row {
+        key: format!("{} {counts}", limit_row.rule),
         cells: vec![
             (&limit_row.rule).into(),
             counts.into(),
@@ -249,6 +252,7 @@ fn client_row(client_row: &LimitedClient) -> Row {
     let nodes: Vec<&str> = client_row.nodes.keys().map(String::as_str).collect();
     let is_address = client_row.by == "address";
     Row {
+        key: format!("{} {} {}", client_row.client, client_row.limit, client_row.counts),
         cells: vec![
             (&client_row.client).into(),
             (&client_row.limit).into(),
@@ -276,6 +280,7 @@ fn node_row(node_row: &NodeRow) -> Row {
     };
     let config: String = node_row.config.chars().take(8).collect();
     Row {
+        key: format!("{} {}", node_row.name, node_row.address),
         cells: vec![
             (&node_row.name).into(),
             state.to_owned().into(),
@@ -313,6 +318,7 @@ pub(super) fn format_event_time(event: &Event) -> String {
 
 fn event_row(event_row: &Event) -> Row {
     Row {
+        key: event_row.id.clone(),
         cells: vec![
             format_event_time(event_row).into(),
             (&event_row.text).into(),
@@ -344,6 +350,7 @@ fn ban_row(ban_row: &Ban) -> Row {
     // A permanent ban sorts as the longest one.
     let value = ban_row.left_s.or(Some(f64::INFINITY));
     Row {
+        key: ban_row.client.clone(),
         cells: vec![
             (&ban_row.client).into(),
             Cell { text: remaining, value },
@@ -363,6 +370,7 @@ fn acme_row(certificate: &Certificate) -> Row {
     let text = if left_s > 0.0 { seconds(left_s) } else { certificate.state.label().to_owned() };
     let has_problem = certificate.error.is_some() || certificate.warning.is_some();
     Row {
+        key: format!("{} {}", certificate.name, certificate.location),
         cells: vec![
             (&certificate.name).into(),
             Cell { text, value: Some(left_s) },
@@ -386,6 +394,7 @@ fn certificate_row(certificate_row: &CertificateRow) -> Row {
         "expired".to_owned()
     };
     Row {
+        key: format!("{} {} {}", status.name, status.kind, status.file),
         cells: vec![
             (&status.name).into(),
             Cell { text: remaining, value: Some(certificate_row.left_s) },

@@ -27,6 +27,8 @@ pub(super) enum Align {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Row {
+    /// Identifies the row across refreshes, so it contains no values that change.
+    pub(super) key: String,
     pub(super) cells: Vec<Cell>,
     pub(super) level: Severity,
     /// Keeps this row below the previous one when sorting, as for a route of a rule.

@@ -79,7 +79,7 @@ impl State {
     /// Rebuilds the table with the rows that contain every word of the filter, ignoring case. The
     /// selected row stays selected if it moves.
     pub(super) fn rebuild_table(&mut self) {
-        let selected = self.selected_row().map(row_key);
+        let selected = self.selected_row().map(|row| row.key.clone());
         let mut table = build_table(&self.overview, &self.events, self.view, self.sort());
         let words: Vec<String> = self.filter.split_whitespace().map(str::to_lowercase).collect();
         if !words.is_empty() {
@@ -91,7 +91,8 @@ impl State {
         }
         // A selection in the first row stays there, because new problems appear at the top.
         if self.selected > 0
-            && let Some(index) = table.rows.iter().position(|row| Some(row_key(row)) == selected)
+            && let Some(index) =
+                table.rows.iter().position(|row| Some(&row.key) == selected.as_ref())
         {
             self.selected = index;
         }
@@ -188,9 +189,26 @@ impl State {
     }
 }
 
-/// The key that identifies a row across refreshes.
-fn row_key(row: &Row) -> [String; 2] {
-    let cell =
-        |index: usize| row.cells.get(index).map(|cell| cell.text.clone()).unwrap_or_default();
-    [cell(0), cell(1)]
+#[cfg(test)]
+mod tests {
+    use tidegate_admin::overview::RuleRow;
+
+    use super::*;
+
+    fn overview(rates: [f64; 3]) -> Overview {
+        let rules = ["a", "b", "c"].into_iter().zip(rates);
+        let rules =
+            rules.map(|(rule, rate)| RuleRow { rule: rule.into(), rate, ..RuleRow::default() });
+        Overview { rules: rules.collect(), ..Overview::default() }
+    }
+
+    #[test]
+    fn selection_follows_a_rule_whose_rate_changes() {
+        let mut state = State::new(overview([30.0, 20.0, 10.0]));
+        state.sort_by(Some(Sort { column: 1, reversed: false }));
+        state.select(1);
+        state.update(Ok(Box::new(overview([30.0, 5.0, 10.0]))));
+        assert_eq!(state.selected, 2);
+        assert_eq!(state.selected_row().unwrap().cells[0].text, "b");
+    }
 }
