@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_http::transport::h2::SharedConnection;
 use tidegate_http::transport::message_stream::{MessageStream, SharedStream};
 
-use crate::upstream::backend::{Lease, PoolBackend};
+use crate::upstream::backend::Lease;
 use crate::upstream::connections::ConnectionLookup;
-use crate::upstream::connections::shared::{OpenedConnection, StreamGrant, open_connection};
+use crate::upstream::connections::shared::{StreamGrant, open_dedicated};
 use crate::upstream::error::DialError;
 use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
@@ -41,7 +40,7 @@ impl Pool {
                 ConnectionLookup::Shared(shared, client) => {
                     match shared.wait_for_stream(client, deadline).await {
                         Ok(StreamGrant::NeedsNew) => {
-                            self.open_dedicated(lease.backend(), header, deadline, drop).await
+                            open_dedicated(self, lease.backend(), header, deadline, drop).await
                         }
                         grant => grant,
                     }
@@ -49,15 +48,15 @@ impl Pool {
                 ConnectionLookup::NeedsNewHttp1
                     if self.plan().protocol == BackendProtocol::Auto =>
                 {
-                    self.open_dedicated(&lease.backend().clone_for_http1(), header, deadline, drop)
+                    open_dedicated(self, &lease.backend().clone_for_http1(), header, deadline, drop)
                         .await
                 }
                 ConnectionLookup::NeedsNew | ConnectionLookup::NeedsNewHttp1 => {
-                    self.open_dedicated(lease.backend(), header, deadline, drop).await
+                    open_dedicated(self, lease.backend(), header, deadline, drop).await
                 }
                 ConnectionLookup::NeedsNewPrivate(scope) => {
                     let store_connection = |connection| scope.put_http2(&lease, connection);
-                    self.open_dedicated(lease.backend(), header, deadline, store_connection).await
+                    open_dedicated(self, lease.backend(), header, deadline, store_connection).await
                 }
             };
             connect_time += time::now().saturating_duration_since(started_at);
@@ -69,30 +68,10 @@ impl Pool {
                 Ok(StreamGrant::Http1(stream)) => {
                     return Ok((lease, stream.into(), false, connect_time));
                 }
+                // Not reached, because this grant was replaced by a dedicated connection above.
                 Ok(StreamGrant::NeedsNew) => return Err(DialError::Deadline.into()),
                 Err(error) => selection.skip_failed_backend(lease, error, connect_time)?,
             }
         }
-    }
-
-    /// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and
-    /// passes the connection to `store_connection`; a dropped connection closes after that stream.
-    async fn open_dedicated(
-        &self,
-        backend: &PoolBackend,
-        header: &[u8],
-        deadline: Instant,
-        store_connection: impl FnOnce(SharedConnection),
-    ) -> Result<StreamGrant, DialError> {
-        Ok(match open_connection(self, backend, header, deadline).await? {
-            OpenedConnection::Http1(stream) => StreamGrant::Http1(stream),
-            OpenedConnection::Http2(connection) => match connection.try_open_stream() {
-                Some(stream) => {
-                    store_connection(connection);
-                    StreamGrant::Stream(stream, false)
-                }
-                None => StreamGrant::NeedsNew,
-            },
-        })
     }
 }

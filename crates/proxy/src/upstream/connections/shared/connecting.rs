@@ -23,7 +23,7 @@ const MAX_UNUSED_CONNECTIONS: u32 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A new connection.
-pub(in crate::upstream) enum OpenedConnection {
+enum OpenedConnection {
     Http2(SharedConnection),
     Http1(MaybeTlsStream),
 }
@@ -102,11 +102,7 @@ impl PendingConnect {
         if unused <= MAX_UNUSED_CONNECTIONS {
             return Ok(());
         }
-        let error = io::Error::new(
-            io::ErrorKind::Unsupported,
-            "the backend closes every HTTP/2 connection before the first request",
-        );
-        Err(record_http2_failure(pool, &self.shared.backend, error, Duration::ZERO))
+        Err(record_unused_connections(pool, &self.shared.backend))
     }
 
     /// Gives `stream` to the first waiter. The others must open connections of their own.
@@ -126,9 +122,32 @@ impl PendingConnect {
     }
 }
 
+/// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and passes
+/// the connection to `store_connection`; a dropped connection closes after that stream.
+pub(in crate::upstream) async fn open_dedicated(
+    pool: &Pool,
+    backend: &PoolBackend,
+    header: &[u8],
+    deadline: Instant,
+    store_connection: impl FnOnce(SharedConnection),
+) -> Result<StreamGrant, DialError> {
+    for _ in 0..=MAX_UNUSED_CONNECTIONS {
+        let connection = match open_connection(pool, backend, header, deadline).await? {
+            OpenedConnection::Http1(stream) => return Ok(StreamGrant::Http1(stream)),
+            OpenedConnection::Http2(connection) => connection,
+        };
+        // A backend that is restarting can send GOAWAY together with its settings.
+        if let Some(stream) = connection.try_open_stream() {
+            store_connection(connection);
+            return Ok(StreamGrant::Stream(stream, false));
+        }
+    }
+    Err(record_unused_connections(pool, backend))
+}
+
 /// Connects to `backend`, sends `header`, and starts HTTP/2 unless ALPN selected HTTP/1.1. Failures
 /// of the backend count against it.
-pub(in crate::upstream) async fn open_connection(
+async fn open_connection(
     pool: &Pool,
     backend: &PoolBackend,
     header: &[u8],
@@ -151,6 +170,15 @@ pub(in crate::upstream) async fn open_connection(
     };
     let elapsed = connect_time + time::now().saturating_duration_since(started_at);
     Err(record_http2_failure(pool, backend, error, elapsed))
+}
+
+/// Records that `backend` has exceeded [`MAX_UNUSED_CONNECTIONS`].
+fn record_unused_connections(pool: &Pool, backend: &PoolBackend) -> DialError {
+    let error = io::Error::new(
+        io::ErrorKind::Unsupported,
+        "the backend closes every HTTP/2 connection before the first request",
+    );
+    record_http2_failure(pool, backend, error, Duration::ZERO)
 }
 
 /// Records a failed HTTP/2 handshake as a failed connect.

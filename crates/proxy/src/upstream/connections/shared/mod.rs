@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use clients::Clients;
 use connecting::PendingConnect;
-pub(in crate::upstream) use connecting::{OpenedConnection, open_connection};
+pub(in crate::upstream) use connecting::open_dedicated;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
 use tidegate_base::net::MaybeTlsStream;

@@ -1,6 +1,7 @@
 //! Backend connections that close while requests are arriving.
 
 use tidegate::http::retry::RetryPlan;
+use tidegate::net::HeaderVersion;
 
 use super::*;
 
@@ -35,6 +36,33 @@ async fn goaway_under_load_loses_no_request() {
     clients.join_all().await;
     assert_eq!(backend.requests(), 1000, "a request was duplicated");
     assert!(backend.connections() > 40, "{} connections", backend.connections());
+}
+
+/// Connections with a PROXY header are not shared between clients.
+#[tokio::test]
+async fn immediate_goaway_on_dedicated_connections_tries_every_backend() {
+    const SETTINGS_AND_GOAWAY: &[u8] =
+        b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    let (mut addresses, handshakes) = (Vec::new(), Arc::new(AtomicUsize::new(0)));
+    for _ in 0..2 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        addresses.push(listener.local_addr().unwrap());
+        let handshakes = Arc::clone(&handshakes);
+        tokio::spawn(async move {
+            let mut open_sockets = Vec::new();
+            while let Ok((mut socket, _)) = listener.accept().await {
+                handshakes.fetch_add(1, Ordering::SeqCst);
+                let _ = socket.write_all(SETTINGS_AND_GOAWAY).await;
+                open_sockets.push(socket);
+            }
+        });
+    }
+    let mut plan = h2_plan(&addresses);
+    plan.pool.send_proxy = Some(HeaderVersion::V1);
+    let proxy = Proxy::start(plan).await;
+    let response = Client::connect(&proxy).await.request(POST).await;
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
+    assert!(handshakes.load(Ordering::SeqCst) >= 8, "each backend gets four connections");
 }
 
 #[tokio::test]
