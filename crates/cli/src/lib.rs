@@ -11,7 +11,6 @@ pub mod doctor;
 mod help;
 mod inspect;
 mod operate;
-mod resolve;
 pub mod setup;
 pub mod test_tools;
 

@@ -20,6 +20,7 @@ fn rsyslog_parses_the_selected_lines_before_and_after_its_restart() {
     let socket = path_string(&directory.path().join("socket"));
     for (output, slower_than, expected) in [
         (format!("syslog://{address}"), "1h", vec![404]),
+        (format!("syslog://localhost:{}", address.port()), "1h", vec![404]),
         (format!("syslog:{socket}"), "0s", vec![200, 404]),
     ] {
         let only = format!("{{ status: 400-599, slower_than: {slower_than} }}");

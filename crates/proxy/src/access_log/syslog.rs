@@ -2,13 +2,14 @@
 //! thread, including name resolution, so the receiver cannot delay traffic or a reload.
 
 use std::io::{self, ErrorKind, Write as _};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use socket2::{SockAddr, Socket, Type};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
+use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_http::log_options::SyslogTarget;
+use tokio::runtime::{Builder, Runtime};
 
 use super::format::write_line;
 use super::record::Record;
@@ -36,6 +37,8 @@ pub(super) struct Syslog {
     format: AccessLogFormat,
     pid: u32,
     socket: Option<Socket>,
+    /// Runs the lookups of a remote receiver. The writer thread creates it on first use.
+    runtime: Option<Runtime>,
     connect_at: Option<Instant>,
     reported_at: Option<Instant>,
     times: Timestamps,
@@ -49,6 +52,7 @@ impl Syslog {
             format,
             pid: std::process::id(),
             socket: None,
+            runtime: None,
             connect_at: None,
             reported_at: None,
             times: Timestamps::default(),
@@ -114,7 +118,7 @@ impl Syslog {
 
     /// Replaces the socket. After a failure, such as a DNS outage, the previous one stays in use.
     fn reconnect(&mut self, now: Instant) {
-        match connect(&self.target) {
+        match connect(&self.target, &mut self.runtime) {
             Ok(socket) => self.socket = Some(socket),
             Err(error) => self.report(now, &error),
         }
@@ -131,10 +135,10 @@ impl Syslog {
     }
 }
 
-fn connect(target: &SyslogTarget) -> io::Result<Socket> {
+fn connect(target: &SyslogTarget, runtime: &mut Option<Runtime>) -> io::Result<Socket> {
     let address = match target {
         SyslogTarget::Local(path) => SockAddr::unix(path)?,
-        SyslogTarget::Remote { server, .. } => SockAddr::from(resolve(server)?),
+        SyslogTarget::Remote { server, .. } => SockAddr::from(preferred_address(server, runtime)?),
     };
     let socket = Socket::new(address.domain(), Type::DGRAM, None)?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
@@ -142,15 +146,13 @@ fn connect(target: &SyslogTarget) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Blocks until `server` is resolved. It avoids `getaddrinfo`, which can crash a static binary.
-fn resolve(server: &Endpoint) -> io::Result<SocketAddr> {
-    if let Some(address) = server.literal() {
-        return Ok(address);
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let lookup = async { Box::pin(Resolver::from_system()?.resolve(&server.host)).await };
-    let resolved = runtime.block_on(lookup).map_err(io::Error::other)?;
-    // UDP does not show which address works, and more receivers listen on IPv4.
-    let ip = resolved.addresses.into_iter().min_by_key(IpAddr::is_ipv6);
-    Ok(SocketAddr::new(ip.ok_or(ErrorKind::AddrNotAvailable)?, server.port))
+/// Blocks until `server` is resolved. IPv4 is preferred, because UDP does not show which address
+/// works, and more receivers listen on IPv4.
+fn preferred_address(server: &Endpoint, runtime: &mut Option<Runtime>) -> io::Result<SocketAddr> {
+    let runtime = match runtime {
+        Some(runtime) => runtime,
+        None => runtime.insert(Builder::new_current_thread().enable_all().build()?),
+    };
+    let addresses = runtime.block_on(resolve_endpoint(server))?;
+    addresses.first().copied().ok_or_else(|| ErrorKind::AddrNotAvailable.into())
 }

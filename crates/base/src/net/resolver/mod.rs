@@ -24,6 +24,8 @@ use std::{env, fs};
 use parking_lot::Mutex;
 
 use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
+#[doc(hidden)]
+pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
 #[doc(hidden)]
@@ -40,6 +42,7 @@ const LOG_TARGET: &str = "tidegate::net::resolver";
 mod answer;
 mod client;
 mod connected_socket;
+mod endpoint;
 mod families;
 mod hosts;
 mod interfaces;

@@ -10,13 +10,13 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use futures_util::future::join_all;
 use socket2::{Domain, Socket, Type};
 use tidegate_base::common::{Endpoint, EndpointError};
+use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_config::STANDARD_INPUT;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::discovery::uses_shared_config;
 use crate::console::{CliError, block_on, failed, print, print_note};
-use crate::resolve::resolve;
 use crate::setup::init::{self, Contents, InitOptions};
 
 /// Default gossip port.
@@ -286,7 +286,9 @@ enum ProbeError {
 /// uses TCP on the gossip port by default.
 async fn probe(member: &Endpoint) -> Result<(), ProbeError> {
     let mut last_error = ProbeError::Resolve("the name resolves to no address".to_owned());
-    for address in resolve(member).await.map_err(|error| ProbeError::Resolve(error.to_string()))? {
+    for address in
+        resolve_endpoint(member).await.map_err(|error| ProbeError::Resolve(error.to_string()))?
+    {
         match TcpStream::connect(address).await {
             Ok(_) => return Ok(()),
             Err(error) => last_error = ProbeError::Connect(error),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::replication::{Request, Response};
 use tidegate_cluster::transport::keyring::file as keys_file;
@@ -13,7 +14,6 @@ use tidegate_config::STANDARD_INPUT;
 use tidegate_config::bundle::REPLICATION_PROTOCOL;
 
 use super::{InitOptions, find_keys_file};
-use crate::resolve::resolve;
 
 /// The label of the generated configuration.
 const LABEL: &str = "default";
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn uses_shared_config(options: &InitOptions) -> bool {
     let Some(channel) = open_channel(options) else { return false };
     let probe = async |member| {
-        for address in resolve(member).await.unwrap_or_default() {
+        for address in resolve_endpoint(member).await.unwrap_or_default() {
             let request = channel.request::<Response>(address, &Request::Status, &[], TIMEOUT);
             if Box::pin(request).await.is_ok() {
                 return true;

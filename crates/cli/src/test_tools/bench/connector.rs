@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tidegate_base::common::Endpoint;
+use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_base::net::tls::Originator;
 use tidegate_base::net::{TcpOptions, connect};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -13,7 +14,6 @@ use tokio::net::TcpStream;
 
 use super::failure::{Failure, FailureKind};
 use super::plan::BenchTls;
-use crate::resolve::resolve;
 
 /// A plaintext or TLS stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -42,7 +42,7 @@ impl Connector {
         reset: bool,
     ) -> Result<Connector, Failure> {
         let connect_failure = |error: io::Error| Failure::from_connect_error(&error);
-        let addresses = resolve(target).await.map_err(connect_failure)?;
+        let addresses = resolve_endpoint(target).await.map_err(connect_failure)?;
         let address = match *addresses {
             [only] => only,
             _ => {

@@ -16,13 +16,13 @@ use rustls::{HandshakeKind, ProtocolVersion};
 pub use summary::Summary;
 use tidegate_base::common::text::masked;
 use tidegate_base::common::{Endpoint, time};
+use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_base::net::tls::{OriginatePlan, Originator};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use self::disconnect::Disconnect;
-use crate::resolve::resolve;
 
 /// Time allowed for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -191,7 +191,7 @@ impl Client<'_> {
 
     async fn connect(&self) -> Result<Connection, Disconnect> {
         let target = &self.options.target;
-        let addresses = resolve(target).await.map_err(Disconnect::Connect)?;
+        let addresses = resolve_endpoint(target).await.map_err(Disconnect::Connect)?;
         let stream = TcpStream::connect(&*addresses).await.map_err(Disconnect::Connect)?;
         // Do not let Nagle's algorithm delay a line.
         let _ = stream.set_nodelay(true);

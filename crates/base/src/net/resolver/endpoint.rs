@@ -1,4 +1,4 @@
-//! Resolves the host names in command arguments with the node's resolver.
+//! Resolves an endpoint for a caller that has no [`Resolver`] of its own.
 //!
 //! Never pass a name to a socket function of std or Tokio. Those functions call `getaddrinfo`,
 //! which loads the host's NSS modules and can crash a static binary.
@@ -6,11 +6,15 @@
 use std::io;
 use std::net::SocketAddr;
 
-use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
+use super::Resolver;
+use crate::common::Endpoint;
 
 /// Returns at least one address of `endpoint`, with IPv4 addresses first.
-pub(crate) async fn resolve(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
+///
+/// # Errors
+/// The name has no address, or the lookup failed.
+#[doc(hidden)]
+pub async fn resolve_endpoint(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     if let Some(address) = endpoint.literal() {
         return Ok(vec![address]);
     }
