@@ -19,3 +19,8 @@ pub fn scope<F: Future>(
 ) -> tokio::task::futures::TaskLocalFuture<Option<IpAddr>, F> {
     CALLER.scope(caller, change)
 }
+
+/// Like [`scope`], for a change that does not wait.
+pub fn sync_scope(caller: Option<IpAddr>, change: impl FnOnce()) {
+    CALLER.sync_scope(caller, change);
+}

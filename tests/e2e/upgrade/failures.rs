@@ -69,6 +69,9 @@ fn node_keeps_running_if_the_new_binary_fails() {
     wait_until("the event is listed", TIMEOUT, || {
         node.api_view("events").to_string().find("node_upgraded")
     });
+    let events = node.cli("events").unwrap();
+    let event = events.lines().find(|line| line.contains("was upgraded")).unwrap();
+    assert!(event.contains("(requested by 127."), "{event}");
 }
 
 #[test]

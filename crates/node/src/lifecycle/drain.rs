@@ -37,7 +37,7 @@ impl Node {
         let live = self.open_connections();
         let text = format!("{} is shutting down and draining {live} connections", self.name);
         let client = self.leave_caller.get().copied();
-        caller::scope(client, async { self.emit_event(EventKind::NodeStopping, text) }).await;
+        caller::sync_scope(client, || self.emit_event(EventKind::NodeStopping, text));
         self.events.lock().stop_holding_back();
         let has_event_followers = self.draining.receiver_count() > 0;
         self.draining.send_replace(true);

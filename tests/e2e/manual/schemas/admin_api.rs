@@ -330,6 +330,9 @@ fn call_acme_operations(api: &mut Client, backend: &str) {
     });
     api.call("POST /api/v1/certificates/delete", "", &json!({ "name": "b.test" }), 200);
     api.call("POST /api/v1/certificates/renew", "", &json!({ "name": "a.test" }), 200);
+    wait_until("the event names the caller", DEFAULT_TIMEOUT, || {
+        node.api_view("events").to_string().find("a.test is being ordered (requested by 127.")
+    });
     api.admin = first_node;
 }
 

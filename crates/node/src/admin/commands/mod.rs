@@ -76,7 +76,6 @@ impl Node {
                 self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
-            // The node that runs the order reports the event.
             Command::Renew { name } => return renew::renew_certificate(self, &name),
             Command::DeleteCertificate { name } => return renew::delete_certificate(self, &name),
             Command::Unban { client } => self.plan_unban(client)?,

@@ -1,6 +1,7 @@
 //! `tidegate certificates renew` and `tidegate certificates delete`.
 
 use tidegate_admin::api::commands::CommandError;
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::printable;
 
 use super::LOG_TARGET;
@@ -25,7 +26,7 @@ pub(super) fn renew_certificate(node: &Node, name: &str) -> Result<String, Comma
         RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
     })?;
     let message = format!("a new certificate for {name} is being ordered");
-    tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+    report_accepted(node, &message);
     Ok(format!("{message}; `tidegate certificates` shows the result"))
 }
 
@@ -39,6 +40,13 @@ pub(super) fn delete_certificate(node: &Node, name: &str) -> Result<String, Comm
         )));
     }
     let message = format!("the certificate for {name} is deleted");
-    tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+    report_accepted(node, &message);
     Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
+}
+
+/// Logs a command and emits its event. The event's subject is this node, so that it is not merged
+/// with the result of an order, which another node may report.
+fn report_accepted(node: &Node, message: &str) {
+    tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+    node.emit_event(EventKind::CertificatesRenewed, message.to_owned());
 }

@@ -1,6 +1,7 @@
 //! The running process's side of an upgrade.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -70,7 +71,7 @@ impl Node {
         let _no_reloads = self.reload_lock.lock().await;
         self.services.upgrade(self, Upgrade::Announce).await;
         let result = match binary {
-            Ok(binary) => self.attempt_upgrade(binary, request.timeout, stop).await,
+            Ok(binary) => self.attempt_upgrade(binary, request.timeout, request.client, stop).await,
             Err(error) => Err(format!("cannot determine the path of the binary: {error}")),
         };
         match result {
@@ -92,8 +93,9 @@ impl Node {
                     .for_each(|line| tracing::error!(target: LOG_TARGET, "upgrade failed: {line}"));
                 let summary = first_fault(&reason, "see the log");
                 let text = format!("{} was not upgraded: {summary}", self.name);
-                let emit = async { self.emit_event(EventKind::UpgradeFailed, text) };
-                caller::scope(request.client, emit).await;
+                caller::sync_scope(request.client, || {
+                    self.emit_event(EventKind::UpgradeFailed, text)
+                });
                 self.services.upgrade(self, Upgrade::Resume).await;
                 self.upgrade.in_progress.store(false, SeqCst);
                 let _ = request.result.send(Err(reason));
@@ -109,6 +111,7 @@ impl Node {
         &self,
         binary: &Path,
         limit: Duration,
+        client: Option<IpAddr>,
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
         let _no_config_changes = self.upgrade.gate.block_config_changes()?;
@@ -128,7 +131,7 @@ impl Node {
         };
         let mut stop = std::pin::pin!(stop);
         let prepared = tokio::select! {
-            prepared = timeout(limit, attempt.prepare()) => prepared.unwrap_or_else(|_| Err(format!(
+            prepared = timeout(limit, attempt.prepare(client)) => prepared.unwrap_or_else(|_| Err(format!(
                 "{} was not ready within {} and has been killed; if its first health checks take \
                  longer, raise --timeout",
                 binary.display(),
@@ -169,7 +172,7 @@ impl Node {
 impl Attempt<'_> {
     /// Passes the sockets to the new process, and waits until it is ready to take over. Returns its
     /// version. The node is not affected.
-    async fn prepare(&mut self) -> Result<(String, Prepared), String> {
+    async fn prepare(&mut self, client: Option<IpAddr>) -> Result<(String, Prepared), String> {
         // Descriptors stay open while they are queued, so send none to a program that never reads.
         let hello = self.link.call(&Request::Hello { protocol: PROTOCOL_VERSION }).await;
         let HelloReply { version } = match hello {
@@ -202,6 +205,7 @@ impl Attempt<'_> {
             udp_listeners: listen_addresses(&node.plan(), Transport::Udp).collect(),
             quic_listeners,
             limits: Some(node.limit_summary()),
+            client,
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();

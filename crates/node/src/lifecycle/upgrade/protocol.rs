@@ -127,6 +127,9 @@ pub(super) struct Offer {
     /// The running rate limits. `None` from a version that does not pass them on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) limits: Option<LimitSummary>,
+    /// The admin client that requested the upgrade, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) client: Option<IpAddr>,
 }
 
 /// Some of the flows of one listening socket.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_admin::caller;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::version::version;
 use tidegate_base::net::socket_registry::Transport;
@@ -36,7 +37,7 @@ impl Takeover {
         let (from, to) = (self.previous_version.lock().clone(), version());
         tracing::info!(target: LOG_TARGET, from, to, "upgraded");
         let text = format!("{} was upgraded from version {from} to {to}", node.name);
-        node.emit_event(EventKind::NodeUpgraded, text);
+        caller::sync_scope(self.offer.client, || node.emit_event(EventKind::NodeUpgraded, text));
     }
 }
 
