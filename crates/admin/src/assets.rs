@@ -32,6 +32,7 @@ pub(crate) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "events.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/events.js")),
         "history.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/history.js")),
         "limits.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/limits.js")),
+        "session.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/session.js")),
         "settings.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/settings.js")),
         "statuses.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/statuses.js")),
         "traffic.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/traffic.js")),

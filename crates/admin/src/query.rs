@@ -15,9 +15,10 @@ impl Query {
         Query(pairs.map(|(name, value)| (percent_decode(name), percent_decode(value))).collect())
     }
 
-    /// Rejects parameters whose names are not in `known`.
+    /// Rejects parameters whose names are not in `known`. Any request may have a `page_token`.
     pub(crate) fn reject_unknown(&self, known: &[&str]) -> Result<(), CommandError> {
-        let unknown = self.0.iter().find(|(name, _)| !known.contains(&name.as_str()));
+        let unknown =
+            self.0.iter().find(|(name, _)| name != "page_token" && !known.contains(&name.as_str()));
         unknown.map_or(Ok(()), |(name, _)| {
             let (name, known) = (sanitize(name), known.join("`, `"));
             Err(CommandError::Invalid(format!(

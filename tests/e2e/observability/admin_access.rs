@@ -66,6 +66,9 @@ fn reader_sees_the_dashboard_and_can_switch_to_the_admin_token() {
     browser.wait_until("the session has ended", "document.querySelector('input[name=token]')");
     browser.type_into("input[name=token]", "admin-secret\n");
     browser.wait_until("changes are allowed", "document.querySelector('#ban')?.checkVisibility()");
+    browser.run_script("localStorage.clear()");
+    browser.open(&format!("http://{}/", node.admin));
+    browser.wait_until("the cookie is not enough", "document.querySelector('input[name=token]')");
 }
 
 #[test]
@@ -110,6 +113,13 @@ fn session_cookie_reaches_a_published_dashboard_but_no_other_backend() {
     }
     let response = request(dashboard, "POST /api/v1/session?path=%2Flb%2F", ADMIN, "");
     assert!(response.contains("; Path=/lb/;"), "{response}");
+
+    // The page's cookie passes a rule under any `Host`, but needs its token.
+    let response = request(node.admin, "POST /api/v1/session?path=%2F", ADMIN, "");
+    let (_, rest) = response.split_once("\"page_token\":\"").unwrap();
+    let line = format!("GET /api/v1/status?page_token={}", rest.split_once('"').unwrap().0);
+    assert_eq!(status(dashboard, &line, &cookie_header(&response)), 200);
+    assert_eq!(status(dashboard, "GET /api/v1/status", &cookie_header(&response)), 401);
 }
 
 /// Starts a node with both tokens.
@@ -127,7 +137,10 @@ fn start() -> Node {
 
 /// Returns the `Cookie` header of a new session.
 fn sign_in(address: SocketAddr, credential: &str) -> String {
-    let response = request(address, "POST /api/v1/session", credential, "");
+    cookie_header(&request(address, "POST /api/v1/session", credential, ""))
+}
+
+fn cookie_header(response: &str) -> String {
     let (_, cookie) = response.split_once("set-cookie: ").unwrap();
     format!("Cookie: {}", cookie.split_once(';').unwrap().0)
 }

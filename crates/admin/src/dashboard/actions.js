@@ -1,7 +1,8 @@
 // Operator actions. Each asks for confirmation, and asks again if it would cut off clients.
 
-import { h, set, sessionUrl } from "./dom.js";
+import { h, set } from "./dom.js";
 import { list, plural } from "./format.js";
+import { SESSION_PATH, apiUrl, showSignIn, tokens } from "./session.js";
 
 let state = { read_only: "not connected" };
 
@@ -11,13 +12,13 @@ export const allowed = () => !state.read_only;
 
 /** Ends the session, and shows the sign-in page. */
 export async function signOut() {
-  await fetch(sessionUrl(), { method: "DELETE" });
-  location.reload();
+  await fetch(apiUrl(SESSION_PATH), { method: "DELETE" });
+  showSignIn();
 }
 
 async function post(path, body) {
-  const headers = { "Content-Type": "application/json", "X-Tidegate-Change": localStorage.getItem("change") ?? "" };
-  const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body) });
+  const headers = { "Content-Type": "application/json", "X-Tidegate-Change": tokens().change ?? "" };
+  const response = await fetch(apiUrl(path), { method: "POST", headers, body: JSON.stringify(body) });
   const result = await response.json().catch(() => ({}));
   if (response.status === 403 && result.error?.includes("sign in again")) await signOut();
   if (result.reload) return waitForReload(result.reload);
@@ -34,7 +35,7 @@ function confirmation({ last_of: last, error }) {
 /** Polls the status until reload `number` has finished, and returns its result. */
 async function waitForReload(number) {
   for (;;) {
-    const { config } = await (await fetch("api/v1/status")).json();
+    const { config } = await (await fetch(apiUrl("api/v1/status"))).json();
     if (config.reloads >= number) {
       const errors = (config.error ?? "").split("\n").filter(Boolean);
       if (!config.ok) return { ok: false, text: `Reload rejected with ${plural(errors.length, "error")}. The running configuration is unchanged.\n\n${errors.map((error) => `• ${error}`).join("\n")}` };

@@ -11,6 +11,7 @@ import { hasAction, settingCards, summarize } from "./settings.js";
 import { CLASSES, statusColumn } from "./statuses.js";
 import { active, detailLink, drawTotals, errorsColumn, nameCell, parentOf, rateColumn, routeLabel, ruleLevel } from "./traffic.js";
 import { bits, ms, perSecond } from "./format.js";
+import { apiUrl } from "./session.js";
 
 const RETRY_MS = 5000;
 
@@ -89,7 +90,7 @@ function createView(row) {
 async function loadSettings(view, rule, digest, changed) {
   if (view.digest === digest || performance.now() < view.retryAt) return;
   view.digest = digest;
-  const result = await fetch(`api/v1/config?${new URLSearchParams({ rule })}`).then((response) => response.json()).catch(() => ({}));
+  const result = await fetch(apiUrl(`api/v1/config?${new URLSearchParams({ rule })}`)).then((response) => response.json()).catch(() => ({}));
   if (view.digest !== digest) return;
   if (result.config) {
     view.config = { rule: result.config.rules[0], upstreams: result.config.upstreams ?? [], origins: result.origins };

@@ -109,6 +109,3 @@ export function worstFirst(rows, level) {
 
 /** A cell renderer for the text that `read` extracts from a row. */
 export const text = (read, title) => (td, row) => set(td, read(row), title ? title(row) : undefined);
-
-/** The session endpoint. It restricts the cookie to this page's directory, which a proxy may hide from the node. */
-export const sessionUrl = () => `api/v1/session?path=${encodeURIComponent(new URL(".", location).pathname)}`;

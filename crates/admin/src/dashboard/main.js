@@ -8,6 +8,7 @@ import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
 import { mountTail } from "./tail.js";
 import { ago, setClock, shortList, span } from "./format.js";
+import { apiUrl, showSignIn } from "./session.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const STALE_AFTER_S = 5;
@@ -109,8 +110,8 @@ addEventListener("hashchange", navigate);
 
 /** Shows why the node rejected the stream. */
 async function showRejection() {
-  const response = await fetch("api/v1/overview").catch(() => null);
-  if (response?.status === 401) location.reload();
+  const response = await fetch(apiUrl("api/v1/overview")).catch(() => null);
+  if (response?.status === 401) showSignIn();
   if (response?.status === 403) set(byId("verdict").querySelector("h2"), (await response.json()).error);
 }
 

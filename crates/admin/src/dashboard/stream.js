@@ -5,6 +5,8 @@
 // appears, and a follower connects if it receives nothing for a while. Web Locks and shared workers would require a
 // trusted TLS certificate.
 
+import { apiUrl } from "./session.js";
+
 /**
  * The node sends a message every second. Connections can die silently, so the leader reconnects after this timeout, with
  * exponential backoff. A follower connects itself after half of the timeout.
@@ -40,7 +42,7 @@ export function listen(onMessage, onRejected) {
   const connect = () => {
     stop();
     // The origin determines whether the page is read-only, and the node cannot see it behind a proxy.
-    const source = new EventSource(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`);
+    const source = new EventSource(apiUrl(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`));
     [stream, turn, lastMessage] = [source, `${Date.now()} ${Math.random()}`, performance.now()];
     const forward = ({ type, data }) => {
       restartTimer(type);

@@ -2,6 +2,7 @@
 
 import { h, set, table, text } from "./dom.js";
 import { bytes, ms, shortList, timeOfDay } from "./format.js";
+import { apiUrl } from "./session.js";
 
 const MAX_ENTRIES = 100;
 const RETRY_DELAY_MS = 1000;
@@ -41,7 +42,7 @@ const columns = [
   { name: "Reason", title: "The reason, as in the access log", cell: text((e) => e.reason) },
 ];
 
-const post = (body, options) => fetch("api/v1/tail", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body), ...options });
+const post = (body, options) => fetch(apiUrl("api/v1/tail"), { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body), ...options });
 
 /** Polls until `signal` is aborted, or the node rejects the tail. Returns the reason for a rejection. */
 async function follow(filter, signal, onBatch, onOutage) {

@@ -18,6 +18,7 @@ use aws_lc_rs::digest::{self, Digest, SHA256};
 pub use failures::AuthFailures;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
+use hyper::http::request::Parts;
 pub use rotation::RotatingGuard;
 use session::Sessions;
 
@@ -117,11 +118,11 @@ impl Guard {
     /// Whether the request's credentials are valid for this guard. An `Authorization` header
     /// decides if it is present, and the session cookie decides otherwise. `now` is in Unix
     /// seconds.
-    fn recognizes(&self, headers: &HeaderMap, now: u64) -> bool {
-        if headers.contains_key(AUTHORIZATION) {
-            self.authenticate(headers).is_ok()
+    fn recognizes(&self, head: &Parts, now: u64) -> bool {
+        if head.headers.contains_key(AUTHORIZATION) {
+            self.authenticate(&head.headers).is_ok()
         } else {
-            self.has_session(headers, now)
+            self.has_session(head, now)
         }
     }
 
@@ -179,9 +180,11 @@ impl Guard {
         }
     }
 
-    /// Whether the request has a valid session cookie.
-    pub fn has_session(&self, headers: &HeaderMap, now: u64) -> bool {
-        self.sessions.as_ref().is_some_and(|sessions| sessions.is_valid(headers, now))
+    /// Whether the request belongs to a valid session.
+    pub fn has_session(&self, head: &Parts, now: u64) -> bool {
+        self.sessions
+            .as_ref()
+            .is_some_and(|sessions| sessions.is_valid(&head.uri, &head.headers, now))
     }
 
     /// Checks the bearer token in constant time. If no token is configured, every request passes.

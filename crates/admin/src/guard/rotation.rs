@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
+use hyper::http::request::Parts;
 use parking_lot::Mutex;
 
 use super::Guard;
@@ -72,13 +73,13 @@ impl RotatingGuard {
     }
 
     /// Returns the read-only guard if it recognizes the request and the admin token's guard does not.
-    pub fn select_reader(&self, unix_seconds: u64, headers: &HeaderMap) -> Option<Arc<Guard>> {
+    pub fn select_reader(&self, unix_seconds: u64, head: &Parts) -> Option<Arc<Guard>> {
         let state = self.state.lock();
         let (_, reader) = state.reader.as_ref()?;
-        if state.guard.recognizes(headers, unix_seconds) {
+        if state.guard.recognizes(head, unix_seconds) {
             return None;
         }
-        reader.recognizes(headers, unix_seconds).then(|| Arc::clone(reader))
+        reader.recognizes(head, unix_seconds).then(|| Arc::clone(reader))
     }
 
     /// Returns the guard that evaluates a request: the previous token's guard if `headers` present

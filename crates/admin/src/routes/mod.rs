@@ -81,7 +81,7 @@ pub fn authorize(
     // Signing in always requires the token, so that a cookie cannot extend its own session.
     let is_sign_in = route == Some(Route::Session) && head.method == Method::POST;
     let uses_token = is_sign_in || head.headers.contains_key(AUTHORIZATION);
-    let uses_session = !uses_token && guard.has_session(&head.headers, now);
+    let uses_session = !uses_token && guard.has_session(head, now);
     if conn.must_use_tls() && !route.is_some_and(Route::is_public) {
         return Err(Box::new(rejection_response(Rejection::TlsRequired)));
     }
@@ -136,7 +136,7 @@ pub fn authorize(
         // DELETE signs out by expiring the cookie, and POST signs in.
         let scope = CookieScope::new(&head.headers, query.get("path"), secure);
         session = Some(if head.method == Method::DELETE {
-            NewSession { cookie: sessions.removal_cookie(scope), change_token: String::new() }
+            NewSession { cookie: sessions.removal_cookie(scope), ..NewSession::default() }
         } else {
             sessions.create(now, scope)
         });
@@ -171,7 +171,9 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
         Route::Asset(content_type, text) => respond(StatusCode::OK, content_type, text),
         Route::Session => {
             let change_token = session.as_ref().map(|session| &session.change_token);
-            let mut response = json(StatusCode::OK, &json!({ "change": change_token }));
+            let page_token = session.as_ref().map(|session| &session.page_token);
+            let tokens = json!({ "change": change_token, "page_token": page_token });
+            let mut response = json(StatusCode::OK, &tokens);
             let cookie = session.and_then(|new| HeaderValue::from_str(&new.cookie).ok());
             response.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
             response

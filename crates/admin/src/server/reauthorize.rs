@@ -45,7 +45,7 @@ impl Credentials {
         conn: ConnectionInfo,
     ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
         self.refresh_token();
-        let reader = self.guard.select_reader(time::unix_ms() / 1000, &head.headers);
+        let reader = self.guard.select_reader(time::unix_ms() / 1000, head);
         let guard = reader.unwrap_or_else(|| self.guard.select(time::now(), &head.headers));
         let mut result = routes::authorize(head, conn, &guard);
         // An operator who has replaced the token cannot query the status to find the cause.

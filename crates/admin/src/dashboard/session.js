@@ -1,0 +1,26 @@
+// The session's tokens. Browsers send the cookie to every port of the host, whereas local storage is private to the origin.
+
+/** The page's directory, which distinguishes nodes behind one proxy. The proxy may hide it from the node. */
+const directory = new URL(".", location).pathname;
+export const STORAGE_KEY = `session ${directory}`;
+/** The session endpoint. It restricts the cookie to the page's directory. */
+export const SESSION_PATH = `api/v1/session?path=${encodeURIComponent(directory)}`;
+
+/** The response to the last sign-in. */
+export const tokens = () => JSON.parse(localStorage.getItem(STORAGE_KEY)) ?? {};
+
+/** Adds the page token, without which the node ignores the cookie. `EventSource` cannot send it in a header. */
+export function apiUrl(path) {
+  const [url, token] = [new URL(path, location), tokens().page_token];
+  if (token) url.searchParams.set("page_token", token);
+  return url.href;
+}
+
+function reloadWith(query) {
+  history.replaceState(null, "", location.pathname + query + location.hash);
+  location.reload();
+}
+
+export const showDashboard = () => reloadWith("");
+/** A plain reload would return the dashboard again if the cookie is valid but its token is lost. */
+export const showSignIn = () => reloadWith("?sign-in");
