@@ -207,6 +207,12 @@ fn words_of_other_proxies_get_a_valid_setting_with_the_same_meaning() {
 }
 
 #[test]
+fn basic_auth_points_to_the_auth_section() {
+    let errors = load_invalid(&rule("protocol: http\nbasic_auth: users")).to_string();
+    assert!(errors.contains("auth: { basic:"), "{errors}");
+}
+
+#[test]
 fn connection_directives_in_a_route_point_to_the_rule() {
     for key in ["send_proxy", "send-proxy-v2", "ssl"] {
         let text = rule(&format!("protocol: http\nroutes: [{{ respond: 200, {key}: true }}]"));
