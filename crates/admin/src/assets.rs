@@ -2,10 +2,12 @@
 
 /// The dashboard page.
 pub(crate) const INDEX: &str =
-    concat!(include_str!("dashboard/head.html"), include_str!("dashboard/index.html"));
+    concat!(include_str!("dashboard/pages/head.html"), include_str!("dashboard/pages/index.html"));
 /// Served instead of the dashboard to a browser without a session.
-pub(crate) const SIGN_IN: &str =
-    concat!(include_str!("dashboard/head.html"), include_str!("dashboard/sign-in.html"));
+pub(crate) const SIGN_IN: &str = concat!(
+    include_str!("dashboard/pages/head.html"),
+    include_str!("dashboard/pages/sign-in.html")
+);
 /// The Content Security Policy: a page can only load files from its own node and connect to it.
 /// The hash allows the inline script in `head.html`.
 pub(crate) const CSP: &str = "default-src 'none'; \
