@@ -692,8 +692,12 @@ fn warns_once_about_each_likely_mistake() {
     }
     certs::write(&path("nameless"), &[]);
     certs::write(&path("open"), &["localhost"]);
-    let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-    fs::set_permissions(path("open.key"), readable).unwrap();
+    let parts = ["open.crt", "open.key"].map(|name| fs::read(path(name)).unwrap());
+    fs::write(path("open.pem"), parts.concat()).unwrap();
+    for name in ["open.key", "open.pem"] {
+        let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        fs::set_permissions(path(name), readable).unwrap();
+    }
     certs::write_crl_for(&path("stale.crl"), "test", 2021);
     certs::write_crl_for(&path("strange.crl"), "somebody", 2120);
     certs::write_ocsp_response(&path("over.der"), certs::ocsp::GOOD, Some("20240601000000Z"));
@@ -709,6 +713,7 @@ fn warns_once_about_each_likely_mistake() {
         ("tls.cert", "excludes server authentication", server_tls("for-clients")),
         ("backend_tls.cert", "excludes client authentication", backend_tls("for-servers")),
         ("tls.key", "is readable by other users", server_tls("open")),
+        ("tls.cert", "is readable by other users", "tls: { cert: open.pem }".to_owned()),
         ("tls.alpn", "must support HTTP/2", format!("tls: {{ {TLS}, alpn: [h2] }}")),
         (
             "tls.client_ca",

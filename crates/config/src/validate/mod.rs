@@ -68,6 +68,8 @@ pub(crate) struct Diagnostics<'a> {
     rates: WrittenRates,
     /// Files whose warnings have already been reported.
     warned_files: HashSet<PathBuf>,
+    /// Private key files whose permissions were checked. Such a file can also contain certificates.
+    checked_key_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
     /// Whether the usage of rate limits persists across a restart.
     saves_usage: bool,
@@ -153,6 +155,7 @@ pub(crate) fn plan(
         upstreams: pool::upstreams::Upstreams::default(),
         rates: WrittenRates::default(),
         warned_files: HashSet::new(),
+        checked_key_files: HashSet::new(),
         system_roots: None,
         saves_usage: false,
         node_log: file.access_log.as_ref(),

@@ -115,9 +115,10 @@ impl Diagnostics<'_> {
                 self.warn_about_expiry(&format!("{field_path}.{key}"), &subject, &expiring);
             }
         }
-        if self.warned_files.insert(key.clone()) && is_accessible_to_others(key) {
+        if self.checked_key_files.insert(key.clone()) && is_accessible_to_others(key) {
             let message = format!("{} is readable by other users", key.display());
-            self.warn(&format!("{field_path}.key"), message, permissions_hint(key));
+            let field = if key == cert { "cert" } else { "key" };
+            self.warn(&format!("{field_path}.{field}"), message, permissions_hint(key));
         }
         Some(certificate)
     }
