@@ -88,7 +88,7 @@ pub(super) fn define(file: &File, diagnostics: &mut Diagnostics<'_>) {
         if !networks.is_empty() || lists.is_empty() {
             lists.push(Arc::new(NetworkList::new(networks, None)));
         }
-        if lists.iter().all(|list| list.networks().is_empty()) {
+        if lists.iter().all(|list| list.networks().next().is_none()) {
             diagnostics.warn(
                 &field,
                 "is empty, so it matches no client",

@@ -1,52 +1,32 @@
 //! An indexed list of networks, which all settings that name it share.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 
+use super::index::{NetworkIndex, key};
 use super::networks::canonical;
-use crate::common::stable_hash;
+use crate::common::id::{address_hash, stable_hash};
 
 /// A list of any length. A lookup takes one binary search.
 pub struct NetworkList {
     file: Option<PathBuf>,
-    /// Sorted, so that IPv4 precedes IPv6 and a network precedes its subnets.
-    networks: Vec<IpNet>,
-    /// For each network, the index of the smallest other network that contains it.
-    parents: Vec<Option<u32>>,
-    /// The first address of each network, which is cheaper to search than `networks`.
-    v4_starts: Vec<u32>,
-    v6_starts: Vec<u128>,
+    v4: NetworkIndex,
+    v6: NetworkIndex,
     checksum: u64,
 }
 
 impl NetworkList {
     /// Indexes `networks`, which may have been read from a `file`.
-    pub fn new(mut networks: Vec<IpNet>, file: Option<PathBuf>) -> Self {
-        for network in &mut networks {
-            *network = canonical(*network).trunc();
-        }
-        networks.sort_unstable();
-        networks.dedup();
-        networks.shrink_to_fit();
-        let (mut v4_starts, mut v6_starts, mut checksum) = (Vec::new(), Vec::new(), 0);
-        for network in &networks {
-            checksum = stable_hash(checksum, &[network.prefix_len()]);
-            match network.addr() {
-                IpAddr::V4(start) => {
-                    v4_starts.push(start.to_bits());
-                    checksum = stable_hash(checksum, &start.octets());
-                }
-                IpAddr::V6(start) => {
-                    v6_starts.push(start.to_bits());
-                    checksum = stable_hash(checksum, &start.octets());
-                }
-            }
-        }
-        let parents = find_parents(&networks);
-        NetworkList { file, networks, parents, v4_starts, v6_starts, checksum }
+    pub fn new(networks: Vec<IpNet>, file: Option<PathBuf>) -> Self {
+        let networks = networks.iter().copied().map(canonical);
+        let v4 = NetworkIndex::new(networks.clone().filter(|network| network.addr().is_ipv4()));
+        let v6 = NetworkIndex::new(networks.filter(|network| network.addr().is_ipv6()));
+        let mut list = NetworkList { file, v4, v6, checksum: 0 };
+        list.checksum = list.networks().fold(0, extend_checksum);
+        list
     }
 
     /// The file that the list was read from.
@@ -55,8 +35,15 @@ impl NetworkList {
     }
 
     /// The distinct networks in ascending order.
-    pub fn networks(&self) -> &[IpNet] {
-        &self.networks
+    pub fn networks(&self) -> impl Iterator<Item = IpNet> {
+        let v4 = self.v4.entries().iter().map(|entry| {
+            let start = Ipv4Addr::from_bits((entry.start >> 96) as u32);
+            IpNet::new_assert(start.into(), entry.prefix_len)
+        });
+        let v6 = self.v6.entries().iter().map(|entry| {
+            IpNet::new_assert(Ipv6Addr::from_bits(entry.start).into(), entry.prefix_len)
+        });
+        v4.chain(v6)
     }
 
     /// A hash of the networks, which is the same on every node.
@@ -66,19 +53,11 @@ impl NetworkList {
 
     /// The prefix length of the smallest network that contains the canonical address `ip`.
     pub(super) fn longest_prefix(&self, ip: IpAddr) -> Option<u8> {
-        let end = match ip {
-            IpAddr::V4(ip) => self.v4_starts.partition_point(|start| *start <= ip.to_bits()),
-            IpAddr::V6(ip) => {
-                self.v4_starts.len()
-                    + self.v6_starts.partition_point(|start| *start <= ip.to_bits())
-            }
-        };
-        // Any network that contains `ip` also contains the last network that starts before it.
-        let mut index = end.checked_sub(1)?;
-        while !self.networks[index].contains(&ip) {
-            index = self.parents[index]? as usize;
-        }
-        Some(self.networks[index].prefix_len())
+        self.index_for(ip).longest_prefix(key(ip))
+    }
+
+    fn index_for(&self, ip: IpAddr) -> &NetworkIndex {
+        if ip.is_ipv4() { &self.v4 } else { &self.v6 }
     }
 }
 
@@ -97,16 +76,6 @@ impl fmt::Debug for NetworkList {
     }
 }
 
-/// Returns, for each network, the index of the smallest other network that contains it. In
-/// `sorted`, each network must precede its subnets.
-fn find_parents(sorted: &[IpNet]) -> Vec<Option<u32>> {
-    let (mut parents, mut enclosing) = (Vec::with_capacity(sorted.len()), Vec::<u32>::new());
-    for (index, network) in sorted.iter().enumerate() {
-        while enclosing.last().is_some_and(|last| !sorted[*last as usize].contains(network)) {
-            enclosing.pop();
-        }
-        parents.push(enclosing.last().copied());
-        enclosing.push(index as u32);
-    }
-    parents
+fn extend_checksum(checksum: u64, network: IpNet) -> u64 {
+    address_hash(stable_hash(checksum, &[network.prefix_len()]), network.addr())
 }

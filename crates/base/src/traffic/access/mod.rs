@@ -1,6 +1,7 @@
 //! IP allow and deny lists with longest-prefix matching.
 
 pub(super) mod bans;
+mod index;
 pub(super) mod list;
 pub(super) mod networks;
 pub(super) mod set;

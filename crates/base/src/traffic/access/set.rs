@@ -70,7 +70,7 @@ impl NetworkSet {
     pub fn iter(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().flat_map(|members| {
             let listed = members.lists.iter().flat_map(|list| list.networks());
-            members.scanned.iter().chain(listed).copied()
+            members.scanned.iter().copied().chain(listed)
         })
     }
 
