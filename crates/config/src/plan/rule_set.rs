@@ -29,9 +29,8 @@ pub struct RuleSet {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NetworkFiles {
     pub(crate) lists: Vec<Arc<NetworkList>>,
-    /// The `exempt` of each rate limit that uses a file.
+    /// The `exempt` of each rate limit that uses a file. The released `LimitPlan` cannot hold a set.
     pub(crate) limit_exemptions: BTreeMap<LimitId, NetworkSet>,
-    pub(crate) ban_exemptions: NetworkSet,
 }
 
 impl RuleSet {

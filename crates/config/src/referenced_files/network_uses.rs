@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidegate_base::traffic::auto_ban::Exemptions;
 use tidegate_base::traffic::{LimitPlan, NetworkList, NetworkSet};
 use tidegate_http::route::ValueTest;
 use tidegate_proxy::RuleSpec;
@@ -16,9 +15,7 @@ pub(super) fn replace_list(rules: &mut RuleSet, old: &NetworkList, new: &Arc<Net
     let replace = |set: &mut NetworkSet| set.replace_list(old, new);
     let files = &mut rules.network_files;
     replace(&mut rules.trusted_proxies);
-    replace(&mut files.ban_exemptions);
     files.limit_exemptions.values_mut().for_each(replace);
-    let ban_exemptions: Arc<Exemptions> = Arc::new(files.ban_exemptions.iter().collect());
     for rule in rules.specs.iter_mut().map(Arc::make_mut) {
         rule.access.sets_mut().into_iter().chain(&mut rule.proxy_from).for_each(replace);
         for limit in limits(rule) {
@@ -27,7 +24,7 @@ pub(super) fn replace_list(rules: &mut RuleSet, old: &NetworkList, new: &Arc<Net
             }
         }
         if let Some(http) = &mut rule.http {
-            update_http(http, &ban_exemptions, replace);
+            update_http(http, replace);
         }
     }
 }
@@ -39,13 +36,8 @@ fn limits(rule: &mut RuleSpec) -> Vec<&mut LimitPlan> {
     http.rate_limits.iter_mut().chain(of_routes).chain(shared).map(|plan| &mut plan.limit).collect()
 }
 
-/// Applies `replace` to the network sets of an HTTP rule and its routes, and gives each automatic
-/// ban the new `ban_exemptions`.
-fn update_http(
-    http: &mut HttpPlan,
-    ban_exemptions: &Arc<Exemptions>,
-    replace: impl Fn(&mut NetworkSet) + Copy,
-) {
+/// Applies `replace` to the network sets of an HTTP rule and its routes.
+fn update_http(http: &mut HttpPlan, replace: impl Fn(&mut NetworkSet) + Copy) {
     replace(&mut http.trusted_proxies);
     for route in &mut http.routes {
         route.access.sets_mut().into_iter().for_each(replace);
@@ -65,7 +57,7 @@ fn update_http(
             update_shared(header, &mut headers, |header| replace(&mut header.from));
         }
         for ban in &mut options.auto_bans {
-            update_shared(ban, &mut bans, |ban| ban.exemptions = Arc::clone(ban_exemptions));
+            update_shared(ban, &mut bans, |ban| replace(&mut ban.exemptions));
         }
     });
 }

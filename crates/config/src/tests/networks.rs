@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use proptest::prelude::*;
-use tidegate_base::traffic::{Access, AccessPlan};
+use tidegate_base::traffic::{Access, AccessPlan, NetworkSet};
 
 use super::*;
 
@@ -126,6 +126,15 @@ fn networks() -> impl Strategy<Value = Vec<IpNet>> {
 }
 
 proptest! {
+    #[test]
+    fn overlap_agrees_with_a_scan(listed in networks(), others in networks()) {
+        let set = NetworkSet::from(listed.clone());
+        for other in others {
+            let expected = listed.iter().any(|net| net.contains(&other) || other.contains(net));
+            prop_assert_eq!(set.overlaps(other), expected);
+        }
+    }
+
     #[test]
     fn indexed_lookup_agrees_with_a_scan(allow in networks(), deny in networks()) {
         let access = Access::new(&AccessPlan { allow: allow.clone(), deny: deny.clone() });

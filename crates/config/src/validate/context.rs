@@ -1,12 +1,10 @@
 //! The contexts that the validation functions share.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use tidegate_base::common::RuleName;
 use tidegate_base::net::TcpOptions;
 use tidegate_base::traffic::NetworkSet;
-use tidegate_base::traffic::auto_ban::Exemptions;
 
 use crate::file;
 
@@ -15,7 +13,7 @@ pub(super) struct FileContext<'a> {
     pub(super) file: &'a file::File,
     pub(super) tcp: TcpOptions,
     pub(super) trusted_proxies: &'a NetworkSet,
-    pub(super) ban_exemptions: Arc<Exemptions>,
+    pub(super) ban_exemptions: NetworkSet,
     /// The upstreams that receive requests or connections from clients.
     pub(super) serving_upstreams: HashSet<&'a str>,
 }

@@ -14,8 +14,10 @@ use ipnet::IpNet;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
-use tidegate_base::traffic::auto_ban::{AutoBanPlan, Exemptions};
-use tidegate_base::traffic::{ClockOrigin, Decision, LimitSubject, Limiter, OwnerReply};
+use tidegate_base::traffic::auto_ban::AutoBanPlan;
+use tidegate_base::traffic::{
+    ClockOrigin, Decision, LimitSubject, Limiter, NetworkSet, OwnerReply,
+};
 use tidegate_cluster::overrides::{AutomaticBan, OverrideKey, format_client};
 use tidegate_config::Plan;
 use tidegate_proxy::offenses::Offense;
@@ -56,7 +58,7 @@ impl AutoBans {
             end_exempt_bans(node, &entry.exemptions);
         } else if !plan.rules.trusted_proxies.is_unset() {
             // A ban persists after its entry is removed.
-            end_exempt_bans(node, &Exemptions::from_iter(plan.rules.trusted_proxies.iter()));
+            end_exempt_bans(node, &plan.rules.trusted_proxies);
         }
         let mut counters = self.counters.lock();
         counters.retain(|id, _| entries.contains_key(id));
@@ -88,7 +90,7 @@ fn cluster_limiter(
 }
 
 /// Ends the automatic bans of clients that have since become exempt.
-fn end_exempt_bans(node: &Node, exemptions: &Exemptions) {
+fn end_exempt_bans(node: &Node, exemptions: &NetworkSet) {
     let now = time::now();
     let clients: Vec<IpNet> = node.overrides.with_store(|store| {
         let bans =

@@ -61,6 +61,12 @@ impl NetworkIndex {
         Some(entry.prefix_len)
     }
 
+    /// Whether any key from `first` to `last` is in a network.
+    pub(super) fn overlaps(&self, first: u128, last: u128) -> bool {
+        self.longest_prefix(first).is_some()
+            || self.last_up_to(last).is_some_and(|entry| entry.start >= first)
+    }
+
     /// The last network that starts at or before `key`.
     fn last_up_to(&self, key: u128) -> Option<&Entry> {
         let first = self.entries.first()?.start;

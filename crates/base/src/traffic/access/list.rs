@@ -56,6 +56,11 @@ impl NetworkList {
         self.index_for(ip).longest_prefix(key(ip))
     }
 
+    /// Whether any address of `network` is listed.
+    pub(super) fn overlaps(&self, network: IpNet) -> bool {
+        self.index_for(network.addr()).overlaps(key(network.network()), key(network.broadcast()))
+    }
+
     fn index_for(&self, ip: IpAddr) -> &NetworkIndex {
         if ip.is_ipv4() { &self.v4 } else { &self.v6 }
     }

@@ -57,6 +57,13 @@ impl NetworkSet {
         self.0.as_ref().is_some_and(|members| members.contains(ip))
     }
 
+    /// Whether any address of `network` is in the set.
+    pub fn overlaps(&self, network: IpNet) -> bool {
+        let Some(members) = &self.0 else { return false };
+        members.scanned.iter().any(|other| other.contains(&network) || network.contains(other))
+            || members.lists.iter().any(|list| list.overlaps(network))
+    }
+
     /// The prefix length of the smallest network that contains the canonical address `ip`.
     #[inline]
     pub(super) fn longest_prefix(&self, ip: IpAddr) -> Option<u8> {

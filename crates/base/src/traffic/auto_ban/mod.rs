@@ -3,13 +3,12 @@
 mod sliding_log;
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 pub use sliding_log::SlidingLog;
 
-use super::access::networks::canonical;
+use super::access::set::NetworkSet;
 use super::client_key::client_network;
 use super::{
     Action, Algorithm, IPV6_PREFIX, LimitKey, LimitPlan, LimitScope, MAX_KEYS, Quota, Sharing,
@@ -34,7 +33,7 @@ pub struct AutoBanPlan {
     /// IPv6 clients are counted and banned as networks of this prefix length.
     pub ipv6_prefix: u8,
     /// The exemptions of the whole configuration, because a ban applies to every rule.
-    pub exemptions: Arc<Exemptions>,
+    pub exemptions: NetworkSet,
 }
 
 impl AutoBanPlan {
@@ -69,32 +68,12 @@ impl AutoBanPlan {
     }
 }
 
-/// The networks that no automatic ban may cover. They are sorted and disjoint.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Exemptions(Vec<IpNet>);
-
-impl FromIterator<IpNet> for Exemptions {
-    fn from_iter<T: IntoIterator<Item = IpNet>>(networks: T) -> Self {
-        let mut networks: Vec<_> = networks.into_iter().map(|net| canonical(net).trunc()).collect();
-        networks.sort_unstable();
-        networks.dedup_by(|network, previous| previous.contains(&*network));
-        Exemptions(networks)
-    }
-}
-
-impl Exemptions {
-    /// Whether any address of `network` is exempt.
-    pub fn overlaps(&self, network: IpNet) -> bool {
-        let index = self.0.partition_point(|exempt| exempt.broadcast() < network.network());
-        self.0.get(index).is_some_and(|exempt| exempt.network() <= network.broadcast())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn offender(exempt: &[&str], status: u16, client: &str) -> Option<String> {
+        let exempt: Vec<IpNet> = exempt.iter().map(|net| net.parse().unwrap()).collect();
         let plan = AutoBanPlan {
             id: LimitId(1),
             name: "web".into(),
@@ -103,7 +82,7 @@ mod tests {
             window: Duration::from_secs(60),
             duration: Duration::from_secs(60),
             ipv6_prefix: 64,
-            exemptions: Arc::new(exempt.iter().map(|net| net.parse::<IpNet>().unwrap()).collect()),
+            exemptions: exempt.into(),
         };
         plan.offender(status, client.parse().unwrap()).map(|network| network.to_string())
     }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::auto_ban::{AutoBanPlan, Exemptions};
+use tidegate_base::traffic::NetworkSet;
+use tidegate_base::traffic::auto_ban::AutoBanPlan;
 
 use crate::file::{AutoBan, File, Items};
+use crate::scalars::ConfigScalar as _;
 use crate::validate::Diagnostics;
 use crate::validate::context::RuleContext;
 
@@ -16,10 +18,7 @@ const MAX_WINDOW_DAYS: u64 = 7;
 const MAX_DURATION_DAYS: u64 = 365;
 
 /// The trusted proxies, the CDNs, and the `exempt` networks of every entry in `file`.
-pub(in crate::validate) fn exemptions(
-    file: &File,
-    diagnostics: &mut Diagnostics<'_>,
-) -> Arc<Exemptions> {
+pub(in crate::validate) fn exemptions(file: &File, diagnostics: &Diagnostics<'_>) -> NetworkSet {
     let mut networks = file.trusted_proxies.clone();
     for rule in file.rules.iter().flatten() {
         let route_entries = rule.all_routes().flat_map(|route| &route.auto_ban);
@@ -31,14 +30,16 @@ pub(in crate::validate) fn exemptions(
             networks.extend_from_slice(&header.from);
         }
     }
-    diagnostics.networks.files.ban_exemptions = diagnostics.networks.resolve(&networks);
-    Arc::new(diagnostics.networks.files.ban_exemptions.iter().collect())
+    // Repeating or moving an entry must not change the plans of the other rules.
+    networks.sort_by_cached_key(|entry| entry.as_ref().map(|entry| entry.0.canonical()));
+    networks.dedup();
+    diagnostics.networks.resolve(&networks)
 }
 
 /// Builds the plans of the `entries` of a rule or route.
 pub(super) fn plans(
     entries: &Items<AutoBan>,
-    exemptions: &Arc<Exemptions>,
+    exemptions: &NetworkSet,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<Arc<AutoBanPlan>> {
@@ -86,7 +87,7 @@ pub(super) fn plans(
             window: window.0,
             duration: duration.0,
             ipv6_prefix: entry.ipv6_prefix,
-            exemptions: Arc::clone(exemptions),
+            exemptions: exemptions.clone(),
         }));
     }
     plans

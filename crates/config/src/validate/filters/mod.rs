@@ -14,7 +14,7 @@ mod shadowing;
 
 use std::sync::Arc;
 
-use tidegate_base::traffic::auto_ban::Exemptions;
+use tidegate_base::traffic::NetworkSet;
 use tidegate_http::balancing::hash_by::HashBy;
 use tidegate_proxy::http::filter::sign_in::SignInUrl;
 use tidegate_proxy::plan::http_plan::{
@@ -33,7 +33,7 @@ use crate::file;
 /// Builds the filter settings within one rule.
 pub(super) struct FilterPlanner {
     cache: CacheContext,
-    ban_exemptions: Arc<Exemptions>,
+    ban_exemptions: NetworkSet,
     /// The rule's `hash_by`, whether or not its default backends use it.
     pub(super) hash_by: Option<Arc<HashBy>>,
 }
@@ -55,7 +55,7 @@ impl FilterPlanner {
     ) -> Self {
         FilterPlanner {
             cache: CacheContext::new(file.file, context, diagnostics),
-            ban_exemptions: Arc::clone(&file.ban_exemptions),
+            ban_exemptions: file.ban_exemptions.clone(),
             hash_by: hash_by::rule_key(context, diagnostics),
         }
     }
