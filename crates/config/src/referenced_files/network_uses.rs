@@ -1,4 +1,6 @@
 //! Applies the new content of a network file to every setting that names its list.
+//!
+//! The tests in `tests/networks.rs` fail if the schema has such a setting that is missing here.
 
 use std::collections::HashMap;
 use std::sync::Arc;

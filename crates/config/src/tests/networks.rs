@@ -1,5 +1,6 @@
 //! `networks:` and its files.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,6 +9,7 @@ use proptest::prelude::*;
 use tidegate_base::traffic::{Access, AccessPlan, NetworkSet};
 
 use super::*;
+use crate::schema::Kind;
 
 /// Names the list `cdn` in every setting that takes networks.
 const EVERY_USE: &str = "
@@ -36,6 +38,28 @@ rules:
 fn load_list(dir: &Path, content: impl AsRef<[u8]>) -> Result<Plan, String> {
     fs::write(dir.join("cdn.txt"), content).unwrap();
     parse(EVERY_USE, "lb.yaml", dir).map(|loaded| loaded.plan).map_err(|errors| errors.to_string())
+}
+
+/// Makes the tests of `EVERY_USE` fail for a new setting that keeps a stale list.
+#[test]
+fn example_has_every_key_that_can_name_a_list() {
+    // Rules and routes share their keys.
+    let key_of = |field: &str| {
+        field.replace(char::is_numeric, "").replace("routes[].", "").replace("[]", "")
+    };
+    let mut in_schema = BTreeSet::new();
+    for site in guards::key_sites() {
+        if let Kind::Text(check) = site.item_kind()
+            && check("cdn").is_ok()
+            && check("10.0.0.0/33").is_err_and(|error| error.message.contains("is not a network"))
+        {
+            in_schema.insert(key_of(&site.field));
+        }
+    }
+    // `key_sites` does not descend into maps.
+    in_schema.insert("rules.shared_limits.all.exempt".to_owned());
+    let errors = load_invalid(&EVERY_USE.replace("cdn: [{ file: cdn.txt },", "other: ["));
+    assert_eq!(BTreeSet::from_iter(errors.iter().map(|error| key_of(&error.field))), in_schema);
 }
 
 #[test]
