@@ -27,7 +27,7 @@ pub struct PlanSource {
     /// The base directory for relative paths.
     pub(crate) dir: PathBuf,
     /// Fingerprints of the referenced files at load time.
-    fingerprints: FileFingerprints,
+    pub(crate) fingerprints: Arc<FileFingerprints>,
     /// The content hashes of those files at load time, by absolute path.
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
     /// The saved copies that were read instead of the referenced files.
@@ -68,7 +68,7 @@ impl PlanSource {
             source,
             name: name.to_owned(),
             dir: absolute(dir),
-            fingerprints,
+            fingerprints: Arc::new(fingerprints),
             hashes,
             copies: Arc::default(),
         }

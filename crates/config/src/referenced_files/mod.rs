@@ -13,6 +13,7 @@ pub(crate) mod overrides;
 mod page;
 mod saved_copies;
 mod user_file;
+mod watched;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -116,14 +117,6 @@ impl FileCache {
 }
 
 impl Plan {
-    /// The TLS files, credential files, overrides files and error pages in use, without duplicates.
-    pub fn material_files(&self) -> Vec<PathBuf> {
-        let mut files = BTreeSet::new();
-        read_material(self, |material| files.extend(material.files()));
-        let originals = Originals::of(self);
-        files.iter().map(|file| originals.path(file)).collect()
-    }
-
     /// Shares each unchanged rule with `previous`. The running rule keeps its specification across a
     /// reload, so it would otherwise be in memory twice.
     pub fn share_unchanged_rules(&mut self, previous: &Plan) {

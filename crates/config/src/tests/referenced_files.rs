@@ -1,6 +1,7 @@
 //! The files that a configuration names are watched, reloaded and checked for expiry.
 
 use super::*;
+use crate::watch::file_set::Polling::{Always, InTurns};
 
 /// The reference example has every key, so this test also covers keys that are added later.
 #[test]
@@ -105,4 +106,13 @@ fn equal_pages_from_different_files_are_all_watched() {
     assert_eq!(running.rules, reloaded.rules);
     reloaded.share_unchanged_rules(&running);
     assert_eq!(reloaded.material_files(), [a, b]);
+}
+
+#[test]
+fn files_that_can_revoke_access_are_always_polled() {
+    let dir = tempfile::tempdir().unwrap();
+    certs::write(&dir.path().join("a"), &["localhost"]);
+    let text = rule("tls: { cert: a.crt, key: a.key, client_ca: a.crt }");
+    let files = parse(&text, "lb.yaml", dir.path()).unwrap().plan.polling_by_file();
+    assert_eq!(["a.crt", "a.key"].map(|name| files[&dir.path().join(name)]), [Always, InTurns]);
 }

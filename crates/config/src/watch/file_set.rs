@@ -1,6 +1,6 @@
 //! Watches a set of related files, such as a certificate and its key.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,12 +56,39 @@ impl FileFingerprints {
 /// Maximum number of polls for which stable changes wait for files that are still changing.
 const MAX_POLLS: u32 = 10;
 
+/// Maximum number of files with [`Polling::InTurns`] in one poll, while no file is changing.
+const FILES_PER_TURN: usize = 250;
+
+/// How often a file is polled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Polling {
+    /// In every poll.
+    Always,
+    /// In turns with other files, so that the number of system calls is bounded.
+    #[default]
+    InTurns,
+}
+
 /// Watches a changing set of files.
 #[derive(Debug)]
 pub struct FileSetWatcher {
-    /// The last reported state of each file; `None` if it has not been reported yet.
-    reported: HashMap<PathBuf, Option<FileState>>,
+    files: BTreeMap<PathBuf, WatchedFile>,
+    /// The position of the next turn among the files that are polled in turns.
+    turn_start: usize,
+    /// Whether the last poll left a change unreported.
+    is_changing: bool,
+    /// The number of consecutive polls that have found a stable change.
+    polls_waited: u32,
     poll_interval: Duration,
+}
+
+#[derive(Debug, Default)]
+struct WatchedFile {
+    polling: Polling,
+    /// The state that was last loaded or reported, or `None` if that is unknown.
+    baseline: Option<FileState>,
+    /// The state in the file's last poll.
+    polled: Option<FileState>,
 }
 
 /// A file's fingerprint, or `None` if the file is missing.
@@ -69,28 +96,42 @@ type FileState = Option<Fingerprint>;
 
 impl Default for FileSetWatcher {
     fn default() -> Self {
-        FileSetWatcher { reported: HashMap::new(), poll_interval: POLL_INTERVAL }
+        FileSetWatcher {
+            files: BTreeMap::new(),
+            turn_start: 0,
+            is_changing: false,
+            polls_waited: 0,
+            poll_interval: POLL_INTERVAL,
+        }
     }
 }
 
 impl FileSetWatcher {
-    /// Replaces the watched set with `files`. A newly watched file is reported as changed, because
-    /// it may have changed since it was read.
-    pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
-        let mut previous = std::mem::take(&mut self.reported);
-        self.reported = files
-            .into_iter()
-            .map(|file| {
-                let reported = previous.remove(&file).flatten();
-                (file, reported)
-            })
-            .collect();
+    /// Replaces the watched set with `files`. A newly watched file without a fingerprint in
+    /// `loaded` is reported as changed, because it may have changed since it was read.
+    pub(crate) fn watch(
+        &mut self,
+        files: impl IntoIterator<Item = (PathBuf, Polling)>,
+        loaded: &FileFingerprints,
+    ) {
+        let previous = std::mem::take(&mut self.files);
+        for (path, polling) in files {
+            let reported = previous.get(&path).map(|file| file.baseline);
+            let baseline = match (reported, loaded.0.get(&path).copied()) {
+                (None, loaded) => loaded,
+                // Either version can be in use, so the file must be read again.
+                (Some(reported), Some(loaded)) if reported != Some(loaded) => None,
+                (Some(reported), _) => reported,
+            };
+            self.files.insert(path, WatchedFile { polling, baseline, polled: None });
+        }
     }
 
     /// Adds files to the watched set, using `fingerprints` as the baseline.
     pub fn watch_since(&mut self, fingerprints: FileFingerprints) {
-        self.reported
-            .extend(fingerprints.0.into_iter().map(|(file, reported)| (file, Some(reported))));
+        for (path, state) in fingerprints.0 {
+            self.files.entry(path).or_default().baseline = Some(state);
+        }
     }
 
     /// Waits for changes, including creation and deletion, and returns the changed files once they
@@ -99,29 +140,54 @@ impl FileSetWatcher {
     ///
     /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) -> Vec<PathBuf> {
-        if self.reported.is_empty() {
+        if self.files.is_empty() {
             return std::future::pending().await;
         }
-        let mut previous: HashMap<PathBuf, Option<FileState>> = HashMap::new();
-        let mut polls_waited = 0;
         loop {
             tokio::time::sleep(self.poll_interval).await;
-            let current: HashMap<_, _> =
-                self.reported.keys().map(|file| (file.clone(), Some(fingerprint(file)))).collect();
-            let changed =
-                current.iter().filter(|(file, current)| self.reported[*file] != **current);
-            let (stable, unstable): (Vec<_>, Vec<_>) =
-                changed.partition(|(file, current)| previous.get(*file) == Some(*current));
-            polls_waited = if stable.is_empty() { 0 } else { polls_waited + 1 };
-            if !stable.is_empty() && (unstable.is_empty() || polls_waited > MAX_POLLS) {
-                let stable: Vec<_> =
-                    stable.into_iter().map(|(file, current)| (file.clone(), *current)).collect();
-                let changed = stable.iter().map(|(file, _)| file.clone()).collect();
-                self.reported.extend(stable);
+            let changed = self.poll(fingerprint);
+            if !changed.is_empty() {
                 return changed;
             }
-            previous = current;
         }
+    }
+
+    /// Polls the files that are due, and returns the changes that are ready to be reported.
+    fn poll(&mut self, mut state_of: impl FnMut(&Path) -> FileState) -> Vec<PathBuf> {
+        let turn = self.turn_start..self.turn_start + FILES_PER_TURN;
+        let (mut position, mut stable, mut has_unstable) = (0_usize, Vec::new(), false);
+        for (path, file) in &mut self.files {
+            if file.polling == Polling::InTurns {
+                // After a change every file is due, so that related changes are reported together.
+                let is_due = self.is_changing || turn.contains(&position);
+                position += 1;
+                if !is_due {
+                    continue;
+                }
+            }
+            let previous = file.polled.replace(state_of(path));
+            if file.polled == file.baseline {
+                continue;
+            }
+            if file.polled == previous {
+                stable.push((path, file));
+            } else {
+                has_unstable = true;
+            }
+        }
+        self.turn_start = if turn.end < position { turn.end } else { 0 };
+        self.is_changing = has_unstable;
+        self.polls_waited = if stable.is_empty() { 0 } else { self.polls_waited + 1 };
+        if has_unstable && self.polls_waited <= MAX_POLLS {
+            return Vec::new();
+        }
+        self.polls_waited = 0;
+        let mut changed = Vec::new();
+        for (path, file) in stable {
+            file.baseline = file.polled;
+            changed.push(path.clone());
+        }
+        changed
     }
 }
 
@@ -130,6 +196,13 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    const EXISTING: FileState = Some((1, 1, 1, [(0, 0); 2]));
+
+    fn watch(watcher: &mut FileSetWatcher, files: impl IntoIterator<Item = PathBuf>) {
+        let files = files.into_iter().map(|file| (file, Polling::InTurns));
+        watcher.watch(files, &FileFingerprints::default());
+    }
 
     async fn reports_change(watcher: &mut FileSetWatcher) -> bool {
         let result = tokio::time::timeout(Duration::from_secs(10), watcher.changed()).await;
@@ -150,12 +223,12 @@ mod tests {
             FileSetWatcher { poll_interval: Duration::from_millis(5), ..FileSetWatcher::default() };
         assert!(reports_no_change(&mut watcher).await, "there is nothing to watch");
 
-        watcher.watch([path_of("cert"), path_of("key")]);
+        watch(&mut watcher, [path_of("cert"), path_of("key")]);
         assert!(reports_change(&mut watcher).await, "it may have changed since it was read");
         assert!(reports_no_change(&mut watcher).await, "the change was reported twice");
-        watcher.watch([path_of("cert"), path_of("key")]);
+        watch(&mut watcher, [path_of("cert"), path_of("key")]);
         assert!(reports_no_change(&mut watcher).await, "these files were already watched");
-        watcher.watch([path_of("cert"), path_of("key"), path_of("late")]);
+        watch(&mut watcher, [path_of("cert"), path_of("key"), path_of("late")]);
         assert!(reports_change(&mut watcher).await, "a newly watched file");
 
         write("cert", "two, and longer");
@@ -169,7 +242,7 @@ mod tests {
         write("late", "there again");
         assert!(reports_change(&mut watcher).await);
 
-        watcher.watch([path_of("key")]);
+        watch(&mut watcher, [path_of("key")]);
         write("cert", "nobody's affair");
         assert!(reports_no_change(&mut watcher).await);
 
@@ -178,13 +251,50 @@ mod tests {
         watcher.watch_since(fingerprints.clone());
         assert!(reports_no_change(&mut watcher).await, "the files match their fingerprints");
         write("none", "there now");
-        watcher.watch([path_of("key")]);
+        watch(&mut watcher, [path_of("key")]);
         watcher.watch_since(fingerprints.clone());
         let changed = watcher.changed().await;
         assert_eq!(changed, [path_of("none")], "created after its fingerprint was recorded");
         assert!(
             fingerprints.contains_any(&changed) && !fingerprints.contains_any(&[path_of("key")])
         );
+    }
+
+    #[test]
+    fn large_set_is_polled_in_turns_and_reported_together() {
+        let path_of = |index: usize| PathBuf::from(format!("{index:04}"));
+        let crl = PathBuf::from("crl");
+        let mut files = vec![(crl.clone(), Polling::Always)];
+        files.extend((0..4 * FILES_PER_TURN).map(|index| (path_of(index), Polling::InTurns)));
+        let loaded = FileFingerprints(files.iter().map(|(path, _)| (path.clone(), None)).collect());
+        let mut watcher = FileSetWatcher::default();
+        watcher.watch(files, &loaded);
+
+        for turn in [0_usize, 1, 2, 3, 0] {
+            let mut polled = Vec::new();
+            let changed = watcher.poll(|path| {
+                polled.push(path.to_owned());
+                None
+            });
+            let due = (turn * FILES_PER_TURN..).take(FILES_PER_TURN).map(path_of);
+            assert_eq!(polled, Vec::from_iter(due.chain([crl.clone()])));
+            assert!(changed.is_empty());
+        }
+
+        // The next poll finds the key, while the certificate has just had its turn.
+        let (cert, key) = (path_of(0), path_of(FILES_PER_TURN));
+        let state_of = |path: &Path| if path == cert || path == key { EXISTING } else { None };
+        assert_eq!([(); 4].map(|()| watcher.poll(state_of).len()), [0, 0, 2, 0]);
+    }
+
+    #[test]
+    fn rollback_of_a_loaded_change_that_no_poll_saw_is_reported() {
+        let (mut watcher, path) = (FileSetWatcher::default(), PathBuf::from("cert"));
+        for state in [None, EXISTING] {
+            let loaded = FileFingerprints(BTreeMap::from([(path.clone(), state)]));
+            watcher.watch([(path.clone(), Polling::InTurns)], &loaded);
+        }
+        assert_eq!([(); 3].map(|()| watcher.poll(|_| None).len()), [0, 1, 0]);
     }
 
     #[test]
@@ -210,7 +320,7 @@ mod tests {
             ..FileSetWatcher::default()
         };
         ["cert", "log"].iter().for_each(|name| fs::write(path_of(name), "one").unwrap());
-        watcher.watch([path_of("cert"), path_of("log")]);
+        watch(&mut watcher, [path_of("cert"), path_of("log")]);
         assert!(reports_change(&mut watcher).await);
         fs::write(path_of("cert"), "two, and longer").unwrap();
         let mut text = String::new();

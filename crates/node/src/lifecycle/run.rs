@@ -308,7 +308,7 @@ async fn serve(
     let mut keys =
         running.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()).map(watch_keys);
     let mut files = FileSetWatcher::default();
-    files.watch(running.material_files());
+    running.watch_files(&mut files);
     files.watch_since(node.rejected_files());
     let mut token = TokenWatcher::default();
     token.update_path(&running, &running.admin.token_file);
@@ -374,7 +374,7 @@ async fn serve(
                 let plan = node.plan();
                 token.update_path(&plan, &plan.admin.token_file);
                 read_token.update_path(&plan, &plan.admin.read_token_file);
-                files.watch(node.plan().material_files());
+                plan.watch_files(&mut files);
                 files.watch_since(node.rejected_files());
             }
             RunEvent::CertificatesChanged => tokio::select! {

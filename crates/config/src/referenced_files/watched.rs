@@ -1,0 +1,42 @@
+//! Lists the files of a plan that are watched for changes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::material::{Material, read_material};
+use super::saved_copies::Originals;
+use crate::plan::Plan;
+use crate::watch::file_set::{FileFingerprints, FileSetWatcher, Polling};
+
+impl Plan {
+    /// The TLS files, credential files, overrides files and error pages in use, without duplicates.
+    pub fn material_files(&self) -> Vec<PathBuf> {
+        self.polling_by_file().into_keys().collect()
+    }
+
+    /// Replaces the files of `watcher` with [`Plan::material_files`].
+    pub fn watch_files(&self, watcher: &mut FileSetWatcher) {
+        let files = self.polling_by_file();
+        if self.written.source.shared_rules().is_some() {
+            // The node's settings were loaded before the rules, and so before the fingerprints.
+            watcher.watch(files, &FileFingerprints::default());
+        } else {
+            watcher.watch(files, &self.written.fingerprints);
+        }
+    }
+
+    /// Certificates are polled in turns, because they can be numerous and are renewed ahead of
+    /// time. The other files can revoke access, which must not wait for a turn.
+    pub(crate) fn polling_by_file(&self) -> BTreeMap<PathBuf, Polling> {
+        let (mut files, originals) = (BTreeMap::new(), Originals::of(self));
+        read_material(self, |material| {
+            for file in material.files() {
+                let polling = files.entry(originals.path(&file)).or_insert(Polling::InTurns);
+                if !matches!(material, Material::Certificate(_)) {
+                    *polling = Polling::Always;
+                }
+            }
+        });
+        files
+    }
+}
