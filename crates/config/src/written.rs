@@ -1,11 +1,12 @@
 //! The source of a plan, kept so that the configuration can be displayed.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, io};
 
-use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
@@ -142,9 +143,18 @@ impl PlanSource {
 /// Hashes the referenced files. The result is empty if a file has changed since it was parsed, so
 /// that the next reload reports a change.
 fn hash_contents(fingerprints: &FileFingerprints) -> BTreeMap<PathBuf, ContentHash> {
-    let contents = fingerprints.contents().ok().flatten().unwrap_or_default();
-    let hash = |bytes: &[u8]| digest(&SHA256, bytes).as_ref().to_vec();
-    contents.iter().map(|(path, bytes)| (absolute(path), hash(bytes))).collect()
+    let hashes = fingerprints.read_each(hash_file).ok().flatten().unwrap_or_default();
+    hashes.into_iter().map(|(path, hash)| (absolute(&path), hash)).collect()
+}
+
+/// Hashes `file` in blocks, because a file of API keys can have hundreds of megabytes.
+fn hash_file(file: impl Read) -> io::Result<ContentHash> {
+    let (mut reader, mut hasher) = (BufReader::new(file), Context::new(&SHA256));
+    while !reader.fill_buf()?.is_empty() {
+        hasher.update(reader.buffer());
+        reader.consume(reader.buffer().len());
+    }
+    Ok(hasher.finish().as_ref().to_vec())
 }
 
 fn absolute(path: &Path) -> PathBuf {
@@ -154,4 +164,18 @@ fn absolute(path: &Path) -> PathBuf {
 /// Whether `field` is the output of the node's access log or of a route's.
 pub(crate) fn is_log_output(field: &str) -> bool {
     field.ends_with("access_log") || field.ends_with("access_log.output")
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::digest::digest;
+
+    use super::*;
+
+    #[test]
+    fn hash_covers_every_block() {
+        let text = "abc".repeat(10_000);
+        let expected = digest(&SHA256, text.as_bytes()).as_ref().to_vec();
+        assert_eq!(hash_file(text.as_bytes()).unwrap(), expected);
+    }
 }

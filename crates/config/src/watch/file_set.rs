@@ -1,6 +1,7 @@
 //! Watches a set of related files, such as a certificate and its key.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,14 +36,25 @@ impl FileFingerprints {
     ///
     /// Fails if a file cannot be read.
     pub fn contents(&self) -> io::Result<Option<BTreeMap<PathBuf, Vec<u8>>>> {
+        self.read_each(|mut file| {
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes)?;
+            Ok(bytes)
+        })
+    }
+
+    /// Like [`Self::contents`], but keeps only the result of `read` for each file.
+    pub(crate) fn read_each<T>(
+        &self,
+        read: impl Fn(File) -> io::Result<T>,
+    ) -> io::Result<Option<BTreeMap<PathBuf, T>>> {
         let mut contents = BTreeMap::new();
         for (file, recorded) in &self.0 {
-            let mut bytes = Vec::new();
-            open(file)?.read_to_end(&mut bytes)?;
+            let value = read(open(file)?)?;
             if fingerprint(file) != *recorded {
                 return Ok(None);
             }
-            contents.insert(file.clone(), bytes);
+            contents.insert(file.clone(), value);
         }
         Ok(Some(contents))
     }
