@@ -1515,7 +1515,7 @@ components:
         cluster_active: {type: "integer", description: "Active connections from all nodes, using each peer's last report."}
         connect_failures: {type: "integer", description: "Failed connection attempts."}
         connections: {type: "integer", description: "Connections from this node since startup."}
-        errors: {type: "integer", description: "Requests with a 5xx status, an equivalent gRPC status or a truncated response."}
+        errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
         label: {type: "string", description: "The backend's `name` in the configuration."}
         last_check: {type: "string", description: "Description of the last health check result; empty before the first check."}
@@ -2267,7 +2267,7 @@ components:
       required: ["errors", "latency_ms", "requests", "statuses"]
       description: "HTTP requests since startup."
       properties:
-        errors: {type: "integer", description: "Requests with a 5xx status, an equivalent gRPC status or a truncated response."}
+        errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
         latency_ms: {$ref: "#/components/schemas/Latency", description: "Latency percentiles."}
         requests: {type: "integer", description: "Completed requests."}
@@ -2636,7 +2636,7 @@ components:
       required: ["errors", "latency_ms", "name", "requests", "statuses"]
       description: "One route of a rule."
       properties:
-        errors: {type: "integer", description: "Requests with a 5xx status, an equivalent gRPC status or a truncated response."}
+        errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         groups: {type: "object", additionalProperties: {type: "integer"}, description: "The weight of each backend group, by its pool name in `GET /api/v1/backends`. Empty if the route has a single group."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
         latency_ms: {$ref: "#/components/schemas/Latency", description: "Latency percentiles."}
@@ -2659,7 +2659,7 @@ components:
         bytes_up: {type: "integer", description: "Bytes from clients."}
         cache: {$ref: "#/components/schemas/CacheStats", description: "`null` if no route of the rule has a cache."}
         connections: {type: "integer", description: "Connections accepted since start."}
-        errors: {type: "integer", description: "Requests with a 5xx status, an equivalent gRPC status or a truncated response."}
+        errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
         http2: {type: "integer", description: "Open HTTP/2 client connections; `null` for TCP rules."}
         http3: {type: "integer", description: "Open HTTP/3 client connections; `null` for rules without `http3`."}

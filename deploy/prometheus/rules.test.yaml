@@ -236,6 +236,17 @@ tests:
     promql_expr_test:
       - { expr: 'count_over_time(ALERTS{alertname="TidegateRouteFails"}[30m])', eval_time: 30m, exp_samples: [] }
 
+  - name: a maintenance page is not an incident, but errors after it are
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="blog",code="5xx"}', values: 0x5 60+60x35 }
+      - { series: 'tidegate_maintenance_responses_total{job="lb",instance="a",rule="site",route="blog"}', values: _x6 60+60x19 1200x15 }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS{rule="site",alertstate="firing"}[25m])', eval_time: 25m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{rule="site",alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{ labels: '{alertname="TidegateRequestsFail"}', value: 1 }]
+
   - name: on-demand renewals raise an alert only if many names are affected
     interval: 1m
     input_series:

@@ -24,11 +24,18 @@ groups:
                 unless on (job, instance, rule) tidegate_group_bypassed == 1,
               "served", "$1", "rule", "(.+/.+?|[^/]+)(#[0-9]{1,7})?")),
             "rule", "$1", "served", "(.+)"))
+      # These two do not count maintenance pages. The operand after `or` applies to routes that have served none.
       - record: rule:tidegate_requests_5xx:rate5m
-        expr: sum by (job, rule) (rate(tidegate_requests_total{code="5xx"}[5m]))
+        expr: |
+          sum by (job, rule) (
+            rate(tidegate_requests_total{code="5xx"}[5m]) - ignoring (code) rate(tidegate_maintenance_responses_total[5m])
+              or ignoring (code) rate(tidegate_requests_total{code="5xx"}[5m]))
       # Only routes with errors have a series. `#none` stands for the requests that match no route.
       - record: route:tidegate_requests_5xx:rate5m
-        expr: sum by (job, rule, route) (rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])) > 0
+        expr: |
+          sum by (job, rule, route) (
+            rate(tidegate_requests_total{code="5xx",route!="#none"}[5m]) - ignoring (code) rate(tidegate_maintenance_responses_total[5m])
+              or ignoring (code) rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])) > 0
       # These two do not count peers in maintenance. The operand after `or` applies to older versions, which lack that metric.
       - record: instance:tidegate_failed_peers:count
         expr: tidegate_members{state="failed"} - tidegate_peers_in_maintenance or tidegate_members{state="failed"}

@@ -230,6 +230,13 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
             let metric = ("tidegate_requests_total", help);
             out.record_if_used(is_listed, metric, labels, Sample::Counter(count));
         }
+        let help = "Responses of routes with respond: 503, which are 5xx but not errors.";
+        out.record_if_used(
+            counts.maintenance_responses() > 0,
+            ("tidegate_maintenance_responses_total", help),
+            &[("rule", name), ("route", route)],
+            Sample::Counter(counts.maintenance_responses()),
+        );
         let metric = ("tidegate_grpc_requests_total", "Completed gRPC calls by status name.");
         for (status, count) in GrpcStatus::ALL.into_iter().zip(counts.by_grpc_status) {
             let labels = &[("rule", name), ("route", route), ("grpc_status", status.name())];

@@ -41,7 +41,7 @@ fn extra_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
          cache: true\n    \
          routes:\n      - {{ name: app, match: {{ path_prefix: /app }}, backends: [\"{backend}\"] }}\n      \
          - {{ name: cached, match: {{ path_prefix: /max-age }}, backends: [\"{backend}\"] }}\n      \
-         - {{ name: ill, match: {{ path: /ill }}, respond: 503 }}\n  \
+         - {{ name: ill, match: {{ path: /ill }}, respond: 500 }}\n  \
          - {{ name: tls, listen: \"127.0.0.1:{tls}\", backends: [\"{backend}\"], tls: {{ {} }} }}\n",
         certs.yaml_pair("server")
     )

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Requests {
     /// Completed requests.
     pub requests: u64,
-    /// Requests with a 5xx status, an equivalent gRPC status or a truncated response.
+    /// Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response.
     pub errors: u64,
     /// Requests by status class, such as `2xx`.
     pub statuses: BTreeMap<String, u64>,

@@ -38,7 +38,7 @@ struct Shard {
     sum_us: AtomicU64,
     max_us: AtomicU64,
     latencies: [AtomicU64; BUCKETS],
-    /// Allocated on the first gRPC call or truncated response.
+    /// Allocated on the first gRPC call, truncated response or maintenance page.
     calls: OnceLock<Box<CallCounts>>,
 }
 
@@ -47,6 +47,8 @@ struct CallCounts {
     by_status: [AtomicU64; GrpcStatus::ALL.len()],
     /// Failures that the HTTP status does not show.
     failed: AtomicU64,
+    /// Maintenance pages. They are not in `classes`, so that a snapshot never sees one as an error.
+    maintenance: AtomicU64,
 }
 
 impl Default for Shard {
@@ -62,6 +64,19 @@ impl Default for Shard {
     }
 }
 
+impl Shard {
+    #[inline]
+    fn observe_latency(&self, latency: Duration) {
+        let latency = latency.as_micros() as u64;
+        self.sum_us.fetch_add(latency, Relaxed);
+        // A new maximum is rare, and a load is cheaper than an atomic update.
+        if latency > self.max_us.load(Relaxed) {
+            self.max_us.fetch_max(latency, Relaxed);
+        }
+        self.latencies[latency::bucket(latency)].fetch_add(1, Relaxed);
+    }
+}
+
 /// A snapshot of the counters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestCounts {
@@ -71,6 +86,8 @@ pub struct RequestCounts {
     pub by_grpc_status: [u64; GrpcStatus::ALL.len()],
     /// Requests that failed although their HTTP status is below 500.
     failed_below_500: u64,
+    /// The `5xx` responses that were maintenance pages.
+    maintenance: u64,
     /// The total duration of all requests, in seconds.
     pub seconds: f64,
     latencies: LatencyCounts,
@@ -88,13 +105,15 @@ impl RequestStats {
             _ => usize::from(status / 100).clamp(1, 5) - 1,
         };
         shard.classes[class].fetch_add(1, Relaxed);
-        let latency = latency.as_micros() as u64;
-        shard.sum_us.fetch_add(latency, Relaxed);
-        // A new maximum is rare, and a load is cheaper than an atomic update.
-        if latency > shard.max_us.load(Relaxed) {
-            shard.max_us.fetch_max(latency, Relaxed);
-        }
-        shard.latencies[latency::bucket(latency)].fetch_add(1, Relaxed);
+        shard.observe_latency(latency);
+    }
+
+    /// Counts a request that received a configured 503 response, which is not an error.
+    #[doc(hidden)]
+    pub fn observe_maintenance(&self, worker: usize, latency: Duration) {
+        let shard = self.shard(worker);
+        shard.calls.get_or_init(Box::default).maintenance.fetch_add(1, Relaxed);
+        shard.observe_latency(latency);
     }
 
     /// Records the gRPC status of a request that is also counted by its HTTP `status`.
@@ -140,8 +159,10 @@ impl RequestStats {
                     *sum += count.load(Relaxed);
                 }
                 counts.failed_below_500 += calls.failed.load(Relaxed);
+                counts.maintenance += calls.maintenance.load(Relaxed);
             }
         }
+        counts.by_class[4] += counts.maintenance;
         counts.seconds = sum_us as f64 / 1e6;
         counts
     }
@@ -160,9 +181,15 @@ impl RequestCounts {
     }
 
     /// The number of failed requests: 5xx statuses, equivalent gRPC statuses and truncated
-    /// responses.
+    /// responses. Maintenance pages do not count.
     pub fn errors(&self) -> u64 {
-        self.by_class[4] + self.failed_below_500
+        self.by_class[4].saturating_sub(self.maintenance) + self.failed_below_500
+    }
+
+    /// The number of responses from routes with `respond: 503`.
+    #[doc(hidden)]
+    pub fn maintenance_responses(&self) -> u64 {
+        self.maintenance
     }
 
     /// The latency at `quantile`, interpolated within its bucket and capped at the slowest request.
@@ -199,6 +226,7 @@ impl RequestCounts {
             *sum += count;
         }
         self.failed_below_500 += other.failed_below_500;
+        self.maintenance += other.maintenance;
         self.latencies.add(other.latencies.iter());
         self.max_us = self.max_us.max(other.max_us);
         self.seconds += other.seconds;

@@ -6,6 +6,7 @@ mod diagnosis;
 mod events;
 mod explain;
 mod forget;
+mod maintenance_page;
 mod metrics;
 pub(super) mod running_config;
 mod secret_variables;

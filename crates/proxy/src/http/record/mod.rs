@@ -24,6 +24,7 @@ use super::record::request_strings::RequestStrings;
 use super::request::Request;
 use super::request::grpc_call::GrpcCall;
 use super::request::route_ref::RouteRef;
+use super::route::Action;
 use crate::access_log::{BackendNames, Record, RequestDetails};
 use crate::outcome::{Outcome, Reason, Side};
 use crate::plan::AccessLogFormat;
@@ -281,7 +282,11 @@ impl<'c> RequestRecord<'c> {
         if let Some(stats) = stats {
             // A tunnel may have been open for hours.
             let latency = if status == 101 { self.first_byte } else { total };
-            stats.observe(worker.index, status, latency);
+            if status == 503 && self.is_fixed_response(reason) {
+                stats.observe_maintenance(worker.index, latency);
+            } else {
+                stats.observe(worker.index, status, latency);
+            }
             if grpc.is_none() && reason == Reason::AnswerTruncated.into() {
                 stats.observe_truncated(worker.index, status);
             }
@@ -299,6 +304,13 @@ impl<'c> RequestRecord<'c> {
             fields.set_result(status, reason, self.first_byte, grpc);
             self.log(total, side);
         }
+    }
+
+    /// Whether the route's `respond` produced the response. A rejection has a `reason` of its own.
+    #[cold]
+    fn is_fixed_response(&self, reason: RequestReason) -> bool {
+        reason == Reason::Ok.into()
+            && self.route.as_ref().is_some_and(|route| matches!(route.action, Action::Respond(_)))
     }
 
     /// Shows the ending `request` to a tail that started after it.
