@@ -72,6 +72,20 @@ fn reader_sees_the_dashboard_and_can_switch_to_the_admin_token() {
 }
 
 #[test]
+fn deleted_token_file_is_reported_and_its_token_stays_valid() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let node = start();
+    for (file, name, credential) in [("read-token", "read-only", READER), ("token", "admin", ADMIN)]
+    {
+        fs::remove_file(node.config_path().with_file_name(file)).unwrap();
+        let message = format!("the previous {name} token stays valid");
+        let is_reported =
+            || request(node.admin, "GET /api/v1/status", credential, "").find(&message);
+        wait_until("the status has the error", DEFAULT_TIMEOUT, paced(is_reported));
+    }
+}
+
+#[test]
 fn failures_and_changes_name_the_client() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let node = start();

@@ -17,6 +17,7 @@ pub struct FileWatcher {
     poll_interval: Duration,
     /// The last reported fingerprint, if any.
     reported: Option<Fingerprint>,
+    reports_removal: bool,
 }
 
 /// Device, inode, size, mtime and ctime. These change when a file is modified or replaced; ctime
@@ -26,19 +27,32 @@ pub(crate) type Fingerprint = (u64, u64, u64, [(i64, i64); 2]);
 impl FileWatcher {
     /// Starts watching `path`. Call this before loading the file, so that no change is missed.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        let path = path.into();
+        let path: PathBuf = path.into();
         let reported = fingerprint(&path);
-        FileWatcher { path, poll_interval: POLL_INTERVAL, reported }
+        Self::with_baseline(&path, reported)
     }
 
     /// Watches `path` and reports the existing file as a change.
     pub fn without_baseline(path: impl Into<PathBuf>) -> Self {
-        FileWatcher { path: path.into(), poll_interval: POLL_INTERVAL, reported: None }
+        let path: PathBuf = path.into();
+        Self::with_baseline(&path, None)
     }
 
     /// Watches `path`, using `reported` as the baseline.
     pub(super) fn with_baseline(path: &Path, reported: Option<Fingerprint>) -> Self {
-        FileWatcher { path: path.to_owned(), poll_interval: POLL_INTERVAL, reported }
+        FileWatcher {
+            path: path.to_owned(),
+            poll_interval: POLL_INTERVAL,
+            reported,
+            reports_removal: false,
+        }
+    }
+
+    /// Also reports the removal of the file as a change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_removal(self) -> Self {
+        FileWatcher { reports_removal: true, ..self }
     }
 
     /// Makes the current file the baseline when it is reloaded for another reason, such as a
@@ -48,15 +62,16 @@ impl FileWatcher {
     }
 
     /// Waits until the file has changed and is stable across two polls 500 ms apart. If the file is
-    /// missing, waits for it to reappear.
+    /// missing, waits for it to reappear by default.
     ///
     /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) {
-        let mut previous = None;
+        let mut previous = self.reported;
         loop {
             tokio::time::sleep(self.poll_interval).await;
             let current = fingerprint(&self.path);
-            if current.is_some() && current != self.reported && current == previous {
+            let is_reportable = current.is_some() || self.reports_removal;
+            if is_reportable && current != self.reported && current == previous {
                 self.reported = current;
                 return;
             }

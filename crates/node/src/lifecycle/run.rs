@@ -232,7 +232,8 @@ impl TokenWatcher {
     fn update_path(&mut self, plan: &Plan, SourcePath(file): &SourcePath) {
         if self.file != *file {
             self.file.clone_from(file);
-            self.watcher = file.as_deref().map(|file| plan.written.watch(file));
+            // Deleting the file does not revoke the token, which the rejected reload reports.
+            self.watcher = file.as_deref().map(|file| plan.written.watch(file).reporting_removal());
         }
     }
 }
