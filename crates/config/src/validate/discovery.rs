@@ -30,6 +30,8 @@ pub(super) fn plan(
     plan
 }
 
+/// Builds the settings for the Kubernetes API. Without `server`, the CA and the token default to
+/// the files of the pod's service account.
 fn kubernetes_api(keys: KubernetesApi, diagnostics: &mut Diagnostics<'_>) -> DiscoveryApi {
     let dir = diagnostics.dir;
     let server = keys.server.map(|url| url.0);
@@ -55,6 +57,7 @@ fn kubernetes_api(keys: KubernetesApi, diagnostics: &mut Diagnostics<'_>) -> Dis
     api
 }
 
+/// Builds the settings for the Consul API, which is the local agent by default.
 fn consul_api(keys: ConsulApi, diagnostics: &mut Diagnostics<'_>) -> DiscoveryApi {
     let dir = diagnostics.dir;
     let server = keys.address.map(|url| url.0).or_else(|| LOCAL_CONSUL_AGENT.parse().ok());
@@ -112,6 +115,8 @@ fn certificate(
     Some(files)
 }
 
+/// Warns about unreadable CA and token files, and checks that the URL suits the credentials.
+/// `url_key` is the key in `section` that sets the URL.
 fn check_api(api: &DiscoveryApi, section: &str, url_key: &str, diagnostics: &mut Diagnostics<'_>) {
     // Another program may create the files later, which must not block startup.
     let ca_error = api.ca.clone().and_then(|path| Roots::read(path).err()).map(|error| error.what);

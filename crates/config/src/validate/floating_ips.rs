@@ -12,6 +12,8 @@ use crate::file::{File, FloatingIp};
 
 const SECTION: &str = "floating_ips";
 
+/// Builds the plan of each floating IP. Reports missing cluster keys, and addresses that are
+/// duplicated or cannot move between nodes.
 pub(super) fn plans(file: &File, diagnostics: &mut Diagnostics<'_>) -> Vec<FloatingIpPlan> {
     let has_keys = file.cluster.is_some() && diagnostics.positions.has("cluster.keys_file");
     if !file.floating_ips.is_empty() && !has_keys {
@@ -52,6 +54,8 @@ pub(super) fn plans(file: &File, diagnostics: &mut Diagnostics<'_>) -> Vec<Float
     plans
 }
 
+/// Builds the plan of the entry at `field`. Returns `None` if the schema check rejected its
+/// address.
 fn plan(
     item: &FloatingIp,
     field: &str,

@@ -23,7 +23,8 @@ const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Ex
 /// Looks up environment variables. Errors never quote their values, which may be secret.
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
 
-/// Returns `None` if the environment disables tracing, or after reporting an error.
+/// Builds the settings for sampling and exporting spans. Returns `None` if the environment disables
+/// tracing, or after reporting an error.
 pub(super) fn plan(
     section: &Tracing,
     cluster: Option<&ClusterPlan>,
@@ -149,6 +150,8 @@ fn headers(section: &Tracing, variables: &Variables<'_>) -> Result<HeaderMap, Pr
     Ok(headers)
 }
 
+/// Builds the OpenTelemetry resource attributes. For the service name, the file takes precedence
+/// over `OTEL_SERVICE_NAME`, and that variable over `OTEL_RESOURCE_ATTRIBUTES`.
 fn resource(
     section: &Tracing,
     variables: &Variables<'_>,
@@ -179,12 +182,13 @@ fn decode_pair(pair: &str) -> Option<(String, String)> {
 }
 
 impl Variables<'_> {
-    /// An empty variable counts as unset.
+    /// Returns the trimmed value of the variable `name`. An empty variable counts as unset.
     fn get(&self, name: &str) -> Option<String> {
         (self.0)(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 
-    /// Booleans and enum values are case-insensitive.
+    /// Whether the variable `name` has `value`. OpenTelemetry ignores case in booleans and enum
+    /// values.
     fn equals(&self, name: &str, value: &str) -> bool {
         self.get(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value))
     }

@@ -9,6 +9,8 @@ pub fn permissions_hint(path: &Path) -> String {
     hint_for(path, path.metadata().map_or(user, |metadata| metadata.uid()), user)
 }
 
+/// Builds the command for a file that belongs to the user ID `owner`, if this process runs as
+/// `user`.
 fn hint_for(path: &Path, owner: u32, user: u32) -> String {
     let path = path.display();
     if user == owner || user == 0 {

@@ -19,6 +19,8 @@ const MAX_ENTRIES: usize = 100;
 const SYSLOG_PORT: u16 = 514;
 const SYSLOG_SOCKET: &str = "/dev/log";
 
+/// Builds the access log's added fields, masked names, filters and syslog destination. Returns the
+/// defaults if the section is absent, or after reporting a list that is too long.
 pub(in crate::validate) fn plan(
     file: &File,
     rules: &[(usize, RuleSpec)],

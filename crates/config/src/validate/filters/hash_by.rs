@@ -13,7 +13,7 @@ use crate::validate::Diagnostics;
 use crate::validate::context::RuleContext;
 use crate::validate::route_context::{RouteContext, RouteRecord};
 
-/// Parses the rule's key.
+/// Parses the rule's `hash_by`. Returns `None` if it is unset or invalid.
 pub(super) fn rule_key(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -22,7 +22,7 @@ pub(super) fn rule_key(
     parse(text, &RouteMatch::default(), &context.field("hash_by"), diagnostics)
 }
 
-/// Returns the message and hint if a key would have no effect on the rule's default backends.
+/// Returns the message and hint if `hash_by` would have no effect on the rule's default backends.
 pub(super) fn rule_conflict(
     options: &HttpOptions,
     pool: &PoolPlan,
@@ -62,7 +62,7 @@ pub(super) fn for_route(
     }
 }
 
-/// Reports the rule's key if neither its default backends nor any of its `routes` use it.
+/// Reports the rule's `hash_by` if neither its default backends nor any of its `routes` use it.
 pub(super) fn check_rule_key(
     options: &HttpOptions,
     pool: &PoolPlan,
@@ -89,6 +89,7 @@ fn mirror_upstream<'d>(
     Some(&diagnostics.upstreams.get(name)?.plan)
 }
 
+/// Warns if `hash_by` uses a query parameter or cookie that the cache ignores.
 pub(super) fn warn_if_ignored(
     options: &HttpOptions,
     context: RuleContext<'_>,
@@ -150,7 +151,10 @@ fn find_conflict<'p>(
             "remove it, or write `sticky: none` and `balance: consistent_hash`",
         ));
     }
-    pools.into_iter().all(|pool| pool.policy != Policy::ConsistentHash).then_some((
+    if pools.into_iter().any(|pool| pool.policy == Policy::ConsistentHash) {
+        return None;
+    }
+    Some((
         "has no effect, because no backend here is selected by consistent hashing",
         "set `balance: consistent_hash` where the backends are defined, or remove it",
     ))

@@ -50,6 +50,7 @@ pub(super) fn plan(
     Some(Arc::new(rewrites))
 }
 
+/// Builds one entry of `response_headers.replace`. Returns `None` after an error has been reported.
 fn replacement(
     config: &file::HeaderReplacement,
     field: &str,

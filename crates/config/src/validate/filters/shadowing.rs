@@ -43,6 +43,8 @@ struct Shadowing {
     hint: String,
 }
 
+/// Finds the matches that lose requests to a match with a more specific host, and suggests a fix
+/// for each.
 fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<Shadowing> {
     let mut found = Vec::new();
     for (shadowed, winner) in MatchPlan::shadowed_by_host(plans) {

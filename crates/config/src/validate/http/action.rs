@@ -227,6 +227,8 @@ fn backend_groups(
     groups
 }
 
+/// Reports a route whose `groups` can receive no requests, and warns about settings that do not
+/// work with its inline pools.
 fn check_groups(
     groups: &[Group],
     route: &file::Route,

@@ -33,6 +33,7 @@ pub(super) fn plan(
         return None;
     }
     let field_path = context.field("auth");
+    // Each entry has an authentication method and the keys that it excludes.
     for (method, keys) in [
         ("basic", FORWARD_KEYS),
         ("jwt", FORWARD_KEYS),
@@ -110,8 +111,8 @@ fn forward_plan(
     if let Some(tls) = &tls {
         originate::check_setup(tls, &endpoint, &field, diagnostics);
     }
-    let mut validate_headers = |key: &str, validate_headers: &file::Items<String>| -> Vec<String> {
-        for (i, name) in validate_headers.iter().enumerate() {
+    let mut validate_headers = |key: &str, names: &file::Items<String>| -> Vec<String> {
+        for (i, name) in names.iter().enumerate() {
             let Some(name) = name else { continue };
             let role = Role::of(name);
             if role.is_connection_specific() || matches!(role, Role::Host | Role::RequestId) {
@@ -121,7 +122,7 @@ fn forward_plan(
                 diagnostics.error(&format!("{field_path}.{key}[{i}]"), message, "remove it");
             }
         }
-        validate_headers.iter().flatten().cloned().collect()
+        names.iter().flatten().cloned().collect()
     };
     let backend_headers = validate_headers("backend_headers", &config.backend_headers);
     let client_headers = validate_headers("client_headers", &config.client_headers);

@@ -22,6 +22,7 @@ pub(super) enum UserSources {
 }
 
 impl UserSources {
+    /// Determines whether users from different sources can have the same name within `rule`.
     pub(super) fn of(rule: &file::Rule) -> Self {
         let mut issuers = HashSet::new();
         let mut has_api_keys = false;
@@ -114,7 +115,8 @@ pub(super) fn require_claims(mut auth: Arc<AuthPlan>, claims: &RequiredClaims) -
     auth
 }
 
-/// The schema check has already reported and removed invalid paths.
+/// Converts `require_claims` to its runtime form. The schema check has already reported and removed
+/// invalid paths.
 fn requirements(claims: &RequiredClaims) -> impl Iterator<Item = ClaimRequirement> {
     claims.iter().filter_map(|(path, values)| {
         let any_of = values.iter().flatten().cloned().collect();
@@ -183,6 +185,8 @@ fn issuer_plan(
     })
 }
 
+/// Returns the accepted values of the `aud` claim. Reports wildcards, and `any` unless it is true
+/// and the only entry.
 fn audiences(config: &file::Jwt, field: &str, diagnostics: &mut Diagnostics<'_>) -> Audiences {
     if let [Some(Audience::Any(AnyAudience { any: Some(true) }))] = &*config.audience {
         return Audiences::Any;
@@ -219,6 +223,8 @@ fn locations(
     header.into_iter().chain(config.cookie.clone().map(TokenLocation::Cookie)).collect()
 }
 
+/// Returns the location for a token in the header `name`, and reports a header that cannot carry a
+/// token.
 fn header_location(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) -> TokenLocation {
     if names_equal(name, "authorization") {
         return TokenLocation::Authorization;

@@ -30,6 +30,8 @@ pub(in crate::validate) fn plans(
     diagnostics: &mut Diagnostics<'_>,
 ) -> BTreeMap<String, MirrorPlan> {
     let has_default_backends = !pool.backends.is_empty();
+    // The rule's mirror covers the routes that have no `mirror` section and inherit none from a
+    // parent.
     let mut mirrored = Vec::new();
     for route in routes {
         if route.config.mirror.is_none()
@@ -90,6 +92,7 @@ fn route_mirror(
     plan(config, &site, diagnostics)
 }
 
+/// Adds `mirror` to `mirrors` under the name of `route`, unless the route has no backends.
 fn add_mirror(
     route: &RouteRecord<'_>,
     mirror: Option<MirrorPlan>,
@@ -170,11 +173,14 @@ impl Site<'_> {
         self.primary.tls.clone()
     }
 
+    /// Whether any backend whose requests are copied uses TLS.
     fn mirrors_tls(&self) -> bool {
         self.mirrored.iter().copied().any(uses_tls)
     }
 }
 
+/// Builds the mirror of the rule or route at `site`. Returns `None` if it is disabled, or after an
+/// error has been reported.
 fn plan(
     config: &file::Mirror,
     site: &Site<'_>,

@@ -40,6 +40,8 @@ pub(super) fn narrow(
     *conditions = union(&parent.conditions, conditions);
 }
 
+/// Returns the match for the requests that meet both `nested` and `parent`, or the first conflict
+/// between them. `conditions` belong to the nested route.
 fn combine(
     nested: &RouteMatch,
     conditions: &[Condition],
@@ -57,6 +59,8 @@ fn combine(
     })
 }
 
+/// Returns the hosts that both a nested route and its parent match. An empty list matches every
+/// host. Fails if the parent excludes a nested host.
 fn common_hosts(parent: &[String], nested: &[String]) -> Result<Vec<String>, Conflict> {
     if parent.is_empty() || nested.is_empty() {
         return Ok([parent, nested].concat());
@@ -112,6 +116,7 @@ fn common_paths(parent: &[PathMatch], nested: &[PathMatch]) -> Result<Vec<PathMa
     Ok(paths)
 }
 
+/// Compiles `paths` to the router's patterns. Returns `None` if any path is invalid.
 fn path_patterns(paths: &[PathMatch]) -> Option<Vec<PathPattern>> {
     let matches = RouteMatch { paths: paths.to_vec(), ..RouteMatch::default() };
     Some(match_plans(&matches, &[]).ok()?.into_iter().map(|plan| plan.path).collect())

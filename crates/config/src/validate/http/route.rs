@@ -133,6 +133,8 @@ fn check_bandwidth_levels(
     }
 }
 
+/// Builds the route's own `authorization`, if it has that section. Its rules refer to the backends
+/// of `action`.
 fn route_authorization(
     action: &RouteAction,
     route: RouteContext<'_>,

@@ -294,6 +294,8 @@ fn check_hash_by(
     }
 }
 
+/// Warns that the setting `reader` sees the client's value of the header, cookie or parameter
+/// `name`, because `writer` sets it only later.
 fn warn_read_before_set(
     reader: &str,
     (name, writer): (&str, &str),

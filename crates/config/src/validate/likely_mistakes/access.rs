@@ -6,7 +6,8 @@ use tidegate_base::traffic::Access;
 
 use crate::validate::Diagnostics;
 
-/// `path` is the field of the rule or route.
+/// Warns about the first network that both `allow` and `deny` list. `path` is the field of the rule
+/// or route.
 pub(super) fn check(access: &Access, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let [allow, deny] = access.sets();
     // Files are often published by others, and `deny` is the only way to exclude one of their lines.

@@ -57,6 +57,7 @@ fn leads_back(to: &str, matches: &RouteMatch, has_https_port: bool) -> bool {
         && is_matched_path(path, matches)
 }
 
+/// Whether a redirect to `path` keeps the request's path or names an exact path of the route.
 fn is_matched_path(path: &str, matches: &RouteMatch) -> bool {
     path == "{path}" || matches.paths.contains(&PathMatch::Exact(path.to_owned()))
 }

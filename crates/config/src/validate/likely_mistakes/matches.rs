@@ -10,14 +10,14 @@ use crate::validate::Diagnostics;
 use crate::validate::http::conditions::all_conditions;
 use crate::validate::route_context::RouteRecord;
 
-/// Warns about each such condition of the route at `path`.
+/// Warns about the conditions of the route at `path` that no real request meets.
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let (field, allowed) = (format!("{path}.match"), &route.options.allow_methods);
     check_match(&route.matches, &route.conditions, Some(&allowed[..]), &field, diagnostics);
 }
 
-/// Warns about each such condition in the section `field`. `allowed_methods` is `None` if the
-/// conditions also apply to rejected requests.
+/// Warns about the conditions in the section `field` that no real request meets. `allowed_methods`
+/// is `None` if the conditions also apply to rejected requests.
 pub(in crate::validate) fn check_match(
     matches: &RouteMatch,
     conditions: &[Condition],
@@ -87,17 +87,19 @@ pub(super) fn check_identity_headers(
     }
 }
 
+/// Returns a warning if `path` is a regular expression that no normalized path matches.
 fn check_path(path: &PathMatch) -> Option<Problem> {
     let PathMatch::Regex(text) = path else { return None };
     // `foreign_syntax` reports nginx's location modifiers.
     let has_modifier = text.starts_with("~ ") || text.starts_with("~* ");
-    (!has_modifier && PathPattern::regex(text).ok()?.matches_no_path()).then(|| {
-        Problem::new(
-            format!("{} never matches a normalized path", quote(text)),
-            "a path starts with `/` and has no `//`; write a space as `%20`, use uppercase in \
-             escapes, and test the rest of the URL with `host` and `query`",
-        )
-    })
+    if has_modifier || !PathPattern::regex(text).ok()?.matches_no_path() {
+        return None;
+    }
+    Some(Problem::new(
+        format!("{} never matches a normalized path", quote(text)),
+        "a path starts with `/` and has no `//`; write a space as `%20`, use uppercase in \
+         escapes, and test the rest of the URL with `host` and `query`",
+    ))
 }
 
 /// Returns a warning if a condition on `method` can never match. `allowed` is the rule's

@@ -11,7 +11,8 @@ use super::Diagnostics;
 use super::route_context::RoutesByRule;
 use crate::file::Yaml;
 
-/// `written` is the file without defaults, and `rules` are paired with their index in it.
+/// Warns about likely mistakes in all rules and routes. `written` is the file without defaults, and
+/// `rules` are paired with their index in it.
 pub(super) fn check(
     written: &Yaml,
     rules: &[(usize, RuleSpec)],

@@ -44,6 +44,8 @@ pub(in crate::validate) fn plan(
     Some(Arc::new(ChargePlan { source: source?, reserve, drain_timeout }))
 }
 
+/// Returns where a response reports its cost: in JSON fields or in a header. Reports an error
+/// unless exactly one of them is set.
 fn source(
     charge: &file::Charge,
     field: &str,

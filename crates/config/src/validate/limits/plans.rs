@@ -32,15 +32,19 @@ pub(in crate::validate) fn plans(
         check_window(settings.window.as_ref(), limit, &field, diagnostics);
         match reader.quota(&settings) {
             Ok(quota) => quotas.push((name.as_str().into(), quota)),
+            // A rejected value already has its own error.
             Err(_) if has_error => {}
             Err(Problem { message, hint }) => {
+                // The reader words its errors for overrides, which have keys instead of plans.
                 diagnostics.error(&field, message.replace("key", "plan"), hint)
             }
         }
     }
+    // The most generous plan comes first.
     quotas.sort_by(|(_, a), (_, b)| {
-        let (a, b) = (rate_and_size(a.as_deref()), rate_and_size(b.as_deref()));
-        b.0.total_cmp(&a.0).then(b.1.total_cmp(&a.1))
+        let (a_rate, a_size) = rate_and_size(a.as_deref());
+        let (b_rate, b_size) = rate_and_size(b.as_deref());
+        b_rate.total_cmp(&a_rate).then(b_size.total_cmp(&a_size))
     });
     Some(Arc::new(Plans { source, quotas }))
 }

@@ -52,6 +52,7 @@ pub(in crate::validate) fn for_route(
     if let Some(cost) = route.cost {
         check_cost(cost, &limits, &context.field("cost"), diagnostics);
     } else if base.cost > 1 && !(own_limits.is_empty() && route.use_limits.is_empty()) {
+        // The inherited cost must also fit the limits that this route adds.
         check_cost(base.cost, &limits, &context.field("cost"), diagnostics);
     }
     let overrides = list_overrides(&route.rate_limit, context, diagnostics);

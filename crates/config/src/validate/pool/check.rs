@@ -209,6 +209,7 @@ fn check_kind(
     })
 }
 
+/// Reports a method or header that an HTTP health check cannot use.
 fn check_http_request(check: &HealthCheck, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
     let Some(CheckRequest { method, headers }) = http_request(check) else { return };
     let field = format!("{field_path}.method");
@@ -228,6 +229,7 @@ fn check_http_request(check: &HealthCheck, field_path: &str, diagnostics: &mut D
     }
 }
 
+/// Reports a DNS check without a name, and payloads that are too large or probably misquoted.
 fn check_datagram_keys(check: &HealthCheck, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
     if check.kind == CheckType::Dns {
         let hint = "add `name:` with a name that every backend resolves";

@@ -97,8 +97,9 @@ pub(in crate::validate) fn resolve(
     uses.last().cloned()
 }
 
-/// Returns the rule's own pool, and the pools of its TLS routes. `inline` has the inline backends of
-/// the rule and of these routes.
+/// Returns the rule's own pool, and the pools of its TLS routes. `inline` has the inline backends
+/// of the rule and of these routes. A TLS route without an entry, or with `None`, uses the rule's
+/// pool.
 pub(in crate::validate) fn rule_pools(
     inline: PoolPlan,
     uses_hashing: bool,
@@ -129,6 +130,8 @@ pub(in crate::validate) fn rule_pools(
     (upstream.map_or(inline, Arc::unwrap_or_clone), tls_pools)
 }
 
+/// Builds the pool of an upstream. `context.rule` is the upstream converted to a rule, so that both
+/// share their validation.
 fn plan(context: RuleContext<'_>, tcp: TcpOptions, diagnostics: &mut Diagnostics<'_>) -> PoolPlan {
     let bandwidth = limits::bandwidth(context.rule.bandwidth_limit.as_ref(), context, diagnostics);
     if bandwidth.client != Rates::default() {
@@ -147,8 +150,9 @@ fn report_unknown(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
         return;
     }
     let known = diagnostics.upstreams.keys().map(|name| &**name);
-    let similar = (diagnostics.errors.len() < MAX_SUGGESTIONS).then(|| nearest(name, known));
-    let hint = match similar.flatten() {
+    let similar =
+        if diagnostics.errors.len() < MAX_SUGGESTIONS { nearest(name, known) } else { None };
+    let hint = match similar {
         Some(similar) => format!("did you mean `{similar}`?"),
         None => "define it in the top-level `upstreams` list".to_owned(),
     };

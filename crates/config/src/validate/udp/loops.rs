@@ -28,6 +28,7 @@ pub(in crate::validate) fn check(
 ) {
     let mut hops = hops(rules, &local_ips(node));
     let mut visits = vec![Visit::Pending; rules.len()];
+    // In this depth-first search, a hop to a rule on the current path closes a loop.
     for start in 0..rules.len() {
         let mut path = vec![start];
         while let Some(&current) = path.last() {

@@ -59,6 +59,7 @@ pub(super) fn check(
     rejected.report(diagnostics);
 }
 
+/// Reports a disabled idle timeout, and settings that conflict with `balance_each` or `max_flows`.
 fn check_flows(rule: &RuleSpec, udp: &UdpPlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
     if rule.idle_timeout.is_zero() {
         let message = "cannot be disabled for UDP, because clients do not close their flows";

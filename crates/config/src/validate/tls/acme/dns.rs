@@ -53,6 +53,8 @@ pub(super) fn plan(
     Some(DnsPlan { provider: DnsProvider::Hook { name: name.clone(), program }, propagation_delay })
 }
 
+/// Builds the settings for dynamic DNS updates. Returns `None` if a required key is missing or
+/// invalid.
 fn server(dns: &AcmeDns) -> Option<UpdateServer> {
     Some(UpdateServer {
         server: dns.server.clone()?.0,

@@ -107,6 +107,8 @@ pub(super) fn plan(
     })
 }
 
+/// Decodes a Base64 key for external account binding or TSIG. Returns `None` if it is absent or
+/// invalid.
 pub(super) fn key(text: Option<&String>) -> Option<Secret> {
     decode_key(text?).map(Secret::new)
 }

@@ -53,6 +53,7 @@ pub(in crate::validate) fn plan(
             continue;
         };
         let issuer = Arc::new(issuer);
+        // Rules with the same directory share one account, which the first of them defines.
         let account = accounts.entry(issuer.directory.clone());
         let (first, account) = account.or_insert_with(|| (*index, Arc::clone(&issuer)));
         let has_account_conflict = check_account(&issuer, account, *first, &field, diagnostics);
@@ -72,6 +73,7 @@ pub(in crate::validate) fn plan(
             }
             names.push(name.to_owned());
         }
+        // Only the rule that crosses the limit is reported.
         if had_room && plan.names.len() > MAX_NAMES {
             let message = format!("the rules have more than {MAX_NAMES} names in total");
             let hint = "use wildcard names, or split the names between clusters";
