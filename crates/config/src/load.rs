@@ -89,7 +89,8 @@ pub(crate) fn read_texts(path: &Path, open: OpenFn) -> Result<FileTexts, ConfigE
     let texts = if path.is_dir() {
         documents::read_dir(path, open)
     } else {
-        let text = documents::read(path, open, &mut { yaml::MAX_BYTES });
+        let mut remaining_bytes = yaml::MAX_BYTES;
+        let text = documents::read(path, open, &mut remaining_bytes);
         text.map(|text| vec![(String::new(), text)]).map_err(|error| vec![error])
     };
     texts.map_err(|errors| ConfigErrors::new(display_name(path), errors))

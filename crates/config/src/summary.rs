@@ -175,6 +175,8 @@ fn rate_limit_text(
     format!("{unit} rate limit {rate} ({detail}) {scope}{shadow}")
 }
 
+/// Describes a rule's TLS for clients, such as "TLS termination (2 certificates)". `acme_names` is
+/// the number of names with automatic certificates.
 fn client_tls_text(tls: &TlsPlan, acme_names: usize) -> String {
     let (mode, mut details) = match &tls.mode {
         TlsMode::Passthrough => ("TLS passthrough", Vec::new()),

@@ -28,6 +28,8 @@ impl Bundle {
         Bundle::from_texts(texts, &display_name(path), base_dir(path), &process_env)
     }
 
+    /// Validates the rules in `texts`, and bundles them with their variables and referenced files.
+    /// `name` identifies the rules in messages, and `dir` is the base for relative paths.
     pub(super) fn from_texts(
         texts: FileTexts,
         name: &str,
@@ -88,7 +90,8 @@ impl File {
     }
 }
 
-/// Omits the directory, so that the same files give the same bundle wherever they are.
+/// Returns `path` without its directory, so that the same files give the same bundle wherever they
+/// are.
 fn file_name(path: &str) -> String {
     Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or(path).to_owned()
 }

@@ -113,6 +113,8 @@ impl FileDir {
     }
 }
 
+/// Whether the file at `path` is readable and equals `expected`. One extra byte is read to detect a
+/// longer file.
 fn has_contents(path: &Path, expected: &[u8]) -> bool {
     let mut bytes = Vec::with_capacity(expected.len() + 1);
     let read =
@@ -120,7 +122,8 @@ fn has_contents(path: &Path, expected: &[u8]) -> bool {
     read.is_ok() && bytes == expected
 }
 
-/// Does not sync the file, because every load compares it with the stored bundle.
+/// Replaces `path` with a file that only its owner can access. The file is not synced, because
+/// every load compares it with the stored bundle.
 fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
     let _ = fs::remove_file(path);
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(contents)

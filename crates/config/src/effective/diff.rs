@@ -40,11 +40,14 @@ pub fn diff(old: &Plan, new: &Plan) -> Diff {
     else {
         return Diff::default();
     };
-    let indexes: HashMap<_, _> =
+    let old_indexes: HashMap<_, _> =
         old.rules.iter().enumerate().map(|(i, rule)| (&rule.name, i)).collect();
-    let rules = new.rules.iter().enumerate();
-    let rules: Vec<_> =
-        rules.filter_map(|(i, rule)| Some((&rule.name, *indexes.get(&rule.name)?, i))).collect();
+    let mut rules = Vec::new();
+    for (new_index, rule) in new.rules.iter().enumerate() {
+        if let Some(&old_index) = old_indexes.get(&rule.name) {
+            rules.push((&rule.name, old_index, new_index));
+        }
+    }
     if same_plan {
         // Some files are outside the plan, such as the gossip keys.
         return compare(&before, &after, &rules, CompareMode::FilesOnly);
@@ -179,6 +182,8 @@ fn collect_upstream_changes(old: &Yaml, new: &Yaml, mode: CompareMode, paths: &m
     }
 }
 
+/// Converts a `written` upstream to JSON with its defaults, by deserializing a file that contains
+/// only this upstream. Returns null if that fails.
 fn canonical_upstream(written: &Yaml) -> Value {
     let file = Mapping::from_iter([("upstreams".into(), Yaml::Sequence(vec![written.clone()]))]);
     let file = File::from_checked(&Yaml::Mapping(file));

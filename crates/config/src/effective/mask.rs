@@ -50,6 +50,7 @@ impl SecretMask {
                 secrets.with_required_headers(&schema_check::check(&tree, File::KEYS, files).0);
         }
         let mut spellings = all_spellings(plan);
+        // A value that is not secret stays visible if the request itself contains it.
         spellings.retain(|form| form.is_secret || !contains_word(request, &form.text));
         Ok(SecretMask { secrets, spellings, source: source.clone(), uses: OnceCell::new() })
     }
@@ -76,6 +77,8 @@ impl SecretMask {
         self.without_variables(text, &[], |form| form.is_secret)
     }
 
+    /// Replaces the values of variables in `text` with their `${NAME}` references. `applies`
+    /// selects the spellings to replace, and `keys` are the settings that produced `text`.
     fn without_variables(
         &self,
         text: &str,
@@ -132,6 +135,7 @@ impl SecretMask {
         None
     }
 
+    /// How the settings called `key` use the variable of `form`, or `None` if they do not.
     fn placement(&self, form: &Spelling, key: &str) -> Option<Placement> {
         self.uses.get_or_init(|| VariableUses::new(&self.source)).placement(&form.variable, key)
     }
@@ -147,6 +151,7 @@ pub fn secret_values(plan: &Plan) -> Vec<String> {
     values
 }
 
+/// Lists every form in which the value of a variable can appear in `plan`, longest first.
 fn all_spellings(plan: &Plan) -> Vec<Spelling> {
     let rules = plan.rules.iter().filter_map(|rule| rule.http.as_ref());
     let route_names =
@@ -170,6 +175,7 @@ fn all_spellings(plan: &Plan) -> Vec<Spelling> {
     all
 }
 
+/// Whether `word` appears in `text` other than as part of a longer word.
 fn contains_word(text: &str, word: &str) -> bool {
     let mut starts = text.match_indices(word).map(|(start, _)| start);
     starts.any(|start| Placement::default().allows(text.as_bytes(), start, start + word.len()))

@@ -115,6 +115,7 @@ fn clear_other_routes(file: &mut Yaml, fields: &[String]) {
     }
 }
 
+/// Iterates over the list under `key`. A missing list counts as empty.
 fn list_mut<'a>(section: &'a mut Yaml, key: &str) -> std::slice::IterMut<'a, Yaml> {
     let list = section.get_mut(key).and_then(Yaml::as_sequence_mut);
     list.map(|items| items.iter_mut()).unwrap_or_default()
@@ -159,6 +160,7 @@ fn show_with(
     drop((checked, positions));
     release_after_step(field_count);
     if let Some(name) = &options.rule {
+        // Keep only the requested rule and the upstreams that it uses.
         let index = plan.rules.iter().position(|rule| *rule.name.0 == **name);
         let index = index.ok_or_else(|| {
             let rule_names: Vec<&str> = plan.rules.iter().map(|rule| &*rule.name.0).collect();

@@ -121,6 +121,8 @@ fn pool_at<'p>(
 /// Finds the route for the `path` that follows `.routes[`, and returns it with the rest of the path.
 fn route_at<'p, 't>(path: &'t str, routes: &'p [RoutePlan]) -> Option<(&'p RoutePlan, &'t str)> {
     let (index, rest) = path.split_once(']')?;
+    // The plan lists nested routes directly before their parent, so each top-level route ends a
+    // family.
     let mut families = routes.split_inclusive(|route| route.parent.is_none());
     let (parent, nested) = families.nth(index.parse().ok()?)?.split_last()?;
     let Some(path) = rest.strip_prefix(".routes[") else { return Some((parent, rest)) };

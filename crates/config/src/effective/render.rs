@@ -305,6 +305,7 @@ fn write_line(out: &mut String, key: &str, value: &str, node: &Node) {
     }
 }
 
+/// Formats `content` as a YAML scalar. Returns an empty string if it is not a scalar.
 fn format_scalar(content: &Content) -> String {
     match content {
         Content::Scalar(value) | Content::Derived(value) => match value {
@@ -336,6 +337,7 @@ fn quoted(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
+            // Escape characters that could change how a terminal displays the text.
             character if steers(character) => match u32::from(character) {
                 code @ ..0x1_0000 => _ = write!(quoted, "\\u{code:04x}"),
                 code => _ = write!(quoted, "\\U{code:08x}"),

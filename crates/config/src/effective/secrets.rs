@@ -84,6 +84,8 @@ impl Secrets {
         Secrets { names: [plan.access_log_options.secrets.clone(), rule_secrets], ..self }
     }
 
+    /// Sets the request that is being explained, so that its random-looking values are not mistaken
+    /// for configured secrets.
     pub(super) fn with_request(self, request: &str) -> Self {
         // Parameters are also examined in their decoded form.
         let decoded = percent_decode(request.as_bytes());
@@ -115,10 +117,13 @@ impl Secrets {
 
     /// Whether `text` contains a `require` value, or a random token from the configuration.
     fn is_configured_secret(&self, name: &str, text: &str) -> bool {
+        if looks_secret(text) && !self.mask().is_public(name) && !self.request.contains(text) {
+            return true;
+        }
+        // A `require` value can be a word, the value in `name=value`, or the entire text.
         let words = text.split([' ', ',', ';', '"', '\\', '\r', '\n']);
         let values = words.clone().filter_map(|word| Some(word.split_once('=')?.1));
-        looks_secret(text) && !self.mask().is_public(name) && !self.request.contains(text)
-            || words.chain(values).chain([text]).any(|part| self.required_values.contains(part))
+        words.chain(values).chain([text]).any(|part| self.required_values.contains(part))
     }
 
     /// The placeholder for `secret`. Variable names are preserved.
@@ -156,6 +161,7 @@ impl Secrets {
         }
     }
 
+    /// Returns the number of `secret`. Secrets are numbered from 1 in order of first appearance.
     fn placeholder_number(&self, secret: &str) -> usize {
         let mut placeholder_numbers = self.placeholder_numbers.borrow_mut();
         let next = placeholder_numbers.len() + 1;
@@ -217,6 +223,7 @@ impl Secrets {
         self.redact_ranges(word, scanner.scan_url(word))
     }
 
+    /// Redacts the byte ranges `secrets` of `url`. The ranges must be sorted and must not overlap.
     fn redact_ranges(&self, url: &str, secrets: Vec<Range<usize>>) -> String {
         let (mut redacted, mut copied) = (String::new(), 0);
         for range in secrets {
@@ -236,7 +243,8 @@ impl Secrets {
     }
 }
 
-/// A variable may contain the beginning of a URL.
+/// Whether `text` may contain a URL or a path. Any variable counts, because its value may be the
+/// start of a URL.
 fn may_be_url(text: &str) -> bool {
     text.contains("://") || text.starts_with('/') || text.contains("${")
 }

@@ -16,6 +16,7 @@ pub(super) fn udp_default(
     plan: &Plan,
 ) -> Option<ShownDefault> {
     let (owner, section) = field.split_once('.').unwrap_or((field, ""));
+    // A key that UDP rejects with any value has no default to show.
     let is_rejected = || {
         let mut keys = RESTRICTIONS.iter().filter(|restriction| restriction.values.is_none());
         keys.any(|restriction| {

@@ -48,6 +48,8 @@ impl VariableUses {
         }
     }
 
+    /// Records each variable in `text` as used by all of `keys`, and notes on which sides it
+    /// touches other text.
     fn collect_text(&mut self, text: &str, keys: &[&str]) {
         // Another variable or a placeholder can also expand to letters.
         let joins = |c: char| c.is_ascii_alphanumeric() || "${}".contains(c);
@@ -55,6 +57,8 @@ impl VariableUses {
         while let Some(variable) = variables::find_first(rest) {
             let before = &text[..text.len() - rest.len() + variable.before.len()];
             rest = variable.after;
+            // These placeholders start with a separator, so they do not extend the variable's
+            // value.
             let ends_word = rest.starts_with("{path}") || rest.starts_with("{query}");
             for key in keys {
                 let entry = self.0.entry((variable.name.to_owned(), key.to_ascii_lowercase()));

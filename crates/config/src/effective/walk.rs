@@ -329,12 +329,12 @@ impl Walker<'_> {
             return copy.display().to_string();
         }
         let is_output = crate::written::is_log_output(field);
-        let words = ["stdout", "stderr", "none"];
-        let word =
-            words.iter().any(|word| matches_keyword(path, word)) || parse_bool(path) == Some(false);
+        let keywords = ["stdout", "stderr", "none"];
+        let is_keyword = keywords.iter().any(|word| matches_keyword(path, word))
+            || parse_bool(path) == Some(false);
         let is_syslog = crate::file::syslog_address(path).is_some();
         // Log keywords and syslog addresses are not files, so they must not get a directory.
-        if is_output && (word || is_syslog) || Path::new(path).is_absolute() {
+        if is_output && (is_keyword || is_syslog) || Path::new(path).is_absolute() {
             return text.to_owned();
         }
         let path = self.dir.join(text);

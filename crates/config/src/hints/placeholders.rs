@@ -123,7 +123,7 @@ pub(crate) fn find(text: &str, context: Context) -> Vec<Placeholder> {
 
 /// The placeholder that corresponds to the nginx variable `name`.
 pub(crate) fn nginx_equivalent(name: &str) -> Option<&'static str> {
-    is_lowercase(name).then(|| equivalent(&format!("${name}")))?
+    if is_lowercase(name) { equivalent(&format!("${name}")) } else { None }
 }
 
 /// Whether all of `token` is a listed name, so that it cannot contain part of a credential.

@@ -106,10 +106,12 @@ const fn reject(key: &'static str, reason: &'static str, hint: &'static str) -> 
 }
 
 impl Restriction {
+    /// Limits the restriction to the values for which `values` returns true.
     const fn when(self, values: fn(&Yaml) -> bool) -> Restriction {
         Restriction { values: Some(values), ..self }
     }
 
+    /// Allows the key on an upstream that TCP or HTTP rules also use.
     const fn shareable(self) -> Restriction {
         Restriction { is_shareable: true, ..self }
     }
@@ -119,12 +121,14 @@ fn is_true(value: &Yaml) -> bool {
     value.as_bool() == Some(true)
 }
 
+/// Whether the backend address `value` is a URL or a Unix socket.
 fn is_stream_address(value: &Yaml) -> bool {
     let text = value.as_str().unwrap_or_default();
     let is_socket = |address: BackendAddress| address.endpoint.unix_path().is_some();
     text.contains("://") || BackendAddress::read(text).is_ok_and(is_socket)
 }
 
+/// Whether the rate limit key `value` is a combination, or anything other than `client` and `rule`.
 fn is_request_key(value: &Yaml) -> bool {
     match value.as_sequence() {
         Some(parts) => parts.len() > 1 || parts.iter().any(is_request_key),

@@ -142,6 +142,8 @@ impl Reference {
         self.find_row(scope, scope.prefix.trim_end_matches('.')).cloned()
     }
 
+    /// Finds the description of the key `path` in the table of `scope`. Upstreams and routes share
+    /// keys with rules, so they fall back to the tables for rules.
     fn find_row(&self, scope: &Scope, path: &str) -> Option<&String> {
         let mut sections = vec![scope.section];
         if ["upstreams", "rules", "routes"].contains(&scope.section) {

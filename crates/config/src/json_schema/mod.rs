@@ -81,8 +81,10 @@ impl Builder {
                 | Presence::RequiredUnless(Kind::NonEmptyList(_), _)
                 | Presence::Guard(Kind::NonEmptyList(_) | Kind::OneOrMore(_), _)
         );
-        for list in forms.iter_mut().filter(|form| needs_items && form["type"] == "array") {
-            list["minItems"] = 1.into();
+        if needs_items {
+            for list in forms.iter_mut().filter(|form| form["type"] == "array") {
+                list["minItems"] = 1.into();
+            }
         }
         if may_be_empty {
             forms.push(json!({ "type": "null" }));
@@ -204,6 +206,7 @@ fn any_of(mut forms: Vec<Value>) -> Value {
     if forms.len() == 1 { forms.remove(0) } else { json!({ "anyOf": forms }) }
 }
 
+/// The `anyOf` alternatives for a mapping that must contain at least one of `keys`.
 fn requires_one_of(keys: &[&str]) -> Vec<Value> {
     keys.iter().map(|key| json!({ "required": [key] })).collect()
 }

@@ -18,6 +18,7 @@ pub(super) fn read_leaf(path: &Path) -> Option<CertInfo> {
     let mut bytes = Vec::new();
     open(path).ok()?.take(MAX_CHAIN_BYTES).read_to_end(&mut bytes).ok()?;
     let mut chain = Vec::from_iter(CertificateDer::pem_slice_iter(&bytes).map_while(Result::ok));
+    // The file may be DER instead of PEM.
     chain.push(bytes.into());
     chain.iter().filter_map(|der| CertInfo::of(der).ok()).find(|info| !info.identity.dns.is_empty())
 }

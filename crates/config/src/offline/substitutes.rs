@@ -67,7 +67,8 @@ impl SubstituteFiles {
             // The certificates for one server name must differ in their key types.
             let list = section.rsplit_once(".certificates[").map(|(list, _)| list);
             let name = list.zip(server_names.get(section));
-            let file = self.create_pair(cert, name.is_some_and(|name| seen_names.insert(name)))?;
+            let is_first_for_name = name.is_some_and(|name| seen_names.insert(name));
+            let file = self.create_pair(cert, is_first_for_name)?;
             let fields = [("cert", Some(file.clone())), ("key", Some(file)), ("ocsp", None)];
             replacements.extend(fields.map(|(key, file)| (join(section, key), file)));
         }
@@ -146,6 +147,7 @@ fn generator(key: &str) -> Option<fn() -> Content> {
     Some(generate)
 }
 
+/// Generates a JWKS document with one random Ed25519 public key.
 fn key_set() -> Content {
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
     let x = Base64UrlUnpadded::encode_string(key.public_key_raw());

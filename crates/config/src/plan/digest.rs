@@ -138,6 +138,8 @@ fn canonical_upstream(upstream: &Upstream) -> String {
     encode(json, Vec::new())
 }
 
+/// Encodes `rule` as the JSON that is hashed.
+///
 /// Omits default and inherited values from `http` and `routes`, and omits the keys themselves if
 /// nothing remains. Released versions have neither key and must compute the same digest. Keys added
 /// to these sections later are likewise omitted while they have their default.
@@ -166,8 +168,8 @@ fn canonical_rule(mut rule: Rule) -> String {
     encode(json, vec![("routes", routes)])
 }
 
-/// Omits the values that `route` has in common with its `rule`, with the rule's HTTP `options` or
-/// with the `default` route.
+/// Encodes `route` as the JSON that is hashed. Omits the values that it has in common with its
+/// `rule`, with the rule's HTTP `options` or with the `default` route.
 fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Value) -> String {
     let nested = std::mem::take(&mut route.routes);
     let mut json = to_json(&route);

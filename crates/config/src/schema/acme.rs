@@ -144,7 +144,10 @@ pub(crate) fn base64_key(text: &str) -> Result<(), Problem> {
 /// Decodes a key. CAs use the URL-safe alphabet and DNS servers the standard one, so both are
 /// accepted, with or without padding.
 pub(crate) fn decode_key(text: &str) -> Option<Vec<u8>> {
-    let text = Some(text.trim()).filter(|text| text.len() <= MAX_KEY_CHARS)?;
+    let text = text.trim();
+    if text.len() > MAX_KEY_CHARS {
+        return None;
+    }
     let standard = text.trim_end_matches('=').replace('-', "+").replace('_', "/");
     Base64Unpadded::decode_vec(&standard).ok().filter(|key| !key.is_empty())
 }

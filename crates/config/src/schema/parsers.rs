@@ -61,6 +61,7 @@ pub(crate) fn interval(text: &str) -> Result<(), Problem> {
     at_least(text, Duration::from_millis(10))
 }
 
+/// Checks a TCP keepalive time against the range that Linux accepts.
 pub(crate) fn keepalive_time(text: &str) -> Result<(), Problem> {
     let range = Duration::from_secs(1)..=Duration::from_secs(32_767);
     if !range.contains(&read_duration(text, range.clone())?) {
@@ -212,12 +213,14 @@ pub(crate) fn identifier(text: &str) -> Result<(), Problem> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.len() <= 64
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_valid {
+        return Ok(());
+    }
     let hint = match text.contains(':') {
         true => "use a name here; for addresses, write `backends:`",
         false => "write up to 64 letters, digits, `-`, `_` and `.`, starting with a letter",
     };
-    let problem = || Problem::new(format!("{} is not a valid name", quote(text)), hint);
-    is_valid.then_some(()).ok_or_else(problem)
+    Err(Problem::new(format!("{} is not a valid name", quote(text)), hint))
 }
 
 /// A request host, exact or `*.example.com`, with an optional port.
@@ -514,8 +517,8 @@ pub(crate) fn log_level(text: &str) -> Result<(), Problem> {
     // level.
     let is_single_word = !text.contains(['=', ',', '[']);
     let levels = ["off", "error", "warn", "info", "debug", "trace"];
-    let level = levels.iter().any(|level| text.eq_ignore_ascii_case(level));
-    if text.is_empty() || parsed.is_err() || (is_single_word && !level) {
+    let is_level = levels.iter().any(|level| text.eq_ignore_ascii_case(level));
+    if text.is_empty() || parsed.is_err() || (is_single_word && !is_level) {
         let message = format!("{} is not a log level", quote(text));
         let hint = "write error, warn, info, debug or trace, or `tidegate::cluster=debug,info`";
         return Err(Problem::new(message, hint));

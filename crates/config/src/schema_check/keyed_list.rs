@@ -21,6 +21,8 @@ pub(super) fn items(kind: &Kind, node: &SpannedNode) -> Result<Vec<SpannedNode>,
     }
 }
 
+/// Converts a list item to a section of `kind`. The item is either such a section already, or a
+/// single `KEY: { … }` pair.
 fn from_item(kind: &Kind, item: &SpannedNode) -> SpannedNode {
     let Value::Map(pairs) = &item.value else { return invalid(item) };
     match &pairs[..] {

@@ -100,6 +100,7 @@ impl Checker {
                         self.reject(node, field, list_mismatch(item, node))
                     }
                     _ => {
+                        // A single value stands for a list with one item.
                         let first_item_field = format!("{field}[0]");
                         let child_field = match (kind, &node.value) {
                             (Kind::OneOrMore(_), _) => field,
@@ -258,6 +259,8 @@ impl Checker {
                 self.reject(key_node, field, problem);
                 continue;
             };
+            // The name may be the API key of a misindented override, which the error must not
+            // quote.
             if let Kind::Section(keys) = kind
                 && may_be_override(value)
                 && *is_near_overrides
@@ -266,11 +269,13 @@ impl Checker {
                 continue;
             }
             let child_field = join(field, key);
-            let duplicate_error =
-                || Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
-            let valid = check_name(key)
-                .and_then(|()| seen.insert(key).then_some(()).ok_or_else(duplicate_error));
-            if let Err(problem) = valid {
+            if let Err(problem) = check_name(key) {
+                self.reject(key_node, &printable(&child_field), problem);
+                continue;
+            }
+            if !seen.insert(key) {
+                let problem =
+                    Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
                 self.reject(key_node, &printable(&child_field), problem);
                 continue;
             }

@@ -37,8 +37,10 @@ fn is_rate_limit(keys: &[Key]) -> bool {
 
 /// The key that `name` is an alias for.
 pub(super) fn alias(name: &str, keys: &'static [Key]) -> Option<&'static Key> {
-    let is_alias = matches_keyword(name, "algorithm") && is_rate_limit(keys);
-    keys.iter().find(|key| is_alias && key.name == "type")
+    if !matches_keyword(name, "algorithm") || !is_rate_limit(keys) {
+        return None;
+    }
+    keys.iter().find(|key| key.name == "type")
 }
 
 /// Adds a hint to `error` if a section was written as a string that describes a rate.

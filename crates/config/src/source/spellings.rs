@@ -64,6 +64,8 @@ pub(crate) fn name_spelling(text: &str) -> String {
     Vec::from_iter(words.filter(|word| !word.is_empty())).join("-")
 }
 
+/// Whether the variable `name` describes a setting, as `AUTH_SERVICE` does, and mentions no
+/// credential.
 fn is_setting(name: &str) -> bool {
     let upper = name.to_ascii_uppercase();
     let Some((subject, last)) = upper.rsplit_once('_') else { return false };
@@ -73,7 +75,10 @@ fn is_setting(name: &str) -> bool {
 
 /// The start of the ASCII text `secret`, if `route_name` was truncated within it.
 fn truncated_prefix(secret: &str, route_name: &str) -> Option<String> {
-    let name = (route_name.len() == MAX_ROUTE_NAME_LEN).then(|| route_name.to_ascii_lowercase())?;
+    if route_name.len() != MAX_ROUTE_NAME_LEN {
+        return None;
+    }
+    let name = route_name.to_ascii_lowercase();
     let mut prefixes = (1..=secret.len().min(name.len())).rev().map(|len| &secret[..len]);
     prefixes.find(|prefix| name.ends_with(&prefix.to_ascii_lowercase())).map(str::to_owned)
 }

@@ -38,6 +38,7 @@ impl Positions {
     /// Marks `field` and its ancestors as rejected.
     pub(crate) fn reject(&mut self, field: &str) {
         let mut ancestor = field;
+        // If a field is already marked, its ancestors are too.
         while self.rejected.insert(ancestor.to_owned()) {
             let Some(end) = ancestor.rfind(['.', '[']) else { break };
             ancestor = &ancestor[..end];
