@@ -54,7 +54,10 @@ impl Blocks {
         // Shrinking in place would not return the spare capacity to the allocator.
         let block = if open.len() == open.capacity() { open } else { open.as_slice().to_vec() };
         if !block.is_empty() {
-            self.closed.reserve_exact(usize::from(self.closed.is_empty()));
+            // Most bodies have one block, but the first push would allocate several slots.
+            if self.closed.is_empty() {
+                self.closed.reserve_exact(1);
+            }
             self.closed.push_back((offset, Bytes::from(block)));
         }
     }
@@ -100,6 +103,7 @@ impl Blocks {
         body_size(self.open_offset() - self.start()) + allocation_size(self.open.capacity())
     }
 
+    /// The offset in the body at which the open block starts.
     fn open_offset(&self) -> u64 {
         self.end - self.open.len() as u64
     }

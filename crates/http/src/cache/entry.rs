@@ -200,7 +200,10 @@ impl Entry {
 
     /// The age of the response at its first soft purge, in microseconds.
     pub fn purged_at_age_us(&self) -> Option<u64> {
-        Some(self.purged_at_age.load(Relaxed)).filter(|age| *age != u64::MAX)
+        match self.purged_at_age.load(Relaxed) {
+            u64::MAX => None,
+            age => Some(age),
+        }
     }
 
     /// What the response can be used for at `now`. After a failed revalidation, `stale-if-error`
@@ -297,11 +300,13 @@ impl Entry {
         is_outdated.fetch_or(is_newer, Relaxed);
     }
 
-    /// When the response starts to give way to live ones, depending on whether it `is_reused`.
+    /// The time from which the response is evicted before unexpired responses. A response that
+    /// `is_reused` also keeps its place while it can be served stale or revalidated.
     pub(super) fn expires_at(&self, is_reused: bool) -> Instant {
         let Freshness { lifetime, stale_while_revalidate, stale_if_error, .. } =
             self.current_freshness();
-        let grace = self.head.validators().next().map_or(Duration::ZERO, |_| REVALIDATION_GRACE);
+        let can_revalidate = self.head.validators().next().is_some();
+        let grace = if can_revalidate { REVALIDATION_GRACE } else { Duration::ZERO };
         // A response without a lifetime was stored only to be used while it is stale.
         let max_age = if is_reused || lifetime.is_zero() {
             lifetime + stale_while_revalidate.max(stale_if_error).max(grace)
@@ -311,7 +316,7 @@ impl Entry {
         self.fetched_at + self.age_offset() + max_age.saturating_sub(self.freshness.reported_age)
     }
 
-    /// Whether the response gives way to live ones.
+    /// Whether `expires_at` has passed, so that the response is among the first to be evicted.
     pub(super) fn is_expired(&self, now: Instant) -> bool {
         now >= self.expires_at(self.last_used.load(Relaxed) > 0)
     }
@@ -331,6 +336,7 @@ impl Entry {
         (!self.is_expired(now), seconds > 0, self.fetched_at + Duration::from_secs(seconds))
     }
 
+    /// Converts `at` to milliseconds after `fetched_at`, the form in which deadlines are stored.
     fn millis_at(&self, at: Instant) -> u64 {
         self.elapsed(at).as_millis() as u64
     }

@@ -96,10 +96,13 @@ impl Handle {
         if registered.is_some_and(|outcome| Arc::ptr_eq(outcome, &self.outcome)) {
             index.fills.remove(&self.slot).is_some()
         } else {
+            // `stop_sharing` may have moved this fill, and another fill may have taken its slot.
             index.fills.remove(&self.unshared_slot()).is_some()
         }
     }
 
+    /// Moves the fill to a slot that no other request looks up. It stays in the index, so that a
+    /// purge can still cancel it.
     fn stop_sharing(&self, store: &Store) {
         let mut index = store.index.lock();
         if self.unregister(&mut index) {
@@ -112,7 +115,8 @@ impl Handle {
     }
 }
 
-/// The address of a value is unique while the value exists.
+/// An ID that no other fill has. It is the address of `outcome`, which is unique while the fill
+/// exists.
 fn unshared_id(outcome: &Arc<OutcomeSender>) -> FillId {
     FillId::Unshared(Arc::as_ptr(outcome).addr())
 }
@@ -196,6 +200,7 @@ impl Fill {
 impl Drop for Fill {
     fn drop(&mut self) {
         self.handle.unregister(&mut self.store.index.lock());
+        // If no outcome was published, release the waiters with `NotShared`.
         self.handle.outcome.send_if_modified(|outcome| {
             let is_pending = outcome.is_none();
             outcome.get_or_insert(FillOutcome::NotShared);

@@ -93,6 +93,7 @@ impl PurgeHistory {
         tags.iter().any(|tag| times.tags.get(*tag) >= Some(start))
     }
 
+    /// Hashes the path and query of a resource URL, without its host.
     fn hash_target(&self, url: &str) -> u64 {
         self.hasher.hash_one(url.split(HOST_SEPARATOR).next().unwrap_or_default())
     }
@@ -108,10 +109,14 @@ struct RecentTimes {
 }
 
 impl RecentTimes {
+    /// The latest time at which `hash` may have been purged. A forgotten time counts for every
+    /// hash.
     fn get(&self, hash: u64) -> Option<Instant> {
         self.current.get(&hash).max(self.previous.get(&hash)).copied().max(self.forgotten)
     }
 
+    /// Records `at` for `hash`, unless a later time is known. If the current generation is full,
+    /// the previous one is forgotten first.
     fn raise(&mut self, hash: u64, at: Instant) {
         if self.current.len() >= MIN_REMEMBERED {
             let dropped = std::mem::replace(&mut self.previous, std::mem::take(&mut self.current));

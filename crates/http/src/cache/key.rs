@@ -100,13 +100,17 @@ pub(super) fn write_target(out: &mut String, raw_path: &str, query: Option<&str>
     out.push_str(path::normalize(raw_path).as_deref().unwrap_or(raw_path));
     if let Some(query) = query {
         out.push('?');
-        match query.is_ascii() {
-            true => out.push_str(query),
-            // Browsers percent-encode these bytes, but other clients and operators may not.
-            false => query.bytes().for_each(|byte| match byte.is_ascii() {
-                true => out.push(byte.into()),
-                false => out.push_str(&format!("%{byte:02X}")),
-            }),
+        if query.is_ascii() {
+            out.push_str(query);
+            return;
+        }
+        // Browsers percent-encode non-ASCII bytes, but other clients and operators may not.
+        for byte in query.bytes() {
+            if byte.is_ascii() {
+                out.push(byte.into());
+            } else {
+                out.push_str(&format!("%{byte:02X}"));
+            }
         }
     }
 }

@@ -85,7 +85,10 @@ pub fn parse_url_pattern(text: &str) -> Result<UrlPattern, PurgeError> {
             let mut host = String::new();
             write_host(&mut host, authority);
             // A lone dot leaves nothing.
-            Some(Some(host).filter(|host| !host.is_empty()).ok_or(PurgeError::Url)?)
+            if host.is_empty() {
+                return Err(PurgeError::Url);
+            }
+            Some(host)
         }
         _ => return Err(PurgeError::Url),
     };

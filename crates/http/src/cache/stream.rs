@@ -130,7 +130,8 @@ impl State {
         self.charge.set(self.blocks.size());
     }
 
-    /// Reacts to the progress or the departure of a reader.
+    /// Lets the blocks be freed that a reader no longer needs, after it has advanced or left. The
+    /// writer does that when it is woken, unless it has already finished.
     fn on_reader_change(&mut self) {
         match self.phase {
             Phase::Relayed => self.discard_consumed(),
@@ -143,7 +144,9 @@ impl State {
     }
 
     fn wake_writer(&mut self) {
-        self.writer.take().into_iter().for_each(Waker::wake);
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
     }
 }
 
@@ -195,6 +198,8 @@ impl StreamWriter {
     pub fn append(&self, data: &[u8]) -> bool {
         let mut state = self.0.state.lock();
         let is_relaying = matches!(state.phase, Phase::Relaying);
+        // Relayed data gets blocks of exactly its size, which can be freed as soon as they are
+        // read.
         let length =
             if is_relaying { Some(state.blocks.end() + data.len() as u64) } else { self.0.length };
         state.blocks.append(data, length);
@@ -268,13 +273,16 @@ impl StreamWriter {
     pub fn finish(self, trailers: Option<HeaderList>) -> Option<Arc<Content>> {
         let state = &mut *self.0.state.lock();
         state.trailers = trailers;
-        let content = matches!(state.phase, Phase::Retaining).then(|| {
-            let empty = state.charge.account().charge(0);
-            let charge = std::mem::replace(&mut state.charge, empty);
-            Content::new(std::mem::take(&mut state.blocks), charge)
-        });
-        state.phase = content.clone().map_or(Phase::Relayed, Phase::Retained);
-        content
+        if !matches!(state.phase, Phase::Retaining) {
+            state.phase = Phase::Relayed;
+            return None;
+        }
+        // The content takes over the blocks and the memory that is charged for them.
+        let empty = state.charge.account().charge(0);
+        let charge = std::mem::replace(&mut state.charge, empty);
+        let content = Content::new(std::mem::take(&mut state.blocks), charge);
+        state.phase = Phase::Retained(Arc::clone(&content));
+        Some(content)
     }
 }
 

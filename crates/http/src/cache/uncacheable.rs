@@ -141,6 +141,8 @@ impl UncacheableUrls {
         UncacheableUrls { hasher: RandomState::new(), responses: Cache::new(MAX_URLS) }
     }
 
+    /// Remembers that the `response` for `key` was not stored. A representative response also
+    /// starts or widens the prediction of which requests will get such a response.
     pub(super) fn record(&self, key: &CacheKey, response: UncacheableResponse) {
         let (url, context) = (self.hash(&key.url), self.hasher.hash_one(&key.context));
         let UncacheableResponse { profile, at, .. } = response;

@@ -40,6 +40,7 @@ pub fn has_strong_validator(head: &StoredHead) -> bool {
     head.fields.get("etag").map_or_else(|| has_strong_date(head), |etag| etag.starts_with(b"\""))
 }
 
+/// Whether `Last-Modified` is a strong validator (RFC 9110, section 8.8.2.2).
 fn has_strong_date(head: &StoredHead) -> bool {
     let Some(modified_at) = head.fields.get("last-modified").and_then(date::parse) else {
         return false;

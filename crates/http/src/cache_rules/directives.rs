@@ -77,6 +77,7 @@ impl Directives {
     pub(super) fn add_cdn_restrictions(&mut self, fields: Fields<'_>, is_valid: bool) {
         let members =
             values(fields, "cdn-cache-control").flat_map(|line| split_directives(line, false));
+        // In a structured field, `=?0` means false, and turns the directive off.
         members.filter(|member| !member.ends_with(b"=?0")).for_each(|member| {
             // A valid `s-maxage` overrides `max-age`, so only a malformed lifetime is a limit.
             let max_lifetime = self.max_lifetime;

@@ -25,6 +25,7 @@ impl Store {
             // The process is being replaced, and stores nothing more.
             Pressure::None
         } else if unstored > max_size / 16 * 9 {
+            // The reserve for small responses lies between 8/16 and 10/16 of the limit.
             Pressure::Critical
         } else if unstored + max_object.min(max_size / 4) > max_size / 2 {
             Pressure::High

@@ -52,12 +52,16 @@ impl Index {
 
     /// Takes the next URL that may have expired by `now`.
     pub(super) fn pop_expiry(&mut self, now: Instant) -> Option<Arc<str>> {
-        self.expiries.first().filter(|(at, _)| *at <= now)?;
+        let (earliest, _) = self.expiries.first()?;
+        if *earliest > now {
+            return None;
+        }
         self.expiries.pop_first().map(|(_, url)| url)
     }
 
     /// The fetches for `url`.
     pub(super) fn fill_ids(&self, url: &Arc<str>) -> impl Iterator<Item = &FillId> {
+        // `Unshared(0)` is the lowest ID, so the range starts at the first fetch for this URL.
         let from_url = self.fills.range((Arc::clone(url), FillId::Unshared(0))..);
         from_url.map_while(move |((other, id), _)| (other == url).then_some(id))
     }

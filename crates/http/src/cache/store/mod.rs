@@ -193,6 +193,7 @@ impl Store {
     pub fn route_counters(&self, name: &str) -> Arc<RouteCounters> {
         let mut counters = self.counters.lock();
         counters.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            // Drop the entries of removed routes before the map has to grow.
             if counters.len() == counters.capacity() {
                 counters.retain(|_, route| route.strong_count() > 0);
             }
@@ -229,6 +230,7 @@ impl Store {
         if replaced.is_some_and(|replaced| replaced.entry.fetched_at > stored.entry.fetched_at) {
             return;
         }
+        // The URL was requested before, so the new response counts as reused for eviction.
         if replaced.is_some() {
             stored.entry.touch(stored.entry.fetched_at);
         }
@@ -243,7 +245,9 @@ impl Store {
         let previous_size = self.resources.peek(&**url).map_or(0, |previous| previous.size);
         self.evict(index, resource.size.saturating_sub(previous_size));
         let previous = self.resources.peek(&**url);
-        previous.iter().for_each(|previous| index.remove(url, previous));
+        if let Some(previous) = &previous {
+            index.remove(url, previous);
+        }
         if resource.variants().is_empty() {
             self.resources.remove(&**url);
         } else {
@@ -266,6 +270,7 @@ impl Store {
                 .unstored_bytes()
                 .saturating_sub(incoming)
                 .min(index.max_size / 8 * MAX_UNSTORED_EIGHTHS);
+            // The capacity must be a nonzero multiple of 8; see `HOT_SHARE`.
             let capacity = ((index.max_size - unstored) as u64 / 8).max(1) * 8;
             self.evict_expired(index, capacity.saturating_sub(incoming as u64), time::now());
             if capacity != self.resources.capacity() {

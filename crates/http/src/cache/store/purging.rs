@@ -36,6 +36,7 @@ impl Store {
     pub fn register_ignored_query(&self, names: &Arc<IgnoredNames>) -> Arc<IgnoredNames> {
         let mut lists = self.ignored_queries.lock();
         lists.get(names.id()).and_then(Weak::upgrade).unwrap_or_else(|| {
+            // Drop the lists that no route uses before the map has to grow.
             if lists.len() == lists.capacity() {
                 lists.retain(|_, list| list.strong_count() > 0);
             }
@@ -81,6 +82,7 @@ impl Store {
         let action = Action { issued_at: now, is_soft: false, ignored_query: None };
         self.history.record_invalidation(url, now);
         self.purge_url(&mut self.index.lock(), &url.into(), action);
+        // Routes with `ignore_query` store the resource under a URL with fewer parameters.
         if url.contains('?')
             && !self.ignored_queries.lock().is_empty()
             && let Some((target, host)) = url.rsplit_once(HOST_SEPARATOR)
@@ -144,6 +146,8 @@ impl Store {
         }
     }
 
+    /// Purges all responses for the URLs that have the hashed `tag`, and returns their number.
+    /// Waiting threads can take the lock between batches.
     fn purge_tag(&self, tag: u64, action: Action<'_>) -> u64 {
         let mut index = self.index.lock();
         let (mut from, mut removed) = (Included((tag, Arc::from(""))), 0);
