@@ -192,7 +192,8 @@ impl FieldBlock {
         }
         self.pseudo_text.push_str(str::from_utf8(value).ok()?);
         let range = start..self.pseudo_text.len() as u32;
-        self.pseudo_ranges[pseudo as usize].replace(range).is_none().then_some(())
+        let is_repeated = self.pseudo_ranges[pseudo as usize].replace(range).is_some();
+        if is_repeated { None } else { Some(()) }
     }
 }
 

@@ -64,6 +64,7 @@ impl<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64>
         let refill = elapsed / Self::NANOS_PER_TOKEN;
         self.refilled_at += Duration::from_nanos(refill * Self::NANOS_PER_TOKEN);
         let refilled = (self.tokens + refill as i64).min(CAPACITY);
+        // Earned tokens can exceed `CAPACITY`, and a refill must not take them away.
         self.tokens = self.tokens.max(refilled) - i64::from(tokens);
         self.tokens >= 0
     }

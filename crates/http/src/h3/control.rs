@@ -132,7 +132,8 @@ impl OpenedTypes {
 }
 
 impl ControlParser {
-    /// Returns the number of frames that start in `input`.
+    /// Validates the next bytes of the control stream, and returns the number of frames that start
+    /// in them.
     fn receive(&mut self, mut input: &[u8]) -> Result<u32, ErrorCode> {
         let mut count = 0;
         while let Some(part) = self.frames.read(&mut input) {
@@ -169,6 +170,8 @@ impl ControlParser {
         }
     }
 
+    /// Validates the buffered payload of a complete control frame. The ID in GOAWAY must never
+    /// increase, and the maximum push ID must never decrease.
     fn end_frame(&mut self, kind: u64) -> Result<(), ErrorCode> {
         let integers = decode_integers(&std::mem::take(&mut self.payload))?;
         match (kind, integers.as_slice()) {
@@ -201,6 +204,7 @@ fn require(condition: bool, error: ErrorCode) -> Result<(), ErrorCode> {
     if condition { Ok(()) } else { Err(error) }
 }
 
+/// Encodes a frame of type `kind` whose payload consists of variable-length `integers`.
 fn encode_integers(kind: u64, integers: &[u64]) -> Vec<u8> {
     let mut payload = Vec::new();
     integers.iter().for_each(|integer| encode_varint(&mut payload, *integer));

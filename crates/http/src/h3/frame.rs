@@ -90,6 +90,7 @@ pub fn encode(kind: u64, payload: &[u8]) -> Vec<u8> {
 /// Appends a variable-length integer (RFC 9000, section 16). `value` must be below 2^62.
 pub(super) fn encode_varint(out: &mut Vec<u8>, value: u64) {
     let length = varint_len(value);
+    // The top two bits hold the base-2 logarithm of the length in bytes.
     let tagged = value | u64::from(length.ilog2()) << (8 * length - 2);
     out.extend_from_slice(&tagged.to_be_bytes()[8 - length..]);
 }

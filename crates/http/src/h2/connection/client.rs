@@ -243,12 +243,14 @@ impl Connection<Client> {
         if self.role.wanted_id <= self.role.confirmed_id || self.role.probed_id.is_some() {
             return None;
         }
-        let allowed_at = self.role.last_probe_at.map(|last| last + MIN_PROBE_INTERVAL);
-        let allowed_at = allowed_at.filter(|allowed_at| *allowed_at > now);
-        if allowed_at.is_none() {
-            self.send_probe(now);
+        if let Some(last) = self.role.last_probe_at {
+            let allowed_at = last + MIN_PROBE_INTERVAL;
+            if allowed_at > now {
+                return Some(allowed_at);
+            }
         }
-        allowed_at
+        self.send_probe(now);
+        None
     }
 
     /// Resets the released streams whose END_STREAM is overdue, and returns the progress since the

@@ -17,6 +17,8 @@ const MAX_FRAME_SIZE_LIMIT: usize = (1 << 24) - 1;
 pub(super) const WAKE_UP_PING: &[u8] = b"finished";
 
 impl<R: Role> Connection<R> {
+    /// Charges a control frame to the flood limit, and then validates and applies it. An error
+    /// closes the connection.
     pub(super) fn receive_control(
         &mut self,
         header: FrameHeader,
@@ -72,6 +74,7 @@ impl<R: Role> Connection<R> {
                     Ok(())
                 }
             }
+            // The type is known, but the payload has the wrong length for it.
             (..=kind::CONTINUATION, _) => Err(ErrorCode::FRAME_SIZE_ERROR),
             // Unknown types are extensions (section 5.5).
             _ => Ok(()),

@@ -94,9 +94,11 @@ impl Output {
     ) {
         let bytes = self.buffer();
         let start = bytes.len();
+        // Leave room for the frame header, which is filled in once the length is known.
         bytes.extend_from_slice(&[0; HEADER_LEN]);
         write(&mut encoder.start_block(bytes));
         let block_start = start + HEADER_LEN;
+        // The part that does not fit in one frame follows in CONTINUATION frames.
         let overflow = bytes.split_off(bytes.len().min(block_start + MAX_PAYLOAD_LEN));
         let flags = (u8::from(ends_stream) * flag::END_STREAM)
             | (u8::from(overflow.is_empty()) * flag::END_HEADERS);
@@ -167,7 +169,8 @@ impl Output {
         }
     }
 
-    /// The buffer to append to.
+    /// Returns the buffer to append to, and wakes the task that will send it. A connection without
+    /// a buffer borrows the thread's spare one.
     fn buffer(&mut self) -> &mut Vec<u8> {
         self.wake();
         if self.bytes.capacity() == 0 {

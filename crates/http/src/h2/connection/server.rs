@@ -139,7 +139,9 @@ impl Connection<Server> {
     /// Takes the oldest waiting request. Returns `None` if there is none, or if `next_accept` does
     /// not allow it yet.
     pub fn accept(&mut self, now: Instant) -> Option<AcceptedRequest> {
-        self.next_accept(now).filter(|time| *time <= now)?;
+        if self.next_accept(now)? > now {
+            return None;
+        }
         let (id, head) = self.role.waiting.pop_front()?;
         self.role.waiting_memory -= waiting_memory(&head);
         if self.role.waiting.is_empty() {
@@ -270,6 +272,8 @@ impl Connection<Server> {
     fn charge_cancellation(&mut self, id: StreamId, now: Instant) -> Result<(), ErrorCode> {
         match self.streams.get(&id).map(|stream| stream.state) {
             Some(Progress::Waiting) => {
+                // Move the request to the front. It only needs to be logged, so it must not wait
+                // behind throttled requests.
                 let waiting = &mut self.role.waiting;
                 let position = waiting.iter().rposition(|(waiting_id, _)| *waiting_id == id);
                 if let Some(request) = position.and_then(|position| waiting.remove(position)) {
@@ -287,6 +291,8 @@ impl Connection<Server> {
 }
 
 impl Server {
+    /// Counts a stream that ended before its request was started. Fails if the client has exceeded
+    /// the flood limit for such streams.
     fn charge_unstarted_stream(&mut self, now: Instant) -> Result<(), ErrorCode> {
         let is_allowed = self.limits.unstarted_streams.spend(1, now);
         if is_allowed { Ok(()) } else { Err(ErrorCode::ENHANCE_YOUR_CALM) }

@@ -20,9 +20,9 @@ impl ReceiveWindow {
 
     /// Accounts for `length` received bytes. Returns `false` if they exceed the window.
     pub(super) fn receive(&mut self, length: usize) -> bool {
-        let rest = self.available.checked_sub(length as u32);
-        self.available = rest.unwrap_or(self.available);
-        rest.is_some()
+        let Some(rest) = self.available.checked_sub(length as u32) else { return false };
+        self.available = rest;
+        true
     }
 
     /// Accounts for `length` consumed bytes. Returns the increment for a WINDOW_UPDATE once it is

@@ -40,8 +40,8 @@ impl WriteQueue {
 impl<R: Role> Connection<R> {
     /// The bytes that [`Connection::poll_write`] would accept now.
     pub fn write_capacity(&self, id: StreamId) -> usize {
-        let capacity = |stream| self.writers.capacity(stream, self.data_capacity());
-        self.streams.get(&id).map(AsRef::as_ref).map_or(0, capacity)
+        let Some(stream) = self.streams.get(&id) else { return 0 };
+        self.writers.capacity(stream.as_ref(), self.data_capacity())
     }
 
     /// Sends as much of `data` as the stream may, and returns that length. With `is_last`, accepting

@@ -185,6 +185,8 @@ impl RequestParser {
         Ok(())
     }
 
+    /// Decodes a field section, and stores it as the head or the trailers. `is_truncated` means
+    /// that the section was cut off at the size limit.
     fn decode_section(&mut self, section: &[u8], is_truncated: bool) -> Result<(), ErrorCode> {
         let mut builder = BlockBuilder::new(section.len(), self.max_section_size);
         let decoded = qpack::decode(section, |field| builder.push(field) <= self.max_section_size);
