@@ -35,6 +35,8 @@ impl RequiredHeader {
         copies.map(|field| self.accepts(field.value)).reduce(|a, b| a & b).unwrap_or(false)
     }
 
+    /// Whether `value` is one of the secrets. All of them are compared, so that the time does not
+    /// reveal which one matched.
     fn accepts(&self, value: &[u8]) -> bool {
         let hash = digest(&SHA256, value);
         let results = self.hashes.iter().map(|known| verify_slices_are_equal(known, hash.as_ref()));

@@ -54,8 +54,8 @@ impl AcceptEncoding {
                 best = Some((*encoding, weight));
             }
         }
-        best.filter(|(_, weight)| *weight >= self.identity.unwrap_or(0))
-            .map(|(encoding, _)| encoding)
+        let (encoding, weight) = best?;
+        if weight >= self.identity.unwrap_or(0) { Some(encoding) } else { None }
     }
 }
 

@@ -22,7 +22,8 @@ pub struct HeaderChanges {
 impl HeaderChanges {
     /// The changes for an eligible response with these `fields`.
     pub(super) fn new(fields: &[Field<'_>], encoding: Option<ContentEncoding>) -> Self {
-        let etag = encoding.and_then(|_| strong_etag(fields));
+        // A strong tag identifies exact bytes, which compression changes.
+        let etag = if encoding.is_some() { strong_etag(fields) } else { None };
         Self { encoding, etag: etag.map(to_weak_etag), vary: updated_vary(fields), length: None }
     }
 

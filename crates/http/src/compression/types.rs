@@ -105,6 +105,7 @@ impl std::error::Error for MediaTypeError {}
 impl MediaTypes {
     /// The types that match any of `patterns`.
     pub fn from_patterns(mut patterns: Vec<String>) -> Self {
+        // Matching supports only one wildcard, so `*/*` becomes `*`.
         patterns.iter_mut().filter(|pattern| *pattern == ANY).for_each(|any| any.truncate(1));
         Self { patterns }
     }

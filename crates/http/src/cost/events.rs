@@ -58,6 +58,8 @@ impl EventScanner {
         self.json.cost()
     }
 
+    /// Handles a line ending. An empty line ends the event, and the data lines of one event are
+    /// joined by newlines.
     fn end_line(&mut self) {
         match std::mem::replace(&mut self.line, Line::Prefix(0)) {
             Line::Prefix(0) => self.json.end_document(),

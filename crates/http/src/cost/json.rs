@@ -147,6 +147,7 @@ impl JsonScanner {
         self.next = Role::Ignored;
     }
 
+    /// Leaves an object or array. Leaving the root ends the document.
     fn close(&mut self) {
         self.next = Role::Ignored;
         if self.skipped_depth > 0 {
@@ -193,6 +194,8 @@ impl JsonScanner {
         length
     }
 
+    /// Appends `bytes` to the current token, unless it is ignored. One byte beyond the limit is
+    /// kept to mark an oversized token.
     fn extend_token(&mut self, bytes: &[u8]) {
         if self.next != Role::Ignored {
             let room = MAX_TOKEN_LEN + 1 - self.token.len();
@@ -200,6 +203,8 @@ impl JsonScanner {
         }
     }
 
+    /// Handles a complete string or literal. A member name on the path selects the next value, and
+    /// a value at the end of the path becomes the cost.
     fn end_token(&mut self) {
         let wanted = self.path.get(self.containers.len() - 1).map(String::as_bytes);
         let is_wanted_name = self.next == Role::Name

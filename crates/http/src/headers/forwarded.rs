@@ -52,6 +52,8 @@ pub(crate) fn can_append_to(value: &[u8]) -> bool {
 }
 
 impl<'b> Element<'b> {
+    /// Parses the `name=value` pairs of one element, which semicolons outside quotes separate.
+    /// Unknown names are ignored. Returns `None` if a pair is malformed.
     fn parse(text: &'b [u8]) -> Option<Self> {
         let (mut element, mut quoted) = (Self::default(), false);
         let pairs = std::str::from_utf8(text).ok()?.split(|character: char| {

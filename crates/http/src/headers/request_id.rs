@@ -54,7 +54,8 @@ pub fn from_header<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
     if is_valid { std::str::from_utf8(field.value).ok() } else { None }
 }
 
-/// Converts all eight digits in one word, which avoids the cache misses of a lookup table.
+/// Formats `number` as eight lowercase hex digits. They are computed together in one word, which
+/// avoids the cache misses of a lookup table.
 #[inline]
 pub(super) fn hex_digits(number: u32) -> [u8; 8] {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);

@@ -68,6 +68,7 @@ impl SpanContext {
         let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
         encode_hex(&mut text[3..35], &self.trace_id);
         encode_hex(&mut text[36..52], &self.span_id);
+        // The known flags are at most 3, so they change only the last digit.
         text[54] += self.flags;
         text
     }
@@ -140,10 +141,14 @@ pub fn state_members<'f>(
 
 /// Whether `fields` has a `tracestate` that is valid and not empty.
 pub fn has_valid_state<'f>(fields: impl Iterator<Item = Field<'f>>) -> bool {
-    let count = state_members(fields).try_fold(0, |count, member| {
-        (count < MAX_STATE_MEMBERS && is_valid_member(member)).then_some(count + 1)
-    });
-    count.is_some_and(|count| count > 0)
+    let mut count = 0;
+    for member in state_members(fields) {
+        count += 1;
+        if count > MAX_STATE_MEMBERS || !is_valid_member(member) {
+            return false;
+        }
+    }
+    count > 0
 }
 
 /// Whether `member` is a valid `key=value` entry of `tracestate` (W3C Trace Context).
@@ -171,6 +176,7 @@ fn decode_hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
     Some(std::array::from_fn(|index| value(2 * index) << 4 | value(2 * index + 1)))
 }
 
+/// Writes `id`, whose length must be a multiple of 4, to `out` as lowercase hex digits.
 fn encode_hex(out: &mut [u8], id: &[u8]) {
     for (digits, word) in out.chunks_exact_mut(8).zip(id.as_chunks::<4>().0) {
         digits.copy_from_slice(&hex_digits(u32::from_be_bytes(*word)));

@@ -29,7 +29,8 @@ pub enum KeyValues<'v> {
 }
 
 impl KeyValues<'_> {
-    /// Adds the reading of a backend that finds no value, unless the request has the exact name.
+    /// Adds an empty value if the request has the name only in another spelling, because a strict
+    /// backend then finds no key.
     fn or_absent(self, has_exact_name: bool) -> Self {
         match self {
             KeyValues::One(value) if !has_exact_name => KeyValues::Two([value, b""]),
@@ -149,6 +150,7 @@ fn trim_cookie_value(value: &[u8]) -> &[u8] {
     }
 }
 
+/// The value of the query `parameter`, if a backend could take its name for `name`.
 fn parameter_value<'q>(parameter: &'q str, name: &str) -> Option<&'q [u8]> {
     let (other, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     is_spelling(other.as_bytes(), name).then_some(value.as_bytes())
@@ -222,6 +224,8 @@ fn is_spelling(encoded: &[u8], name: &str) -> bool {
         && stem.iter().copied().map(fold).eq(name.bytes().map(fold))
 }
 
+/// Returns `One` if all `values` are equal, `Ambiguous` if they differ, and `Absent` if there are
+/// none.
 fn only_value<'v>(mut values: impl Iterator<Item = &'v [u8]>) -> KeyValues<'v> {
     let Some(first) = values.next() else { return KeyValues::Absent };
     if values.all(|value| value == first) { KeyValues::One(first) } else { KeyValues::Ambiguous }

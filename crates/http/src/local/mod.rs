@@ -225,6 +225,7 @@ impl<'a> LocalResponse<'a> {
             return page.format().content_type();
         }
         let (status, phrase, id) = (self.status, reason_phrase(self.status), hop.request_id);
+        // Each part is a literal, followed by a value that is escaped for the format.
         let mut write_escaped = |escape: fn(&mut Vec<u8>, &str), parts: &[(&str, &str)]| {
             for (literal, value) in parts {
                 out.extend_from_slice(literal.as_bytes());
@@ -300,6 +301,7 @@ pub fn write_rate_limit_headers(out: &mut impl FieldSink, limits: &[RateLimit<'_
     if limits.is_empty() {
         return;
     }
+    // Each limit becomes its quoted name and up to four parameters. An empty key is padding.
     let mut write_list =
         |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
             out.add_with(name, |out| {

@@ -82,6 +82,8 @@ impl ReversePrefix {
         (mapped != cookie).then_some(mapped)
     }
 
+    /// The public form of a cookie's `Path`, or `None` to leave it unchanged. A path that covers
+    /// the entire backend prefix becomes the public prefix.
     fn map_cookie_path(&self, path: &[u8]) -> Option<Vec<u8>> {
         let directory = path.strip_suffix(b"/").unwrap_or(path);
         // `/` reaches the public prefix unchanged, and may be meant for other routes too.
@@ -93,6 +95,8 @@ impl ReversePrefix {
         self.map_path(if covers_backend { &self.backend } else { path })
     }
 
+    /// Replaces the backend prefix of `path` with the public prefix. Returns `None` if `path` is
+    /// outside the backend prefix.
     fn map_path(&self, path: &[u8]) -> Option<Vec<u8>> {
         let rest = below(path, &self.backend)?;
         if !self.public.is_empty() {

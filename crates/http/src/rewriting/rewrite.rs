@@ -31,6 +31,7 @@ impl Rewrite {
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
         let template = Template::parse_rewrite(text)?;
         let rewrite = Rewrite { keeps_query: !template.has_query(), template };
+        // A trial run rejects templates whose own text is invalid or has a dot segment.
         rewrite.apply("/", None, Some(&Captures::sample())).ok_or(TemplateError::NotAPath)?;
         Ok(rewrite)
     }
@@ -69,8 +70,10 @@ impl Rewrite {
         }
         let query = if self.keeps_query {
             query
+        } else if new_query.is_empty() {
+            None
         } else {
-            Some(new_query).filter(|query| !query.is_empty())
+            Some(new_query)
         };
         Some(Target { path: normalize(path).ok()?.into_owned(), query: query.map(str::to_owned) })
     }

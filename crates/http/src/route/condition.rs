@@ -180,6 +180,7 @@ impl ValueRegex {
         built.map(ValueRegex).map_err(|error| describe_regex_error(&error))
     }
 
+    /// Recompiles the expression to ignore case, unless it tests for uppercase letters on purpose.
     fn ignoring_case(self) -> Self {
         // An expression such as `[A-Z]` looks for any uppercase letter. It would match every value.
         let detects_uppercase = self.0.is_match(b"xXx") && !self.0.is_match(b"xxx");

@@ -142,6 +142,7 @@ impl<'a> HeaderReading<'a> {
         fields
     }
 
+    /// A copy of this reading in which the header `name` has `value`.
     fn with(&self, name: &'a str, value: Value<'a>) -> Self {
         HeaderReading(self.0.iter().cloned().chain([(name, value)]).collect())
     }

@@ -20,6 +20,7 @@ impl HostPattern {
         other.includes_names_of(self).then(|| HostPattern { port, ..self.clone() })
     }
 
+    /// Whether this pattern matches every host name that `other` matches. Ports are ignored.
     fn includes_names_of(&self, other: &HostPattern) -> bool {
         match other.name.strip_suffix(self.name.as_str()) {
             Some("") => self.wildcard == other.wildcard,

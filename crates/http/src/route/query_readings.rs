@@ -101,6 +101,8 @@ fn last_of_each<'a: 'b, 'b>(pairs: impl Iterator<Item = &'b Pair<'a>>) -> Vec<Pa
     last.into_iter().collect()
 }
 
+/// Builds a query string from `pairs`. Only the names are percent-encoded, because the values still
+/// are.
 fn join(pairs: &[Pair<'_>]) -> String {
     let mut query = String::new();
     for (name, value) in pairs {

@@ -104,7 +104,8 @@ impl Position {
     }
 }
 
-/// The part for capture `group`, which follows the parts `before`.
+/// Creates the part for capture `group`, which follows the parts `before`. Fails if the capture
+/// would be in the host of a URL, where a client could use it to choose the site.
 pub(super) fn parse(group: usize, before: &[Part]) -> Result<Part, TemplateError> {
     // Only literal text and `{path}` are certain to end a host. Other values can be empty.
     let last_delimiter = before.iter().rev().find_map(|part| match part {

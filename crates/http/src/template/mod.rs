@@ -365,6 +365,8 @@ impl Template {
         }
     }
 
+    /// Whether a `;` in the output of `part` must be percent-encoded, because it would start
+    /// another cookie or attribute.
     fn encodes_semicolons(&self, part: &Part) -> bool {
         match part {
             Part::Text(_) => false,
@@ -458,6 +460,8 @@ fn find_placeholder(text: &str) -> Result<&'static str, TemplateError> {
     Err(TemplateError::Unknown { word: text.to_owned(), meant: suggest_placeholder(&lower) })
 }
 
+/// The replacement for the unknown placeholder `name`: the equivalent of another proxy's variable,
+/// or else a similarly spelled placeholder.
 fn suggest_placeholder(name: &str) -> Option<&'static str> {
     if let Some((_, meant)) = ALIASES.iter().find(|(alias, _)| *alias == name) {
         return Some(*meant);
@@ -470,6 +474,8 @@ fn suggest_placeholder(name: &str) -> Option<&'static str> {
 
 /// The Levenshtein edit distance.
 fn edit_distance(one: &str, other: &str) -> usize {
+    // `row[j]` is the distance between the bytes of `one` so far and the first `j` bytes of
+    // `other`.
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (i, a) in one.bytes().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], i + 1);

@@ -97,6 +97,7 @@ struct Analysis<'p> {
 }
 
 impl Analysis<'_> {
+    /// The part of the budget that has been used, in comparisons of two routes.
     fn work(&self) -> usize {
         self.comparisons + self.search.visited_states * STATE_COST
     }
@@ -110,6 +111,7 @@ impl Analysis<'_> {
         let on_port = host_on_shared_port(&plan.host, other).map(Some);
         let mut excluded = Vec::new();
         while let Some(path) = self.search.find(stem, &[&plan.path, &other.path], &excluded)? {
+            // The result does not depend on the path, so it is checked only in the first round.
             if excluded.is_empty() && self.is_exception(winner, protected)? {
                 break;
             }
@@ -163,7 +165,7 @@ impl<'p> StemIndex<'p> {
         index
     }
 
-    /// The routes of `host` with whose stem `path` starts.
+    /// The routes of `host` whose stem is a prefix of `path`.
     fn above<'a>(
         &'a self,
         host: &Option<HostPattern>,

@@ -144,7 +144,7 @@ impl<'p> PathSearch<'p> {
 }
 
 impl Automaton<'_> {
-    /// The state after the start of a path.
+    /// The state after reading `text` as the start of a path.
     fn read(&self, text: &str) -> Result<State, TooComplex> {
         let start = match self {
             Automaton::Literal { .. } => State::Offset(0),

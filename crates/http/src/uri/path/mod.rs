@@ -261,6 +261,7 @@ fn skip_segments(raw_path: &str, depth: usize) -> &str {
     for segment in raw_path.split('/') {
         let end = start + segment.len();
         match dot_count(segment) {
+            // An empty segment or `.` stays at the same level.
             Some(0 | 1) => {}
             // Drop this `..` too, or it would escape the replacement prefix.
             Some(_) if level == 0 => rest_start = None,
@@ -268,8 +269,9 @@ fn skip_segments(raw_path: &str, depth: usize) -> &str {
                 // The last match counts: `/api/../api/x` reaches the prefix twice.
                 (prefix_end, rest_start, level) = (end, None, depth);
             }
-            other => {
-                level = if other.is_some() { level - 1 } else { level + 1 };
+            dots => {
+                // `..` goes up one level, and an ordinary name goes down.
+                level = if dots.is_some() { level - 1 } else { level + 1 };
                 rest_start = rest_start.or(start.checked_sub(1));
             }
         }
