@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::task::{Context, Poll, ready};
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::Interest;
@@ -18,21 +19,62 @@ use super::TcpOptions;
 /// The connection is refused, the address is unreachable, or no file descriptor or local port is
 /// available.
 pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
-    let stream = start_connect(addr, opts).map_err(|error| classify_error(error, addr))?;
-    poll_fn(|cx| stream.poll_write_ready(cx)).await?;
-    // epoll reports a failure in the same event, so a success needs no `SO_ERROR` query.
-    let has_failed = stream.try_io(Interest::ERROR, || Ok(())).is_ok();
-    if has_failed && let Some(error) = stream.take_error()? {
-        return Err(classify_error(error, addr));
-    }
+    let stream = start_connect(addr, opts, HandshakeAck::Immediate)
+        .map_err(|error| classify_error(error, addr))?;
+    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
     Ok(stream)
 }
 
+/// Like [`connect`], but the last ACK of the handshake travels with the first data or the FIN, which
+/// saves a packet. The caller must write or close before it reads.
+///
+/// Later ACKs are delayed too, which can stall a backend that uses Nagle's algorithm for 40 ms. Client
+/// traffic therefore does not use this function.
+///
+/// # Errors
+/// The same as for [`connect`].
+#[doc(hidden)]
+pub async fn connect_with_delayed_ack(
+    addr: SocketAddr,
+    opts: &TcpOptions,
+) -> io::Result<TcpStream> {
+    let stream = start_connect(addr, opts, HandshakeAck::Delayed)
+        .map_err(|error| classify_error(error, addr))?;
+    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
+    Ok(stream)
+}
+
+/// When the kernel acknowledges the backend's SYN.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HandshakeAck {
+    Immediate,
+    Delayed,
+}
+
+/// Ready when the handshake with `addr` has succeeded or failed.
+fn poll_connected(
+    cx: &mut Context<'_>,
+    stream: &TcpStream,
+    addr: SocketAddr,
+) -> Poll<io::Result<()>> {
+    ready!(stream.poll_write_ready(cx))?;
+    // epoll reports a failure in the same event, so a success needs no `SO_ERROR` query.
+    let has_failed = stream.try_io(Interest::ERROR, || Ok(())).is_ok();
+    if has_failed && let Some(error) = stream.take_error()? {
+        return Poll::Ready(Err(classify_error(error, addr)));
+    }
+    Poll::Ready(Ok(()))
+}
+
 /// Sends the SYN. The stream becomes writable when the handshake succeeds or fails.
-fn start_connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
+fn start_connect(addr: SocketAddr, opts: &TcpOptions, ack: HandshakeAck) -> io::Result<TcpStream> {
     let socket =
         Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
     opts.apply_nodelay(&SockRef::from(&socket))?;
+    if ack == HandshakeAck::Delayed {
+        // The connection also works on a kernel without this option.
+        let _ = socket.set_tcp_quickack(false);
+    }
     match socket.connect(&addr.into()) {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
         _ => TcpStream::from_std(socket.into()),
@@ -82,6 +124,18 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_the_delayed_ack_variant_disables_quick_acks() {
+        // A failed connection keeps the option, whereas an open one loses it when its ACK is due.
+        let closed_port = TcpSocket::new_v4().unwrap();
+        closed_port.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = closed_port.local_addr().unwrap();
+        for (ack, is_quick) in [(HandshakeAck::Immediate, true), (HandshakeAck::Delayed, false)] {
+            let stream = start_connect(address, &TcpOptions::default(), ack).unwrap();
+            assert_eq!(SockRef::from(&stream).tcp_quickack().unwrap(), is_quick);
+        }
+    }
 
     #[tokio::test]
     async fn connect_is_refused_until_the_port_listens() {
