@@ -3,7 +3,7 @@
 
 latency  The script replaces the endpoint to which its requests hash, and measures the time from the
          watch event to the first response from another endpoint. Each change follows the previous
-         one immediately, so in a large service it waits for the pause between two batches.
+         one immediately, which is the worst case for a large service.
 rolling  h2load sends 2,000 POST requests per second while 100 nginx processes are replaced one by
          one. Each process is killed 200 ms after it is reported as terminating. The node makes
          only one attempt per request, so retries cannot hide a failure.

@@ -1,6 +1,5 @@
 //! Lists and watches the EndpointSlices of a Kubernetes Service.
 
-mod batches;
 mod ports;
 pub(super) mod slices;
 
@@ -15,7 +14,6 @@ use tidegate_base::common::time;
 use tidegate_config::plan::DiscoveryApi;
 use tokio::time::sleep_until;
 
-use self::batches::Batch;
 use self::ports::{PortSelector, ServicePort};
 use self::slices::Slices;
 use super::client::{Client, run_blocking};
@@ -27,6 +25,9 @@ const LOG_TARGET: &str = "tidegate::node::discovery::kubernetes";
 
 /// The slices are listed again if the version stays the same for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(300);
+/// Publishing a list takes time in proportion to its size, so changes that follow each other closely
+/// are published together. With 5,000 endpoints, each change still applies within 100 ms.
+const BATCH_INTERVAL_PER_ENDPOINT: Duration = Duration::from_micros(16);
 
 /// Follows a service until it must be listed again. Fails if the service cannot be listed.
 pub(super) async fn follow(
@@ -159,27 +160,24 @@ async fn read_events(
     }
     check_status(response.status())?;
     let mut body = response.into_body();
-    let mut batch = Batch::new(time::now());
+    let (mut next_batch, mut has_changes) = (time::now(), false);
     let mut result = Ok(());
     while result.is_ok() && !slices.is_expired() {
         tokio::select! {
             frame = body.frame() => match frame.map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(data)) => {
-                    let has_changed = slices.receive(&data.unwrap_or_default())?;
-                    if has_changed {
-                        batch.add_change();
-                    }
-                }
+                Some(Ok(data)) => has_changes |= slices.receive(&data.unwrap_or_default())?,
                 Some(Err(error)) => result = Err(format!("the watch was interrupted: {error}")),
                 None => break,
             },
-            () = sleep_until(batch.due_at().into()), if batch.has_changes() => {}
+            () = sleep_until(next_batch.into()), if has_changes => {}
         }
-        if batch.take_if_due(slices.endpoint_count(), time::now()) {
+        let now = time::now();
+        if next_batch <= now && std::mem::take(&mut has_changes) {
+            next_batch = now + BATCH_INTERVAL_PER_ENDPOINT * slices.endpoint_count() as u32;
             publisher.publish(&mut slices).await?;
         }
     }
-    if batch.has_changes() {
+    if has_changes {
         publisher.publish(&mut slices).await?;
     }
     result?;
