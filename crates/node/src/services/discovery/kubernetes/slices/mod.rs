@@ -27,9 +27,12 @@ pub struct Slices {
     partial_event: Vec<u8>,
 }
 
+type ZonedEndpoint = ((SocketAddr, Readiness), Option<Arc<str>>);
+
 #[derive(Default)]
 struct SliceSummary {
-    endpoints: Vec<(SocketAddr, Readiness)>,
+    /// Sorted by address and readiness, without duplicates.
+    endpoints: Vec<ZonedEndpoint>,
     ignored: Ignored,
     has_entries: bool,
     lacks_port: bool,
@@ -184,7 +187,6 @@ impl Slices {
             return Err("a slice has an invalid name".to_owned());
         }
         let name: Arc<str> = slice.metadata.name.as_str().into();
-        self.remove(&name);
         let has_entries = slice.endpoints.iter().flatten().next().is_some();
         let mut summary = SliceSummary { has_entries, ..SliceSummary::default() };
         let port = if has_entries { self.select_port(slice, &mut summary) } else { None };
@@ -204,10 +206,7 @@ impl Slices {
                     let address = SocketAddr::new(ip.to_canonical(), port);
                     let zone = endpoint.zone.as_deref().unwrap_or_default();
                     let zone = zones.entry(zone).or_insert_with(|| zone_name(zone)).clone();
-                    let key = (address, readiness, Arc::clone(&name));
-                    if self.endpoints.insert(key, zone).is_none() {
-                        summary.endpoints.push((address, readiness));
-                    }
+                    summary.endpoints.push(((address, readiness), zone));
                 }
                 (Ok(_), None) => {
                     let reason = match self.port.wanted {
@@ -219,6 +218,12 @@ impl Slices {
                 (Err(_), _) => summary.ignored.add(host, "is not an IP address"),
             }
         }
+        // The last entry of a repeated endpoint determines its zone.
+        summary.endpoints.reverse();
+        summary.endpoints.sort_by_key(|(key, _)| *key);
+        summary.endpoints.dedup_by_key(|(key, _)| *key);
+        let previous = self.slices.remove(&name).unwrap_or_default();
+        self.replace_endpoints(&name, &previous.endpoints, &summary.endpoints);
         self.slices.insert(name, summary);
         check_count(self.endpoints.len().max(self.slices.len()))
     }
@@ -242,10 +247,27 @@ impl Slices {
 
     fn remove(&mut self, name: &str) {
         let Some((name, summary)) = self.slices.remove_entry(name) else { return };
-        for (address, readiness) in summary.endpoints {
-            self.endpoints.remove(&(address, readiness, Arc::clone(&name)));
+        self.replace_endpoints(&name, &summary.endpoints, &[]);
+    }
+
+    /// Applies only the differences, because an event repeats all endpoints of its slice.
+    fn replace_endpoints(&mut self, name: &Arc<str>, old: &[ZonedEndpoint], new: &[ZonedEndpoint]) {
+        for ((address, readiness), _) in difference(old, new) {
+            self.endpoints.remove(&(*address, *readiness, Arc::clone(name)));
+        }
+        for ((address, readiness), zone) in difference(new, old) {
+            self.endpoints.insert((*address, *readiness, Arc::clone(name)), zone.clone());
         }
     }
+}
+
+/// The items of `left` that are not in `right`. Both must be strictly ascending.
+fn difference<'a, T: Ord>(left: &'a [T], right: &'a [T]) -> impl Iterator<Item = &'a T> {
+    let mut right = right.iter().peekable();
+    left.iter().filter(move |item| {
+        while right.next_if(|other| **other < **item).is_some() {}
+        right.next_if(|other| **other == **item).is_none()
+    })
 }
 
 #[derive(Deserialize)]

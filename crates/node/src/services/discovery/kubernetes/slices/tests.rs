@@ -47,6 +47,21 @@ fn endpoint_moves_between_slices_without_a_gap() {
 }
 
 #[test]
+fn event_replaces_only_the_endpoints_that_changed() {
+    let (mut slices, ready) = (Slices::default(), json!({}));
+    send(&mut slices, "ADDED", "a", &[(3, &ready), (1, &ready), (2, &ready), (2, &ready)]);
+    let before = slices.listing().unwrap().instances;
+    let terminating = json!({ "terminating": true });
+    send(&mut slices, "MODIFIED", "a", &[(4, &ready), (2, &ready), (3, &terminating)]);
+    let after = slices.listing().unwrap().instances;
+    assert_eq!(draining(&slices), [false, true, false]);
+    assert_eq!(after[0].address, before[1].address);
+    assert!(Arc::ptr_eq(after[0].zone.as_ref().unwrap(), before[1].zone.as_ref().unwrap()));
+    send(&mut slices, "DELETED", "a", &[]);
+    assert_eq!(slices.endpoint_count(), 0);
+}
+
+#[test]
 fn missing_port_is_an_error() {
     let mut slices = Slices::default();
     slices.port.wanted = Some("grpc".into());
