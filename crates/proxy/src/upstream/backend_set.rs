@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use tidegate_base::balance::Policy;
 
+use super::backend::PoolBackend;
 use super::selection::order::SelectionOrder;
 use super::selection::sticky_backend::{StickyBackend, StickyIndex};
 use super::selection::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
@@ -91,8 +92,11 @@ impl BackendSet {
         self.order
             .backends()
             .for_each(|backend| backend.selectable_in.store(id, Ordering::Relaxed));
-        for backend in previous.inputs.backends.iter().chain(&self.inputs.backends) {
-            if backend.selectable_in.load(Ordering::Relaxed) != id {
+        let is_unused = |backend: &PoolBackend| backend.selectable_in.load(Ordering::Relaxed) != id;
+        // The other previous backends are also in this set, and need no second visit.
+        let unused = previous.inputs.backends.iter().filter(|backend| is_unused(backend));
+        for backend in unused.chain(&*self.inputs.backends) {
+            if is_unused(backend) {
                 backend.selectable_in.store(0, Ordering::Relaxed);
             }
             // The next sticky request sets it again.
@@ -102,7 +106,7 @@ impl BackendSet {
 
     /// Marks all backends as unused, after the pool was replaced.
     pub(super) fn mark_unused(&self) {
-        for backend in &self.inputs.backends {
+        for backend in &*self.inputs.backends {
             backend.selectable_in.store(0, Ordering::Relaxed);
         }
     }

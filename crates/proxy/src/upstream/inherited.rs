@@ -23,7 +23,7 @@ impl InheritedLoad {
     ) {
         let previous = std::mem::take(&mut self.0);
         for pool in pools {
-            for backend in &pool.view().load().inputs().backends {
+            for backend in &*pool.view().load().inputs().backends {
                 let count = count(pool, backend.counters.address.to_wire());
                 if count > 0 {
                     set_inherited(&backend.counters, count);

@@ -132,7 +132,8 @@ impl Pool {
             policy: plan.policy,
             panic_threshold: plan.panic_threshold,
             backup_policy: plan.backup_policy,
-            backends: Vec::new(),
+            backends: Arc::from([]),
+            order_keys: Vec::new(),
             eligibility: Vec::new(),
             standings: Vec::new(),
             unresolved: Vec::new(),
@@ -321,7 +322,7 @@ impl Pool {
         let set = self.view().load();
         let inputs = set.inputs();
         let mut members = Vec::with_capacity(inputs.backends.len() + inputs.unresolved.len());
-        for backend in &inputs.backends {
+        for backend in &*inputs.backends {
             members.push((backend.name.clone(), backend.counters.address.clone()));
         }
         for name in &inputs.unresolved {

@@ -24,6 +24,7 @@ use crate::upstream::health_checks::checker::{Demand, Subscriber};
 use crate::upstream::health_checks::verdict_entry::VerdictEntry;
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::plan::{BackendPlan, BackendProtocol, OnDown};
+use crate::upstream::selection::order::OrderKey;
 use crate::upstream::sources::discovery::ServiceState;
 use crate::upstream::sources::lists::{Source, Sources};
 use crate::upstream::sources::target::Target;
@@ -174,8 +175,8 @@ impl PoolInner {
                 let previous = match current.remove(address) {
                     Some((old_plan, mut entry))
                         if (equal_plan == Some(ptr::from_ref(old_plan)) || *old_plan == plan)
-                            && entry.backend.zone == *zone
-                            && (entry.backend.weight, entry.backend.rank) == (weight, rank) =>
+                            && entry.zone == *zone
+                            && (entry.order_key.weight, entry.order_key.rank) == (weight, rank) =>
                     {
                         equal_plan = Some(ptr::from_ref(old_plan));
                         entry.is_draining = is_draining;
@@ -328,6 +329,8 @@ impl PoolInner {
         let is_suspended = health.suspension.cause().is_some();
         backend.counters.is_suspended.store(is_suspended, Ordering::Relaxed);
         let mut entry = BackendEntry {
+            order_key: OrderKey { id: stable_id, weight, rank },
+            zone: backend.zone.clone(),
             backend,
             verdict,
             health,

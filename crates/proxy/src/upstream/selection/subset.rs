@@ -15,7 +15,7 @@ use tidegate_base::common::{BackendSocket, Endpoint, Ratio};
 use tidegate_base::health::failover::{Candidate, Preference, Standing};
 use tidegate_base::health::{BackupPolicy, Condition, Eligibility};
 
-use super::order::SelectionOrder;
+use super::order::{OrderKey, SelectionOrder};
 use crate::upstream::backend::PoolBackend;
 
 /// Decides by configured name and address whether a backend may be used. An unresolved name is
@@ -31,7 +31,9 @@ pub(in crate::upstream) struct SetInputs {
     pub(in crate::upstream) policy: Policy,
     pub(in crate::upstream) panic_threshold: Ratio,
     pub(in crate::upstream) backup_policy: BackupPolicy,
-    pub(in crate::upstream) backends: Vec<Arc<PoolBackend>>,
+    pub(in crate::upstream) backends: Arc<[Arc<PoolBackend>]>,
+    /// Indexed like `backends`.
+    pub(in crate::upstream) order_keys: Vec<OrderKey>,
     /// Indexed like `backends`.
     pub(in crate::upstream) eligibility: Vec<Eligibility>,
     /// Indexed like `backends`.
@@ -67,18 +69,28 @@ impl SetInputs {
         policy: Policy,
         allows: impl Fn(usize) -> bool,
     ) -> SelectionOrder {
-        let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
-        let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
+        let mut allowed: Vec<usize> = (0..self.backends.len()).collect();
+        allowed.retain(|index| allows(*index));
         let candidate = |index: usize| Candidate {
             eligibility: self.eligibility[index],
             standing: self.standings[index],
-            rank: self.backends[index].rank,
+            rank: self.order_keys[index].rank,
         };
-        let candidates: Vec<_> = allowed().map(candidate).collect();
+        let candidates: Vec<_> = allowed.iter().copied().map(candidate).collect();
         let keeps_slow = policy == Policy::ConsistentHash;
-        let preference =
+        let mut preference =
             Preference::new(&candidates, self.panic_threshold, self.backup_policy, keeps_slow);
-        SelectionOrder::new(policy, &backends, &preference, self.zone_demand.as_deref())
+        // The preference numbers only the allowed backends.
+        for (index, _) in preference.tiers.iter_mut().flat_map(|tier| &mut tier.backends) {
+            *index = allowed[*index];
+        }
+        SelectionOrder::new(
+            policy,
+            &self.backends,
+            &self.order_keys,
+            &preference,
+            self.zone_demand.as_deref(),
+        )
     }
 }
 

@@ -249,6 +249,11 @@ impl Sources {
     ) -> (Vec<(BackendPlan, Vec<Target>)>, Aliases) {
         let with_targets = |plan: &BackendPlan| (plan.clone(), self.targets(plan));
         let mut merged: Vec<_> = self.listed().into_iter().map(with_targets).collect();
+        // Strictly ascending addresses, as in a single service, have no duplicates.
+        let all_targets = merged.iter().flat_map(|(_, targets)| targets);
+        if all_targets.is_sorted_by(|left, right| left.address < right.address) {
+            return (merged, Aliases::new());
+        }
         // Large lists arrive sorted, so sorting finds duplicates faster than hashing would.
         let mut claims = Vec::new();
         for (index, (_, targets)) in merged.iter().enumerate() {

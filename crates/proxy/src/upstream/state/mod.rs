@@ -25,6 +25,7 @@ use super::health_checks::checker::Subscription;
 use super::health_checks::verdict_entry::VerdictEntry;
 use super::passive_health::probe_permit::ProbePermit;
 use super::plan::{BackendPlan, PoolPlan};
+use super::selection::order::OrderKey;
 use super::sources::lists::{Aliases, Sources};
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 
@@ -79,6 +80,9 @@ pub(super) struct ListedBackend {
 pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
+    pub(super) order_key: OrderKey,
+    /// A copy of the backend's zone, so that an update need not read an unchanged backend.
+    pub(super) zone: Option<Arc<str>>,
     /// Boxed, because each update of the list moves all entries.
     pub(super) health: Box<BackendHealth>,
     /// Service discovery reports that the backend is about to stop.
@@ -243,6 +247,16 @@ impl PoolState {
     /// All backends, in listed order.
     pub(super) fn backends(&self) -> impl Iterator<Item = &BackendEntry> {
         self.listed.iter().flat_map(|listed| &listed.entries)
+    }
+
+    /// One value per backend, in listed order. Unlike collecting [`PoolState::backends`], it
+    /// allocates only once.
+    pub(super) fn map_backends<T>(&self, value: impl Fn(&BackendEntry) -> T) -> Vec<T> {
+        let mut values = Vec::with_capacity(self.positions.len());
+        for listed in &self.listed {
+            values.extend(listed.entries.iter().map(&value));
+        }
+        values
     }
 
     pub(super) fn backends_mut(&mut self) -> impl Iterator<Item = &mut BackendEntry> {

@@ -103,8 +103,7 @@ impl PoolState {
         plan: &PoolPlan,
         now: Instant,
     ) -> Vec<Eligibility> {
-        let mut eligibilities: Vec<_> =
-            self.backends().map(|entry| self.eligibility_of(entry, plan, now)).collect();
+        let mut eligibilities = self.map_backends(|entry| self.eligibility_of(entry, plan, now));
         let mut weighted = eligibilities.iter().filter(|eligibility| eligibility.weight > 0);
         if weighted.all(|eligibility| eligibility.condition == Condition::Out)
             && !are_ejections_final(plan, &eligibilities)
@@ -128,8 +127,8 @@ impl PoolState {
         let is_dismissed = is_drained && self.is_listed(&self.dismissed, entry);
         Eligibility {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
-            weight: if is_drained { 0 } else { entry.backend.weight },
-            backup: entry.backend.is_backup(),
+            weight: if is_drained { 0 } else { entry.order_key.weight },
+            backup: entry.order_key.rank > 0,
             condition: if is_dismissed || entry.is_withheld(now) {
                 Condition::Out
             } else {
@@ -146,7 +145,7 @@ impl PoolState {
         now: Instant,
     ) -> Vec<Standing> {
         let are_ejections_final = are_ejections_final(plan, eligibilities);
-        self.backends().map(|entry| entry.standing(plan, are_ejections_final, now)).collect()
+        self.map_backends(|entry| entry.standing(plan, are_ejections_final, now))
     }
 
     /// Decides whether the backend at `address` may be ejected. A result of `Eject` is already

@@ -373,3 +373,11 @@ async fn one_waiter_per_subset_requests_permits() {
     drop(first_guard);
     assert!(queue.try_start_permit_request(Some(&first)).is_some());
 }
+
+#[tokio::test]
+async fn order_of_all_backends_shares_the_list_of_its_set() {
+    let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
+    let pool = start_pool(plan(&all));
+    let set = pool.view().load();
+    assert!(std::ptr::eq(set.order().backends().next().unwrap(), &set.inputs().backends[0]));
+}

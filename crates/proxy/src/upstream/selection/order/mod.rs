@@ -13,6 +13,15 @@ use tidegate_base::health::failover::Preference;
 use self::zones::ZoneTiers;
 use crate::upstream::backend::{Lease, PoolBackend};
 
+/// A copy of the fields of a [`PoolBackend`] that determine its position in an order. Reading them
+/// from the backends of a large pool would cost several cache misses per backend and update.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::upstream) struct OrderKey {
+    pub(in crate::upstream) id: u64,
+    pub(in crate::upstream) weight: u32,
+    pub(in crate::upstream) rank: u32,
+}
+
 /// A [`Preference`] with a balancer for each tier.
 #[derive(Debug)]
 pub(in crate::upstream) struct SelectionOrder {
@@ -30,8 +39,10 @@ pub(in crate::upstream) struct SelectionOrder {
 #[derive(Debug)]
 struct Tier {
     selector: Selector,
-    backends: Box<[Arc<PoolBackend>]>,
-    /// The backends' loads, stored here to save one indirection.
+    /// Shared with the backend set if the tier has all of its backends.
+    backends: Arc<[Arc<PoolBackend>]>,
+    /// The backends' loads, stored here to save one indirection. Empty if the policy does not
+    /// compare loads.
     loads: Box<[Arc<BackendLoad>]>,
     /// The weights that the backends have once slow start is over.
     full_weights: Box<[u32]>,
@@ -41,20 +52,20 @@ struct Tier {
 
 impl Loads for Tier {
     fn load(&self, index: usize) -> u32 {
-        self.loads[index].load()
+        self.backend_load(index).load()
     }
 
     fn effective_load(&self, index: usize) -> u64 {
-        self.loads[index].effective_load()
+        self.backend_load(index).effective_load()
     }
 
     fn failure_penalty(&self, index: usize) -> u64 {
         let age = || self.backends[index].counters.age(time::now());
-        self.loads[index].failures.handicap(age)
+        self.backend_load(index).failures.handicap(age)
     }
 
     fn latency(&self, index: usize) -> Option<f32> {
-        self.loads[index].latency.get(self.backends[index].counters.age(time::now()))
+        self.backend_load(index).latency.get(self.backends[index].counters.age(time::now()))
     }
 
     /// The backend's weight without any slow start reduction.
@@ -74,39 +85,60 @@ impl Loads for NoLoads {
 
 impl Tier {
     /// Builds a group of backends with its balancer. Each pair in `selected` is an index into
-    /// `backends` and that backend's effective weight.
-    fn new(policy: Policy, backends: &[&Arc<PoolBackend>], selected: &[(usize, u32)]) -> Self {
+    /// `backends` and `keys`, and that backend's effective weight.
+    fn new(
+        policy: Policy,
+        backends: &Arc<[Arc<PoolBackend>]>,
+        keys: &[OrderKey],
+        selected: &[(usize, u32)],
+    ) -> Self {
         let to_weighted =
-            |&(index, weight): &(usize, u32)| WeightedBackend { id: backends[index].id, weight };
+            |&(index, weight): &(usize, u32)| WeightedBackend { id: keys[index].id, weight };
         let weighted: Vec<_> = selected.iter().map(to_weighted).collect();
-        let backends: Box<[Arc<PoolBackend>]> =
-            selected.iter().map(|(index, _)| Arc::clone(backends[*index])).collect();
-        let loads = backends.iter().map(|backend| Arc::clone(&backend.counters.load)).collect();
+        let has_all = selected.iter().map(|(index, _)| *index).eq(0..backends.len());
+        let backends: Arc<[Arc<PoolBackend>]> = if has_all {
+            Arc::clone(backends)
+        } else {
+            selected.iter().map(|(index, _)| Arc::clone(&backends[*index])).collect()
+        };
+        let loads: Box<[Arc<BackendLoad>]> = match policy {
+            Policy::WeightedRoundRobin | Policy::Random => Box::default(),
+            _ => backends.iter().map(|backend| Arc::clone(&backend.counters.load)).collect(),
+        };
         // Effective weights are in hundredths of the configured weight.
-        let full_weights = backends.iter().map(|backend| backend.weight.saturating_mul(100));
+        let full_weights =
+            selected.iter().map(|(index, _)| keys[*index].weight.saturating_mul(100));
         let full_weights = full_weights.collect();
         let selector = Selector::new(policy, &weighted);
         Tier { selector, backends, loads, full_weights, extends_previous: false }
     }
+
+    fn backend_load(&self, index: usize) -> &BackendLoad {
+        match self.loads.get(index) {
+            Some(load) => load,
+            None => &self.backends[index].counters.load,
+        }
+    }
 }
 
 impl SelectionOrder {
-    /// Builds the tiers of `preference`, whose indexes refer to `backends`.
+    /// Builds the tiers of `preference`, whose indexes refer to `backends` and `keys`.
     pub(in crate::upstream) fn new(
         policy: Policy,
-        backends: &[&Arc<PoolBackend>],
+        backends: &Arc<[Arc<PoolBackend>]>,
+        keys: &[OrderKey],
         preference: &Preference,
         zone_demand: Option<&ZoneDemand>,
     ) -> Self {
         let tiers = preference.tiers.iter().map(|tier| Tier {
             extends_previous: tier.extends_previous,
-            ..Tier::new(policy, backends, &tier.backends)
+            ..Tier::new(policy, backends, keys, &tier.backends)
         });
         SelectionOrder {
             tiers: tiers.collect(),
             in_service: preference.in_service,
             zones: zone_demand
-                .and_then(|demand| ZoneTiers::new(policy, backends, preference, demand))
+                .and_then(|demand| ZoneTiers::new(policy, backends, keys, preference, demand))
                 .map(Box::new),
             panic: preference.panic,
             last_resort: preference.is_last_resort,
@@ -166,13 +198,13 @@ impl SelectionOrder {
 
     /// All backends in service.
     pub(in crate::upstream) fn backends(&self) -> impl Iterator<Item = &Arc<PoolBackend>> {
-        self.tiers_in_service().iter().flat_map(|tier| &tier.backends)
+        self.tiers_in_service().iter().flat_map(|tier| tier.backends.iter())
     }
 
     /// Whether the backend at `address` is in the first tier, or would be if it were not slow.
     pub(super) fn is_in_first_tier(&self, address: &BackendSocket) -> bool {
         let first = self.tiers.chunk_by(|_, next| next.extends_previous).next();
-        let mut backends = first.into_iter().flatten().flat_map(|tier| &tier.backends);
+        let mut backends = first.into_iter().flatten().flat_map(|tier| tier.backends.iter());
         backends.any(|backend| backend.counters.address == *address)
     }
 

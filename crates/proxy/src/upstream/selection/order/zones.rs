@@ -8,7 +8,7 @@ use tidegate_base::balance::{PickSeed, Policy, ZoneDemand, ZoneSplit};
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::Preference;
 
-use super::Tier;
+use super::{OrderKey, Tier};
 use crate::upstream::backend::PoolBackend;
 
 /// A pool with more zones ignores them, because a selection can read the rate of every zone.
@@ -26,7 +26,8 @@ impl ZoneTiers {
     /// hashing must agree between nodes, and among unhealthy backends the capacity is unknown.
     pub(super) fn new(
         policy: Policy,
-        backends: &[&Arc<PoolBackend>],
+        backends: &Arc<[Arc<PoolBackend>]>,
+        keys: &[OrderKey],
         preference: &Preference,
         demand: &ZoneDemand,
     ) -> Option<Self> {
@@ -45,7 +46,8 @@ impl ZoneTiers {
         };
         let weights: Vec<_> =
             by_zone.iter().map(|(zone, members)| (*zone, total_weight(members))).collect();
-        let tiers = by_zone.values().map(|members| Tier::new(policy, backends, members)).collect();
+        let tiers =
+            by_zone.values().map(|members| Tier::new(policy, backends, keys, members)).collect();
         Some(ZoneTiers { split: ZoneSplit::new(demand, &weights), tiers })
     }
 
