@@ -1,6 +1,7 @@
 //! Runs one health check of one backend, bounded by the configured timeout and the size limits
 //! here.
 
+mod connection;
 mod datagram;
 mod grpc;
 mod h2;
@@ -9,7 +10,6 @@ mod mysql;
 use http::request::Builder;
 use std::fmt::Display;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 pub(in crate::upstream) use datagram::{datagram_failure, run_datagram_check};
@@ -20,11 +20,11 @@ pub(in crate::upstream) use mysql::MysqlTransport;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
 use tidegate_base::net::tls::Originator;
-use tidegate_base::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
+use tidegate_base::net::{self, HeaderVersion, TcpOptions};
 use tidegate_http::client;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
+use self::connection::{Usage, connect};
 use crate::upstream::plan::{BackendProtocol, CheckRequest};
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
@@ -109,7 +109,7 @@ pub(super) async fn run_check(
         if let (CheckKind::Mysql { user }, None) = (kind, target.tls) {
             return Box::pin(mysql::run_check(user, target, transport, &mut outcome)).await;
         }
-        let stream = match connect(target).await {
+        let stream = match connect(target, Usage::of(kind, target)).await {
             Ok(stream) => stream,
             Err(error) => return outcome = Some(error.into()),
         };
@@ -168,39 +168,6 @@ pub(super) async fn run_check(
     outcome.unwrap_or_else(|| {
         CheckOutcome::TimedOut(format!("timed out after {}", Millis(plan.timeout)))
     })
-}
-
-/// Connects to the backend and sends the PROXY header, if it expects one.
-async fn connect(target: CheckTarget<'_>) -> io::Result<TcpStream> {
-    let mut stream = match target.address {
-        BackendSocket::Unix(path) => net::unix::connect(path).await?,
-        BackendSocket::Tcp(address) => net::connect(*address, target.tcp).await?,
-    };
-    if let Some(version) = target.send_proxy {
-        let header = local_proxy_header(version, target, &stream)?;
-        stream.write_all(&header).await?;
-    }
-    Ok(stream)
-}
-
-/// The PROXY header for a connection that has no client. Version 2 has the `LOCAL` command. For
-/// version 1 the specification recommends the connection's own addresses, because some backends
-/// reject `UNKNOWN`. A Unix socket has no such addresses, so it reports the loopback address.
-fn local_proxy_header(
-    version: HeaderVersion,
-    target: CheckTarget<'_>,
-    stream: &TcpStream,
-) -> io::Result<Vec<u8>> {
-    if version == HeaderVersion::V2 {
-        return Ok(write_local(version));
-    }
-    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let (source, destination) = match target.address {
-        BackendSocket::Unix(_) => (loopback, loopback),
-        BackendSocket::Tcp(_) => (stream.local_addr()?, stream.peer_addr()?),
-    };
-    let info = ProxyInfo { source, destination, server_name: None, alpn: None, tls: None };
-    Ok(write_header(version, &info))
 }
 
 /// Runs the HTTP, gRPC or other protocol exchange of a health check on a connected `stream`,

@@ -8,7 +8,8 @@ use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsRequest};
 use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
 use tokio::io::AsyncWriteExt as _;
 
-use super::{CheckOutcome, CheckTarget, connect, exchange_messages, run_dialogue};
+use super::connection::{Usage, connect};
+use super::{CheckOutcome, CheckTarget, exchange_messages, run_dialogue};
 
 /// How the next check of a backend logs in. Remembering this avoids a rejected login, and a line in
 /// the server's error log, on every check.
@@ -38,7 +39,7 @@ pub(super) async fn run_check(
         return;
     }
     let mut login = MysqlLogin::new(user);
-    match connect(target).await {
+    match connect(target, Usage::Interactive).await {
         Ok(stream) => run_dialogue(&mut login, stream, outcome).await,
         Err(error) => *outcome = Some(error.into()),
     }
@@ -59,7 +60,7 @@ async fn check_over_tls(
     transport: &mut MysqlTransport,
     outcome: &mut Option<CheckOutcome>,
 ) -> bool {
-    let Ok(mut stream) = connect(target).await else { return false };
+    let Ok(mut stream) = connect(target, Usage::Interactive).await else { return false };
     let Ok((Finding::Up(version), request)) =
         exchange_messages(&mut MysqlTlsRequest, &mut stream).await
     else {
