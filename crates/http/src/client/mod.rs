@@ -2,7 +2,8 @@
 
 mod connector;
 
-use std::pin::pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
@@ -22,6 +23,15 @@ pub type Sender = SendRequest<Full<Bytes>>;
 /// The body is truncated, or exceeds its limit (`LengthLimitError`).
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
+/// How an exchange closes its stream.
+#[derive(Clone, Copy, Debug)]
+pub enum CloseMode {
+    /// Shuts down the stream when the connection ends, which sends the `close_notify` alert of TLS.
+    Shutdown,
+    /// Only drops the stream, which saves a system call on a plaintext socket.
+    Drop,
+}
+
 /// Starts HTTP on `stream`. Requests make progress only while the connection is polled.
 pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
@@ -38,13 +48,28 @@ pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Sends one request, and passes the response to `read`. It leaves no task behind.
-pub async fn exchange<F: Future>(
+pub fn exchange<F: Future>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     max_header_bytes: Option<usize>,
     request: Request<Full<Bytes>>,
     read: impl FnOnce(Response<Incoming>) -> F,
+) -> impl Future<Output = hyper::Result<F::Output>> {
+    exchange_with(stream, CloseMode::Shutdown, max_header_bytes, request, read)
+}
+
+/// Like [`exchange`], with a choice of how to close `stream`.
+pub async fn exchange_with<F: Future>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    close: CloseMode,
+    max_header_bytes: Option<usize>,
+    request: Request<Full<Bytes>>,
+    read: impl FnOnce(Response<Incoming>) -> F,
 ) -> hyper::Result<F::Output> {
-    let (mut sender, connection) = open(stream, max_header_bytes).await?;
+    let (mut sender, mut connection) = open(stream, max_header_bytes).await?;
+    let connection = poll_fn(move |cx| match close {
+        CloseMode::Shutdown => Pin::new(&mut connection).poll(cx),
+        CloseMode::Drop => connection.poll_without_shutdown(cx),
+    });
     let mut exchange = pin!(async {
         let response = sender.send_request(request).await?;
         hyper::Result::Ok(read(response).await)

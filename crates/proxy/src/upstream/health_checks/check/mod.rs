@@ -21,7 +21,7 @@ use tidegate_base::common::BackendSocket;
 use tidegate_base::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
 use tidegate_base::net::tls::Originator;
 use tidegate_base::net::{self, HeaderVersion, TcpOptions};
-use tidegate_http::client;
+use tidegate_http::client::{self, CloseMode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use self::connection::{Usage, connect};
@@ -185,12 +185,13 @@ async fn run_protocol_check(
         let host = host.as_deref().unwrap_or(name);
         let http =
             HttpCheck { request, path, host, expect_status, expect_body: expect_body.as_deref() };
+        let close = if scheme == "https" { CloseMode::Shutdown } else { CloseMode::Drop };
         let mut requires_http1 = false;
         *outcome = Some(match protocol {
             BackendProtocol::Http2 => {
                 Box::pin(http.run_http2(scheme, stream, &mut requires_http1)).await.into()
             }
-            _ => Box::pin(http.run(stream)).await.into(),
+            _ => Box::pin(http.run(stream, close)).await.into(),
         });
         return requires_http1;
     }
@@ -285,14 +286,19 @@ struct HttpCheck<'a> {
 impl HttpCheck<'_> {
     /// Sends the health check request over HTTP/1.1. `Ok` means healthy and `Err` unhealthy, and
     /// both contain a description for operators.
-    async fn run(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<String, String> {
+    async fn run(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        close: CloseMode,
+    ) -> Result<String, String> {
         let request = self
             .complete(Request::get(self.path).header(header::HOST, self.host))
             .header(header::CONNECTION, "close")
             .body(Full::default())
             .map_err(|error| format!("cannot build the request for `{}`: {error}", self.path))?;
         let evaluate = |response| self.evaluate(response);
-        let exchange = client::exchange(stream, Some(MAX_HEADER_BYTES), request, evaluate);
+        let exchange =
+            client::exchange_with(stream, close, Some(MAX_HEADER_BYTES), request, evaluate);
         exchange.await.map_err(|error| format!("http: {error}"))?
     }
 
@@ -370,15 +376,31 @@ impl std::fmt::Display for Millis {
 mod tests {
     use super::*;
 
+    const CHECK: HttpCheck<'static> = HttpCheck {
+        request: None,
+        path: "/",
+        host: "a",
+        expect_status: &[(200, 200)],
+        expect_body: None,
+    };
+
+    #[tokio::test]
+    async fn http_check_shuts_down_its_stream_only_on_request() {
+        for (close, is_writable) in [(CloseMode::Shutdown, false), (CloseMode::Drop, true)] {
+            let (mut client, mut server) = tokio::io::duplex(4096);
+            let respond = async {
+                server.read_u8().await.unwrap();
+                let response = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+                server.write_all(response).await.unwrap();
+            };
+            let (result, ()) = tokio::join!(CHECK.run(&mut client, close), respond);
+            assert_eq!(result, Ok("status 200".to_owned()));
+            assert_eq!(client.write_u8(0).await.is_ok(), is_writable, "{close:?}");
+        }
+    }
+
     #[tokio::test]
     async fn http_check_accepts_obsolete_header_syntax() {
-        let check = HttpCheck {
-            request: None,
-            path: "/",
-            host: "a",
-            expect_status: &[(200, 200)],
-            expect_body: None,
-        };
         for field in ["X : y", "X: y\r\n z"] {
             let (client, mut server) = tokio::io::duplex(4096);
             let response = format!("HTTP/1.1 200 OK\r\n{field}\r\nContent-Length: 0\r\n\r\n");
@@ -386,7 +408,7 @@ mod tests {
                 server.read_u8().await.unwrap();
                 server.write_all(response.as_bytes()).await.unwrap();
             };
-            let (result, ()) = tokio::join!(check.run(client), respond);
+            let (result, ()) = tokio::join!(CHECK.run(client, CloseMode::Drop), respond);
             assert_eq!(result, Ok("status 200".to_owned()), "{field}");
         }
     }
