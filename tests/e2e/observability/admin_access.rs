@@ -128,8 +128,8 @@ fn session_cookie_reaches_a_published_dashboard_but_no_other_backend() {
     let response = request(dashboard, "POST /api/v1/session?path=%2Flb%2F", ADMIN, "");
     assert!(response.contains("; Path=/lb/;"), "{response}");
 
-    // The page's cookie passes a rule under any `Host`, but needs its token.
-    let response = request(node.admin, "POST /api/v1/session?path=%2F", ADMIN, "");
+    // The page's cookie needs its token.
+    let response = request(dashboard, "POST /api/v1/session?path=%2F", ADMIN, "");
     let (_, rest) = response.split_once("\"page_token\":\"").unwrap();
     let line = format!("GET /api/v1/status?page_token={}", rest.split_once('"').unwrap().0);
     assert_eq!(status(dashboard, &line, &cookie_header(&response)), 200);

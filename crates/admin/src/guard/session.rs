@@ -5,7 +5,7 @@
 //! therefore stateless, and end with a restart or a token change. Changes also require a second MAC,
 //! the change token.
 //!
-//! Browsers send cookies to every port of a host (RFC 6265, section 8.5), and so to proxied sites.
+//! Browsers send cookies to every port of a host (RFC 6265, section 8.5), and TCP rules cannot remove them.
 //! The dashboard's cookie is therefore valid only with a third MAC, the page token. The page keeps
 //! both tokens in per-origin storage. The page token may appear in URLs, because it grants nothing
 //! without the cookie.
@@ -48,21 +48,14 @@ pub struct NewSession {
 /// The kind of client that a cookie is issued to.
 #[derive(Clone, Copy, Debug)]
 enum Holder {
-    /// The cookie alone grants read access, so HTTP rules keep it from their backends.
+    /// The cookie alone grants read access.
     ApiClient,
-    /// The cookie needs the page token, so rules can forward it.
+    /// The cookie needs the page token.
     Page,
 }
 
 impl Holder {
-    fn name_prefix(self) -> &'static str {
-        match self {
-            Holder::ApiClient => "",
-            Holder::Page => "page_",
-        }
-    }
-
-    /// The purpose of the cookie's MAC, which stops a renamed cookie from changing its kind.
+    /// The purpose of the cookie's MAC, which distinguishes the two kinds.
     fn purpose(self) -> &'static str {
         match self {
             Holder::ApiClient => "read",
@@ -157,22 +150,18 @@ impl Sessions {
     /// The expiry times in the request's valid cookies. A browser sends several if it has signed in
     /// at several ports of the host.
     fn expiries<'a>(&self, holder: Holder, headers: &'a HeaderMap, now: u64) -> Vec<&'a str> {
-        let name = self.name_for(holder);
+        let name = self.cookie_name.as_str();
         // Other cookies of this host may not be valid UTF-8.
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|c| *c == b';'));
         let utf8_cookies = cookies.filter_map(|cookie| str::from_utf8(cookie.trim_ascii()).ok());
-        let values = utf8_cookies.filter_map(|cookie| cookie.strip_prefix(&name)?.split_once('='));
+        let values = utf8_cookies.filter_map(|cookie| cookie.strip_prefix(name)?.split_once('='));
         let valid = values.filter_map(|(_, value)| {
             let (expires, mac) = value.split_once('.')?;
             let is_valid = expires.parse::<u64>().is_ok_and(|expires| now < expires);
             (is_valid && self.verify_mac(holder.purpose(), expires, mac)).then_some(expires)
         });
         valid.collect()
-    }
-
-    fn name_for(&self, holder: Holder) -> String {
-        format!("{}{}", holder.name_prefix(), self.cookie_name)
     }
 
     /// Signs the session's expiry time for one `purpose`. Returns the HMAC in base64url.
@@ -190,7 +179,7 @@ impl Sessions {
     /// Builds the `Set-Cookie` value of a session cookie. Cookies are shared by all ports of a
     /// host, so the name has a suffix that is derived from the dashboard's authority.
     fn cookie(&self, value: &str, lifetime: Duration, scope: CookieScope<'_>) -> String {
-        let (name, seconds) = (self.name_for(scope.holder), lifetime.as_secs());
+        let (name, seconds) = (&self.cookie_name, lifetime.as_secs());
         let (suffix, path) = (dashboard_cookie::suffix(scope.authority), scope.path);
         let secure = if scope.is_https { "; Secure" } else { "" };
         format!(
@@ -296,10 +285,9 @@ mod tests {
         assert!(accepts(&with_token, &format!("{}; {}", other.cookie, session.cookie)));
         assert!(!accepts(&with_token, "") && !accepts(&with_token, &other.cookie));
         assert!(!accepts("/metrics", &session.cookie));
-        assert!(!accepts("/metrics", session.cookie.strip_prefix("page_").unwrap()));
         assert!(accepts("/", &session.cookie) && !accepts("/?sign-in", &session.cookie));
 
         let (name, _) = session.cookie.split_once('=').unwrap();
-        assert!(!dashboard_cookie::is_misdirected(name.as_bytes(), "rewritten.example"));
+        assert!(dashboard_cookie::is_misdirected(name.as_bytes(), "lb1:443"));
     }
 }

@@ -1,7 +1,6 @@
-//! The name of the admin API's session cookie. The dashboard page uses another cookie, which grants
-//! nothing on its own and is not removed.
+//! The name of the dashboard's session cookie.
 //!
-//! Clients send a cookie to every port of a host (RFC 6265, section 8.5), and so to proxied sites.
+//! Browsers send a cookie to every port of a host (RFC 6265, section 8.5), and so to proxied sites.
 //! Rules cannot simply remove it, because a rule may itself publish the dashboard. The name
 //! therefore ends with the dashboard's host and port, and only requests for them keep the cookie.
 
