@@ -1,6 +1,6 @@
 //! One JSON Web Key, and the algorithms that it allows.
 
-use aws_lc_rs::digest::{Context, SHA256, digest};
+use aws_lc_rs::digest::{Context, SHA256};
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, ParsedPublicKey,
     UnparsedPublicKey,
@@ -14,16 +14,9 @@ use super::algorithm::Algorithm::{self, *};
 /// The minimum for HS256 (RFC 7518, section 3.2).
 const MIN_SECRET_BYTES: usize = 32;
 
-/// A digest of a key's ID, algorithms and material, or of a file of API keys.
+/// A digest of a key's ID, algorithms and material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyFingerprint([u8; 16]);
-
-impl KeyFingerprint {
-    pub(in crate::auth) fn of(content: &[u8]) -> Self {
-        let digest = digest(&SHA256, content);
-        KeyFingerprint(std::array::from_fn(|i| digest.as_ref()[i]))
-    }
-}
 
 /// The reason why a key is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
