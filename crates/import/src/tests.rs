@@ -240,3 +240,19 @@ fn a_limit_zone_is_found_by_its_complete_name() {
         assert!(yaml.contains(expected), "{yaml}");
     }
 }
+
+#[test]
+fn acls_on_forwarded_headers_close_their_routes() {
+    for rule in [
+        "redirect scheme https if !{ hdr(X-Forwarded-Proto) https }",
+        "http-request deny if { hdr(X-Forwarded-For) 10.0.0.1 }",
+        "http-request deny if { req.hdr(X_Real_IP) -m found }",
+    ] {
+        let Translation { yaml, findings } =
+            run(haproxy::import, &format!("{HAPROXY} {rule}")).unwrap();
+        assert!(
+            findings.concat().contains("trusted_proxies") && yaml.contains("respond: 503"),
+            "{yaml}"
+        );
+    }
+}

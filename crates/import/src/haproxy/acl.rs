@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use super::section::Section;
-use crate::directive::{Directive, Finding};
+use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::{Matcher, Pattern, escape, is_plain_path};
 use crate::output::Output;
 use crate::values;
@@ -142,7 +142,21 @@ fn predefined(name: &str, line: &Directive) -> Condition {
 }
 
 fn test(words: &[&str], line: &Directive) -> Condition {
-    parse_test(words).unwrap_or_else(|| Condition::Untranslated(line.unsupported("match")))
+    match parse_test(words) {
+        Some(Condition::Request(matcher)) if matcher.headers.keys().any(|name| requires_trusted_proxy(name)) => {
+            Condition::Untranslated(line.finding(
+                "routes see this header only from `trusted_proxies`; list your proxies there, and write `match` by hand",
+            ))
+        }
+        Some(condition) => condition,
+        None => Condition::Untranslated(line.unsupported("match")),
+    }
+}
+
+/// Whether tidegate hides the lowercase header `name` from routes if the peer is not trusted.
+fn requires_trusted_proxy(name: &str) -> bool {
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    is_listed("x-forwarded-* forwarded x-real-ip client-cert client-cert-chain", &name)
 }
 
 /// Parses an ACL test such as `path_beg -i /api`, which consists of a sample fetch, flags and
