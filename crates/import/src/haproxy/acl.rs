@@ -9,6 +9,10 @@ use crate::matcher::{Matcher, Pattern, escape, is_plain_path};
 use crate::output::Output;
 use crate::values;
 
+/// Matches the start of an item in a comma-separated header value.
+const ITEM_START: &str = r"(?:^|,)\s*";
+const ITEM_END: &str = r"\s*(?:,|$)";
+
 #[derive(Clone, Debug)]
 pub(super) enum Condition {
     Constant(bool),
@@ -207,12 +211,14 @@ fn parse_test(words: &[&str]) -> Option<Condition> {
         }
         ("hdr" | "req.hdr", _) if values::is_token(&argument) => {
             // `hdr` tests each item of a comma-separated list.
-            let (start, end) =
-                if argument == "host" { ("^", "$") } else { ("(?:^|,)\\s*", "\\s*(?:,|$)") };
-            matcher.headers.insert(
-                argument,
-                Pattern::regex(&expression(method, patterns, start, end)?, ignore_case)?,
-            );
+            let regex = match (argument.as_str(), method) {
+                ("host", _) => expression(method, patterns, "^", "$")?,
+                (_, "reg") => {
+                    patterns.iter().copied().map(item_regex).collect::<Option<Vec<_>>>()?.join("|")
+                }
+                _ => expression(method, patterns, ITEM_START, ITEM_END)?,
+            };
+            matcher.headers.insert(argument, Pattern::regex(&regex, ignore_case)?);
         }
         ("path" | "url", "beg") => {
             return any_of(patterns, |text| {
@@ -255,9 +261,14 @@ fn expression(method: &str, patterns: &[&str], start: &str, end: &str) -> Option
         "beg" => (start, "", ""),
         "end" => ("", end, ""),
         "sub" => ("", "", ""),
-        "dir" => ("(?:^|/)", "(?:/|$)", "/"),
-        "dom" => ("(?:^|[/?.:])", "(?:[/?.:]|$)", "/?.:"),
+        "dir" => (start, end, "/"),
+        "dom" => (start, end, "/?.:"),
         _ => return None,
+    };
+    let (before, after) = if delimiters.is_empty() {
+        (before.to_owned(), after.to_owned())
+    } else {
+        (format!("(?:{before}|[{delimiters}])"), format!("(?:[{delimiters}]|{after})"))
     };
     let texts: Vec<_> =
         patterns.iter().map(|text| escape(text.trim_matches(|c| delimiters.contains(c)))).collect();
@@ -267,9 +278,47 @@ fn expression(method: &str, patterns: &[&str], start: &str, end: &str) -> Option
     })
 }
 
+/// Converts an expression for one list item into an expression for the whole header value. Returns
+/// `None` if it has an inner anchor, or might match the comma or whitespace between items.
+fn item_regex(regex: &str) -> Option<String> {
+    // Accepts literals, operators, escapes, repetition counts and simple character classes.
+    const WITHIN_ITEM: &str =
+        r"^(?:[\w/:;=@()|+*?-]|\\[dw./-]|\{[\d,]+\}|\[(?:\w-\w|[\w.])+-?\])*$";
+    // A leading or trailing `.*` only cancels the anchor next to it.
+    let regex = regex.trim_start_matches("^.*").trim_start_matches(".*");
+    let regex = regex.trim_end_matches(".*$").trim_end_matches(".*");
+    let (start, regex) = regex.strip_prefix('^').map_or(("", regex), |rest| (ITEM_START, rest));
+    let (regex, end) = regex.strip_suffix('$').map_or((regex, ""), |rest| (rest, ITEM_END));
+    Pattern::regex(WITHIN_ITEM, false)?.matches(regex).then(|| format!("(?:{start}{regex}{end})"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn header_tests_apply_to_each_list_item() {
+        for words in [
+            ["hdr_reg(x)", "^bad$"],
+            ["hdr_reg(x)", "^.*b[a-d]{2}$"],
+            ["hdr_dom(x)", "bad"],
+            ["hdr_dir(x)", "bad"],
+        ] {
+            let Some(Condition::Request(matcher)) = parse_test(&words) else { panic!("{words:?}") };
+            for (value, expected) in
+                [("bad", true), ("a,bad", true), ("a, bad ,c", true), ("a,badly", false)]
+            {
+                assert_eq!(matcher.headers["x"].matches(value), expected, "{words:?} {value}");
+            }
+        }
+    }
+
+    #[test]
+    fn expressions_that_might_span_list_items_are_not_translated() {
+        for regex in ["a.*b", "a,b", "^[^a]+$", r"a\sb", "[+-z]", "a|^b", r"a\$"] {
+            assert_eq!(item_regex(regex), None, "{regex}");
+        }
+    }
 
     #[test]
     fn all_hosts_of_an_acl_take_one_lookup() {
