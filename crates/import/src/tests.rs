@@ -256,3 +256,13 @@ fn acls_on_forwarded_headers_close_their_routes() {
         );
     }
 }
+
+#[test]
+fn a_statistics_uri_with_a_query_leaves_its_path_open() {
+    for (uri, is_closed) in [("/?stats", false), ("/stats", true)] {
+        let Translation { yaml, findings } =
+            run(haproxy::import, &format!("{HAPROXY} stats uri {uri}")).unwrap();
+        assert!(findings.concat().contains("dashboard"), "{yaml}");
+        assert_eq!(yaml.contains("respond: 503"), is_closed, "{yaml}");
+    }
+}

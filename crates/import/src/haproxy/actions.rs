@@ -97,11 +97,9 @@ fn rule<'a>(line: &'a Directive, acls: &Acls<'_>, output: &mut Output) -> Rule<'
     let (words, condition) = acls.split(line, output);
     if line.name.starts_with("stats") {
         let uri = if line.name == "stats uri" { line.arg(0) } else { "/haproxy?stats" };
-        let (path, pattern) = match uri.split_once('?') {
-            Some((path, _)) => (path, Pattern::Exact(path.to_owned())),
-            None => (uri, Pattern::path_prefix(uri, false)),
-        };
-        let condition = acl::path_test(path, pattern).unwrap_or(Condition::Constant(false));
+        // A URI with a query blocks nothing, because its path also belongs to the application.
+        let condition = acl::path_test(uri, Pattern::path_prefix(uri, false))
+            .unwrap_or(Condition::Constant(false));
         return Rule { line, condition, action: Action::Close(line.finding(USE_DASHBOARD)) };
     }
     if line.name == "monitor-uri"
