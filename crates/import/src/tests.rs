@@ -266,3 +266,14 @@ fn a_statistics_uri_with_a_query_leaves_its_path_open() {
         assert_eq!(yaml.contains("respond: 503"), is_closed, "{yaml}");
     }
 }
+
+#[test]
+fn request_uri_in_proxy_pass_overrides_a_rewrite() {
+    for (uri, is_rewritten) in [("", true), ("$request_uri", false)] {
+        let text =
+            format!("location /a/ {{ rewrite ^/a/(.*) /$1 break; proxy_pass http://app{uri}; }}");
+        let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
+        assert!(findings.is_empty(), "{yaml}");
+        assert_eq!(yaml.contains("rewrite:"), is_rewritten, "{yaml}");
+    }
+}

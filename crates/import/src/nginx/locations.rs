@@ -206,9 +206,9 @@ impl Translator<'_> {
                     continue;
                 }
                 Effect::Respond(settings) => Ok(settings),
-                Effect::Rewrite(target) => {
-                    self.content(scope, path).map(|(_, settings)| with_rewrite(settings, target))
-                }
+                Effect::Rewrite(target) => self
+                    .content(scope, path)
+                    .map(|(_, settings)| with_rewrite(settings, target, scope.block)),
             };
             routes.push(self.finish(settings.map(|settings| (pattern, settings)), scope, path));
         }
@@ -278,9 +278,12 @@ impl Translator<'_> {
 }
 
 /// Makes a proxying route rewrite the path to `target`. Its prefix settings are cleared, because
-/// nginx ignores the URI in `proxy_pass` after a rewrite.
-fn with_rewrite(mut settings: Value, target: String) -> Value {
-    if !settings["upstream"].is_null() {
+/// nginx ignores the URI in `proxy_pass` after a rewrite. The exception is `$request_uri`, which
+/// sends the original URI.
+fn with_rewrite(mut settings: Value, target: String, location: &Directive) -> Value {
+    let sends_original =
+        pass_directive(location).is_some_and(|pass| pass.arg(0).ends_with("$request_uri"));
+    if !settings["upstream"].is_null() && !sends_original {
         yaml::merge(
             &mut settings,
             &json!({ "rewrite": target, "strip_prefix": null, "rewrite_prefix": null }),
