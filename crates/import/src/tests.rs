@@ -277,3 +277,10 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
         assert_eq!(yaml.contains("rewrite:"), is_rewritten, "{yaml}");
     }
 }
+
+#[test]
+fn proxy_pass_header_cancels_proxy_hide_header() {
+    let text = "proxy_hide_header X-A; proxy_hide_header X-B; location / { proxy_pass_header x-a; proxy_pass http://app; }";
+    let Translation { yaml, findings } = run(nginx::import, text).unwrap();
+    assert!(findings.is_empty() && !yaml.contains("X-A") && yaml.contains("X-B"), "{yaml}");
+}

@@ -6,7 +6,7 @@ use crate::output::Output;
 /// Directives that are translated in `http`, `server` and `location` blocks.
 const HTTP: &str = "add_header allow deny satisfy auth_basic auth_basic_user_file client_max_body_size \
     default_type error_page expires gzip gzip_types gzip_min_length limit_req limit_req_status proxy_cache \
-    proxy_cache_valid proxy_redirect proxy_set_header grpc_set_header proxy_hide_header \
+    proxy_cache_valid proxy_redirect proxy_set_header grpc_set_header proxy_hide_header proxy_pass_header \
     proxy_connect_timeout grpc_connect_timeout proxy_read_timeout grpc_read_timeout proxy_next_upstream \
     proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_name \
     proxy_ssl_certificate proxy_ssl_certificate_key root alias access_log keepalive_timeout";
@@ -22,7 +22,7 @@ const IGNORED: &str = "user pid daemon master_process worker_* events load_modul
     *_hash_bucket_size *_buffers *_buffer_size *_buffers_size *_buffering *_temp_path *_temp_file_size \
     *_temp_file_write_size open_file_cache* open_log_file_cache types index autoindex* server_tokens \
     keepalive_requests keepalive_disable keepalive_time reset_timedout_connection lingering_* \
-    *send_timeout client_body_timeout *_socket_keepalive proxy_http_version proxy_pass_header gzip_* http2* \
+    *send_timeout client_body_timeout *_socket_keepalive proxy_http_version gzip_* http2* \
     ssl_session_* ssl_ciphers ssl_prefer_server_ciphers ssl_dhparam ssl_ecdh_curve ssl_stapling_verify \
     proxy_ssl_server_name proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
     proxy_cache_revalidate resolver_timeout map geo split_clients limit_req_zone \

@@ -53,12 +53,12 @@ pub(super) fn add_response(
     let is_success = status.is_none_or(|status| matches!(status, 200 | 201 | 204 | 206 | 304));
     let mut edits = Vec::new();
     if !route["upstream"].is_null() {
-        edits.extend(
-            scope
-                .all("proxy_hide_header")
-                .iter()
-                .map(|&hide| (hide, hide.arg(0), Some(HeaderEdit::Remove))),
-        );
+        let passed = scope.all("proxy_pass_header");
+        for &hide in scope.all("proxy_hide_header") {
+            if !passed.iter().any(|pass| pass.arg(0).eq_ignore_ascii_case(hide.arg(0))) {
+                edits.push((hide, hide.arg(0), Some(HeaderEdit::Remove)));
+            }
+        }
     }
     if let Some(expires) = scope.get("expires")
         && expires.arg(0) != "off"
