@@ -284,3 +284,9 @@ fn proxy_pass_header_cancels_proxy_hide_header() {
     let Translation { yaml, findings } = run(nginx::import, text).unwrap();
     assert!(findings.is_empty() && !yaml.contains("X-A") && yaml.contains("X-B"), "{yaml}");
 }
+
+#[test]
+fn an_internal_location_warns_about_accel_redirects() {
+    let text = "location /files/ { internal; proxy_pass http://app; }";
+    assert!(run(nginx::import, text).unwrap().findings.concat().contains("X-Accel-Redirect"));
+}

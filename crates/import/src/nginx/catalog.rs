@@ -111,6 +111,9 @@ pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -
                 "cannot read {}; import the output of `nginx -T`",
                 directive.arg(0)
             )),
+            "internal" => directive.finding(
+                "tidegate has no internal redirects and does not follow `X-Accel-Redirect`; keep nginx as a backend for the locations that lead here",
+            ),
             "try_files" => directive.finding(KEEP_NGINX),
             "auth_request" | "auth_request_set" => directive.unsupported("auth.forward"),
             "limit_except" => directive.unsupported("match.method"),
