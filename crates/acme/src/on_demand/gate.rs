@@ -8,8 +8,11 @@ use tidegate_base::common::stable_hash;
 
 /// The number of cache slots. A name displaces the previous name in its slot.
 const CACHE_SLOTS: u64 = 8192;
-const DENIAL_TTL: Duration = Duration::from_secs(60);
-const FAILURE_TTL: Duration = Duration::from_secs(2);
+/// How long a rejection is cached. It is short, because customers often try a name just before it
+/// is approved.
+const REJECTION_TTL: Duration = Duration::from_secs(2);
+/// Repeated denials double the time up to this limit, so that busy denied names use few permits.
+const MAX_DENIAL_TTL: Duration = Duration::from_secs(10);
 /// One client gets this fraction of the permits.
 const CLIENT_SHARES: u32 = 10;
 
@@ -76,7 +79,8 @@ pub struct AskGate {
 struct CachedRejection {
     name_hash: u64,
     outcome: DemandOutcome,
-    until: Instant,
+    since: Instant,
+    ttl: Duration,
 }
 
 impl AskGate {
@@ -97,9 +101,8 @@ impl AskGate {
         now: Instant,
     ) -> Result<(), DemandOutcome> {
         let name_hash = stable_hash(self.seed, name.as_bytes());
-        if let Some(cached) = self.rejections.get(&(name_hash % CACHE_SLOTS))
-            && cached.name_hash == name_hash
-            && now < cached.until
+        if let Some(cached) = self.cached(name_hash)
+            && now < cached.since + cached.ttl
         {
             return Err(cached.outcome);
         }
@@ -127,14 +130,23 @@ impl AskGate {
 
     /// Caches `outcome` if it is a rejection.
     pub fn remember(&mut self, name: &str, outcome: DemandOutcome, now: Instant) {
-        let until = match outcome {
-            DemandOutcome::Issued => return,
-            DemandOutcome::Denied => now + DENIAL_TTL,
-            _ => now + FAILURE_TTL,
-        };
         let name_hash = stable_hash(self.seed, name.as_bytes());
+        let ttl = match (outcome, self.cached(name_hash)) {
+            (DemandOutcome::Issued, _) => return,
+            (DemandOutcome::Denied, Some(previous)) if previous.outcome == outcome => {
+                (previous.ttl * 2).min(MAX_DENIAL_TTL)
+            }
+            _ => REJECTION_TTL,
+        };
+        let rejection = CachedRejection { name_hash, outcome, since: now, ttl };
+        self.rejections.insert(name_hash % CACHE_SLOTS, rejection);
+    }
+
+    /// The latest rejection of a name, even if it has expired.
+    fn cached(&self, name_hash: u64) -> Option<&CachedRejection> {
         self.rejections
-            .insert(name_hash % CACHE_SLOTS, CachedRejection { name_hash, outcome, until });
+            .get(&(name_hash % CACHE_SLOTS))
+            .filter(|cached| cached.name_hash == name_hash)
     }
 }
 
@@ -185,7 +197,24 @@ mod tests {
         assert!(gate.rejections.len() as u64 <= CACHE_SLOTS);
         assert_eq!(gate.acquire("n20000.test", client, now), Err(DemandOutcome::Denied));
         assert_eq!(gate.acquire("other.test", client, now), Ok(()));
-        assert_eq!(gate.acquire("n20000.test", client, now + DENIAL_TTL), Ok(()));
+        assert_eq!(gate.acquire("n20000.test", client, now + REJECTION_TTL), Ok(()));
+    }
+
+    #[test]
+    fn repeated_denials_are_cached_longer() {
+        let (mut gate, start, client) =
+            (AskGate::default(), time::now(), IpAddr::from([127, 0, 0, 1]));
+        gate.configure(20, 1);
+        let mut asked_at = Vec::new();
+        for second in 0..40 {
+            let now = start + Duration::from_secs(second);
+            if gate.acquire("a.test", client, now).is_ok() {
+                asked_at.push(second);
+                gate.remember("a.test", DemandOutcome::Denied, now);
+                gate.release(client);
+            }
+        }
+        assert_eq!(asked_at, [0, 2, 6, 14, 24, 34]);
     }
 
     #[test]
