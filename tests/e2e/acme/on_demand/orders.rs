@@ -152,3 +152,28 @@ fn name_moves_to_a_new_ca_with_its_next_renewal() {
         site.wait_for_certificate(&next, "a.shop.test");
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn waiting_handshake_gets_its_certificate_after_an_upgrade() {
+    scenario(&[], || {
+        let (mut site, ca, _ask) = start(&CaOptions::default(), "");
+        site.nodes[2].kill();
+        let mut command = Command::new(binary());
+        command.process_group(0);
+        let _group = ProcessGroup(site.nodes[2].relaunch_with(command));
+        wait_ready(&site.nodes[2]);
+        site.wait_for_cluster();
+        let finalized = ca.front().calls(FINALIZE).len();
+        ca.front().hold(FINALIZE);
+        let trust = &ca.trust;
+        thread::scope(|scope| {
+            let client =
+                scope.spawn(move || Connection::open(https(2), "a.shop.test", trust).is_ok());
+            wait_for("the order is held", || ca.front().calls(FINALIZE).get(finalized).cloned());
+            site.run(2, "upgrade");
+            ca.front().forward_all();
+            assert!(client.join().unwrap());
+        });
+    });
+}

@@ -89,6 +89,11 @@ impl Context {
         }
     }
 
+    /// Whether a new process has taken over in an upgrade.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.node.upgrade().is_some_and(|node| node.is_superseded())
+    }
+
     /// Whether the peers have had enough time to send their records since the node started.
     fn has_waited_for_peers(&self, node: &Node) -> bool {
         let Some(cluster) = &node.cluster else { return true };

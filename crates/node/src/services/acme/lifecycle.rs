@@ -65,9 +65,11 @@ impl Service for Arc<Acme> {
 
     fn drain<'a>(&'a self, node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
         match step {
-            Drain::Idle { .. } => Box::pin(Context::of(node).finish_txt_cleanups()),
-            _ => done(),
+            Drain::Announced => {}
+            Drain::Closed => self.waiting.shut_down(),
+            Drain::Idle { .. } => return Box::pin(Context::of(node).finish_txt_cleanups()),
         }
+        done()
     }
 
     fn check_upgrade<'a>(

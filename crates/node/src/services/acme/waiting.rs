@@ -15,6 +15,9 @@ use tokio::sync::{Notify, watch};
 
 /// Maximum time for which a handshake waits.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(25);
+/// Maximum wait after a shutdown has closed the listeners. The CA can no longer reach this node, but
+/// a validated order or a peer's order may still finish.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(3);
 /// Maximum number of handshakes that wait for one name.
 const MAX_WAITERS_PER_NAME: usize = 1024;
 /// Beyond this number of waiting handshakes, only the first handshake for each name waits.
@@ -24,6 +27,7 @@ const MAX_WAITERS: usize = 4096;
 pub(super) struct WaitingHandshakes {
     requests: Mutex<NameRequests>,
     has_requests: Notify,
+    is_shutting_down: watch::Sender<bool>,
     waiters: tokio::sync::Semaphore,
     outcomes: [AtomicU64; DemandOutcome::ALL.len()],
 }
@@ -41,6 +45,7 @@ impl WaitingHandshakes {
         WaitingHandshakes {
             requests: Mutex::default(),
             has_requests: Notify::new(),
+            is_shutting_down: watch::Sender::new(false),
             waiters: tokio::sync::Semaphore::new(MAX_WAITERS),
             outcomes: Default::default(),
         }
@@ -71,12 +76,17 @@ impl WaitingHandshakes {
         }
     }
 
+    /// Limits all current and future waits to `SHUTDOWN_WAIT`.
+    pub(super) fn shut_down(&self) {
+        self.is_shutting_down.send_replace(true);
+    }
+
     /// The number of handshakes that have had `outcome`.
     pub(super) fn count(&self, outcome: DemandOutcome) -> u64 {
         self.outcomes[outcome as usize].load(Relaxed)
     }
 
-    /// Waits for the outcome of the request for `name`, which is `NotReady` after `MAX_WAIT`.
+    /// Waits for the outcome of the request for `name`, which is `NotReady` after a timeout.
     async fn wait(&self, name: &str, client: IpAddr) -> DemandOutcome {
         // Without a permit, a handshake can still start a request, but cannot join a running one.
         let permit = self.waiters.try_acquire();
@@ -84,8 +94,16 @@ impl WaitingHandshakes {
             Ok(receiver) => receiver,
             Err(outcome) => return outcome,
         };
-        let _ = tokio::time::timeout(MAX_WAIT, receiver.changed()).await;
+        tokio::select! {
+            _ = tokio::time::timeout(MAX_WAIT, receiver.changed()) => {}
+            () = self.shutdown_deadline() => {}
+        }
         *receiver.borrow()
+    }
+
+    async fn shutdown_deadline(&self) {
+        let _ = self.is_shutting_down.subscribe().wait_for(|is_set| *is_set).await;
+        tokio::time::sleep(SHUTDOWN_WAIT).await;
     }
 
     /// Starts a request for `name`, or joins the running request.
@@ -125,5 +143,25 @@ impl OnDemandSource for WaitingHandshakes {
             self.outcomes[outcome as usize].fetch_add(1, Relaxed);
             if outcome == DemandOutcome::Issued { Ok(()) } else { Err(outcome.label()) }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_ends_current_and_later_waits() {
+        let (waiting, client) = (WaitingHandshakes::new(), IpAddr::from([127, 0, 0, 1]));
+        waiting.configure(200);
+        let mut current = waiting.obtain("a.test", client);
+        assert_eq!(current.as_mut().now_or_never(), None);
+        waiting.shut_down();
+        for handshake in [current, waiting.obtain("b.test", client)] {
+            let result = tokio::time::timeout(SHUTDOWN_WAIT * 2, handshake).await;
+            assert_eq!(result, Ok(Err("not_ready")));
+        }
     }
 }

@@ -63,9 +63,12 @@ impl Context {
     /// Waits for the certificate of an approved name, unless its order cannot start in time.
     async fn obtain(&self, name: &str) -> DemandOutcome {
         let deadline_ms = time::unix_ms() + MAX_WAIT.as_millis() as u64;
+        let directory = self.acme.state.lock().replica.on_demand_directory().map(str::to_owned);
+        let Some(directory) = directory else { return DemandOutcome::NotReady };
+        let key = RecordKey::certificate(&directory, name);
         // A peer may respond with an earlier deletion, which the second attempt overrides.
         for _ in 0..2 {
-            if let Err(outcome) = self.add_name(name).await {
+            if let Err(outcome) = self.add_name(name, &key).await {
                 return outcome;
             }
         }
@@ -75,24 +78,21 @@ impl Context {
                 return outcome;
             }
             sleep(POLL_INTERVAL).await;
+            // After an upgrade, the new process resumes the stored orders and stores their results.
+            if self.is_superseded() && !self.acme.merge_stored(&key).await {
+                return DemandOutcome::NotReady;
+            }
         }
     }
 
     /// Adds `name` on all nodes, unless this node already has it.
-    async fn add_name(&self, name: &str) -> Result<(), DemandOutcome> {
-        let key = {
-            let state = self.acme.state.lock();
-            if state.replica.on_demand_entry(name).is_some() {
-                return Ok(());
-            }
-            let directory = state.replica.on_demand_directory().ok_or(DemandOutcome::NotReady)?;
-            RecordKey::certificate(directory, name)
-        };
+    async fn add_name(&self, name: &str, key: &RecordKey) -> Result<(), DemandOutcome> {
+        if self.acme.state.lock().replica.on_demand_entry(name).is_some() {
+            return Ok(());
+        }
         // A name that was removed from `domains` may still have a certificate on disk.
-        let (store, stored_key) = (self.acme.store.get().cloned(), key.clone());
-        let stored = spawn_blocking(move || store?.load(&stored_key).ok()?).await;
-        self.acme.merge(stored.ok().flatten());
-        self.acme.create_record(&key)?;
+        self.acme.merge_stored(key).await;
+        self.acme.create_record(key)?;
         self.push(key.id()).await;
         Ok(())
     }
@@ -117,6 +117,15 @@ impl Acme {
             Ok(false) => Permission::Denied,
             Err(_) => Permission::Unknown,
         }
+    }
+
+    /// Merges the stored record of `key`. Returns false if there is no readable record.
+    async fn merge_stored(&self, key: &RecordKey) -> bool {
+        let (store, key) = (self.store.get().cloned(), key.clone());
+        let stored = spawn_blocking(move || store?.load(&key).ok()?).await;
+        let Ok(Some(record)) = stored else { return false };
+        self.merge([record]);
+        true
     }
 
     /// Adds the record of an approved name to this node's replica, which makes the scheduler order
