@@ -103,6 +103,28 @@ impl CertificateStore {
             || self.on_demand_certificate(name).is_some()
     }
 
+    /// Whether the rule has `on_demand`, and no certificate covers the lowercase `name`. An expired
+    /// certificate covers no name.
+    pub(super) fn needs_on_demand(&self, name: &str) -> bool {
+        let on_demand = self.on_demand.load();
+        let Some(on_demand) = on_demand.as_deref() else { return false };
+        let (index, now_ms) = (self.configured.load(), time::unix_ms());
+        let (files, managed) = &**index;
+        // A name in `domains` has its own orders, and cannot become an on-demand name.
+        if managed.exact.contains_key(name) || on_demand.covers(name, now_ms) {
+            return false;
+        }
+        let suffix = name.find('.').map_or("", |dot| &name[dot..]);
+        // A wildcard already covers its names while it waits for its first certificate.
+        if let Some(slot) = managed.wildcard.get(suffix)
+            && (slot.issued(now_ms).is_some() || slot.issued(IGNORE_DATES).is_none())
+        {
+            return false;
+        }
+        let matching = files.exact.get(name).into_iter().chain(files.wildcard.get(suffix));
+        matching.flatten().all(|file| file.facts.not_after_ms < now_ms)
+    }
+
     fn on_demand_certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         self.on_demand.load().as_deref()?.certificate(name)
     }
@@ -273,6 +295,26 @@ mod tests {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         terminator.replace_all_certificates(files, &names);
         terminator
+    }
+
+    #[test]
+    fn expired_certificate_does_not_cover_a_name() {
+        for (not_after_ms, is_expired) in [(u64::MAX, false), (1, true)] {
+            let (mut file, _) = issue_certificate(&["file.test", "*.file.test"]);
+            Arc::get_mut(&mut file.certificate).unwrap().facts.not_after_ms = not_after_ms;
+            let on_demand = Arc::new(OnDemandCertificates::default());
+            let key = Arc::clone(file.certificate.certified_key_at(0));
+            on_demand.install("shop.test", Some(key), not_after_ms);
+            let store = CertificateStore::default();
+            store.replace(&[file], vec![("*.pending.test".to_owned(), Slot::default())]);
+            store.on_demand.store(Some(on_demand));
+            for name in ["file.test", "a.file.test", "shop.test"] {
+                assert_eq!(store.needs_on_demand(name), is_expired, "{name}");
+                assert!(store.has_name(Some(name)), "{name}");
+            }
+            assert!(store.needs_on_demand("new.test"));
+            assert!(!store.needs_on_demand("a.pending.test"));
+        }
     }
 
     #[tokio::test]

@@ -322,7 +322,12 @@ impl Acme {
         let Some(name) = &entry.record.key.name else { return };
         let served = self.deps.served.on_demand();
         let Some(demand) = entry.demand() else { return served.remove(name) };
-        served.install(name, entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key)));
+        let certificate = entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key));
+        served.install(
+            name,
+            certificate,
+            entry.validity().map_or(0, |validity| validity.not_after_ms),
+        );
         served.record_use(name, demand.used_ms);
     }
 

@@ -33,6 +33,7 @@ pub struct OnDemandCertificates {
 #[derive(Default)]
 struct OnDemandName {
     certificate: Option<Arc<CertifiedKey>>,
+    not_after_ms: u64,
     used_ms: AtomicU64,
 }
 
@@ -42,9 +43,11 @@ impl OnDemandCertificates {
         let _ = self.source.set(source);
     }
 
-    /// Adds `name`, or replaces its certificate.
-    pub fn install(&self, name: &str, certificate: Option<Arc<CertifiedKey>>) {
-        self.names.write().entry(name.into()).or_default().certificate = certificate;
+    /// Adds `name`, or replaces its certificate. `not_after_ms` is 0 without a certificate.
+    pub fn install(&self, name: &str, certificate: Option<Arc<CertifiedKey>>, not_after_ms: u64) {
+        let mut names = self.names.write();
+        let known = names.entry(name.into()).or_default();
+        (known.certificate, known.not_after_ms) = (certificate, not_after_ms);
     }
 
     /// Removes `name`.
@@ -76,6 +79,11 @@ impl OnDemandCertificates {
     /// The certificate for `name`, even if it has expired.
     pub fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         self.names.read().get(name)?.certificate.clone()
+    }
+
+    /// Whether `name` has a certificate that has not expired.
+    pub fn covers(&self, name: &str, now_ms: u64) -> bool {
+        self.names.read().get(name).is_some_and(|known| now_ms < known.not_after_ms)
     }
 
     pub(crate) fn source(&self) -> Option<&dyn OnDemandSource> {

@@ -115,7 +115,7 @@ impl Terminator {
     /// The source to wait for, if a client that offers `alpn` needs a new certificate for `name`.
     #[doc(hidden)]
     pub fn on_demand_source(&self, name: &str, alpn: &[Vec<u8>]) -> Option<&dyn OnDemandSource> {
-        if self.certificates.on_demand.load().is_none() || self.certificates.has_name(Some(name)) {
+        if !self.certificates.needs_on_demand(name) {
             return None;
         }
         // A CA must not wait for the order that it is validating.

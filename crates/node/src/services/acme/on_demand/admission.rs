@@ -158,7 +158,7 @@ impl Acme {
     fn order_outcome(&self, name: &str, deadline_ms: u64) -> Option<DemandOutcome> {
         let state = self.state.lock();
         let entry = state.replica.on_demand_entry(name);
-        if entry.is_some_and(|entry| entry.certificate.is_some()) {
+        if self.deps.served.on_demand().covers(name, time::unix_ms()) {
             return Some(DemandOutcome::Issued);
         }
         match entry.and_then(|entry| entry.next_task(time::unix_ms())) {
