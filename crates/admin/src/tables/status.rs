@@ -174,6 +174,11 @@ fn add_acme_lines(acme: &AcmeStatus, lines: &mut KeyValueLines) {
     if let Some(on_demand) = &acme.on_demand {
         let states = on_demand.by_state().map(|(state, count)| format!("{count} {state}"));
         lines.add("on demand", &states.join(", ").replace('_', " "));
+        let (orders, max) = (on_demand.recent_orders, on_demand.max_orders_per_hour);
+        if orders >= max {
+            let usage = format!("{orders} of {max} `max_orders_per_hour` used");
+            lines.add("ORDER LIMIT", &format!("{usage}; new names get no certificate"));
+        }
         if let Some(error) = &on_demand.ask_error {
             lines.add("ASK FAILED", error);
         }
@@ -208,7 +213,7 @@ fn describe_override(change: &BackendOverride) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_types::{RuleChange, StateStatus};
+    use crate::api_types::{OnDemandStatus, RuleChange, StateStatus};
     use crate::fake::FakeNode;
 
     #[test]
@@ -227,6 +232,20 @@ mod tests {
         view.config.differs_from = vec!["n2".into(), "n3".into()];
         let line = "\nCONFIG DRIFT   this node's configuration differs from n2, n3\n";
         assert!(render_status(&view).contains(line), "{}", render_status(&view));
+    }
+
+    #[test]
+    fn order_limit_is_shown_once_it_is_reached() {
+        let mut view = FakeNode::sample().status;
+        for (recent_orders, is_shown) in [(59, false), (60, true)] {
+            let on_demand = Some(OnDemandStatus {
+                recent_orders,
+                max_orders_per_hour: 60,
+                ..OnDemandStatus::default()
+            });
+            view.acme = Some(AcmeStatus { on_demand, ..AcmeStatus::default() });
+            assert_eq!(render_status(&view).contains("ORDER LIMIT"), is_shown);
+        }
     }
 
     #[test]

@@ -80,6 +80,9 @@ fn failed_name_backs_off_and_the_order_limit_spares_renewals_and_configured_name
         assert_eq!((serials.iter().flatten().count(), orders(&ca, ".shop.test")), (1, 3));
         assert_eq!(served(0, &ca, "d.shop.test"), None);
         assert!(handshakes(&site, 0, "max_orders_per_hour") > 0);
+        assert_eq!(served(0, &ca, "e.shop.test"), None);
+        site.nodes[0].wait_for_log("max_orders_per_hour reached");
+        assert_eq!(site.nodes[0].log().matches("max_orders_per_hour reached").count(), 1);
 
         let issued = serials.iter().position(Option::is_some).unwrap();
         site.run(issued, &format!("certificates renew {}", names[issued]));

@@ -104,6 +104,8 @@ pub(super) struct State {
     pub(super) on_demand: Option<Arc<OnDemandSettings>>,
     /// Why the latest `ask` request failed.
     pub(super) ask_error: Option<String>,
+    /// When this process last warned about `max_orders_per_hour`.
+    pub(super) order_limit_warned_at: Option<Instant>,
     challenges: HashMap<RecordId, ServedChallenge>,
 }
 

@@ -9,7 +9,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::services::acme::context::Context;
-use crate::services::acme::state::Acme;
+use crate::services::acme::state::{Acme, State};
 use crate::services::acme::waiting::MAX_WAIT;
 
 const LOG_TARGET: &str = "tidegate::node::acme::on_demand";
@@ -17,6 +17,8 @@ const LOG_TARGET: &str = "tidegate::node::acme::on_demand";
 /// A request keeps its permit for at least this long, so permits bound both rate and concurrency.
 const MIN_PERMIT_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Minimum interval between warnings about `max_orders_per_hour`.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Context {
     /// Handles the requests of handshakes until it is cancelled.
@@ -147,6 +149,7 @@ impl Acme {
         }
         let orders = replica.recent_orders(now_ms) + replica.queued_orders();
         if record.certificate.is_none() && orders >= plan.max_orders_per_hour {
+            state.warn_of_order_limit(key);
             return Err(DemandOutcome::OrderLimit);
         }
         self.merge_into(&mut state, record);
@@ -164,6 +167,17 @@ impl Acme {
         match entry.and_then(|entry| entry.next_task(time::unix_ms())) {
             Some((_, due_ms)) if due_ms < deadline_ms => None,
             _ => Some(DemandOutcome::NotReady),
+        }
+    }
+}
+
+impl State {
+    /// Logs that `max_orders_per_hour` has blocked the name of `key`, unless a warning is recent.
+    fn warn_of_order_limit(&mut self, key: &RecordKey) {
+        let (name, now) = (key.name.as_deref(), time::now());
+        if self.order_limit_warned_at.is_none_or(|at| now >= at + WARNING_INTERVAL) {
+            self.order_limit_warned_at = Some(now);
+            tracing::warn!(target: LOG_TARGET, name, "max_orders_per_hour reached: rejecting new names");
         }
     }
 }
