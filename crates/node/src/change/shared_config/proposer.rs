@@ -136,7 +136,9 @@ impl Context<'_> {
         poll.survey.due_voters()
     }
 
-    /// Makes the history of `proposal` the decided one.
+    /// Runs Paxos rounds until the voters choose `proposal` or a competing revision. It gives up
+    /// after [`MAX_ROUNDS`] or [`DECISION_TIMEOUT`]. A forced proposal is then announced without a
+    /// vote, which also happens as soon as no quorum is reachable.
     pub(super) async fn decide(self, proposal: Proposal<'_>) -> Result<(), Failure> {
         let id = rand::random();
         let deadline = time::now() + DECISION_TIMEOUT;
@@ -145,27 +147,31 @@ impl Context<'_> {
         loop {
             pause(failed_rounds).await;
             let poll = self.poll(STATUS_TIMEOUT).await;
-            let base = poll.survey.base.as_ref();
+            let last_decision = poll.survey.base.as_ref();
             // Another proposer may have completed this proposal, or replaced it.
-            if let Some(base) = base
-                && let Some(outcome) = proposal.outcome(id, base)
+            if let Some(last_decision) = last_decision
+                && let Some(outcome) = proposal.outcome(id, last_decision)
             {
                 return outcome;
             }
-            let is_exhausted = failed_rounds >= MAX_ROUNDS || time::now() >= deadline;
-            if proposal.force && (is_exhausted || !poll.survey.has_quorum()) {
+            let must_give_up = failed_rounds >= MAX_ROUNDS || time::now() >= deadline;
+            if proposal.force && (must_give_up || !poll.survey.has_quorum()) {
                 let voters = poll.survey.desired_voters();
-                let decision = Decision::after(base, id, voters, Some(proposal.history));
-                return self.impose(&poll, decision).await;
+                let forced = Decision::after(last_decision, id, voters, Some(proposal.history));
+                return self.impose(&poll, forced).await;
             }
-            if is_exhausted {
+            if must_give_up {
                 return Err(failure);
             }
-            let Some(base) = base else { return Err(failure) };
-            let own = Decision::after(Some(base), id, base.voters.clone(), Some(proposal.history));
-            match self.run_round(&poll, own, &proposal.holders).await {
+            // Each decision names the voters for the next one, so a vote needs an earlier decision.
+            let Some(Decision { voters, .. }) = last_decision else { return Err(failure) };
+            let proposed =
+                Decision::after(last_decision, id, voters.clone(), Some(proposal.history));
+            match self.run_round(&poll, proposed, &proposal.holders).await {
                 Ok(chosen) if chosen.id == id => return Ok(()),
+                // This round chose another value, or ended before any voter received the proposal.
                 Ok(_) | Err(RoundFailure::NotProposed) => {}
+                // Some voters may have accepted the proposal, so it can still take effect later.
                 Err(RoundFailure::NotChosen) => failure = Failure::InDoubt,
             }
             failed_rounds += 1;

@@ -73,26 +73,31 @@ impl Job<'_> {
         Ok(session)
     }
 
-    /// Makes the next task read the directory again, and replaces the account if it is invalid.
+    /// Drops the cached CA session after a failed order, so that the next task fetches the CA's
+    /// directory again. If the CA no longer accepts the account, the account is discarded too.
     pub(super) async fn disconnect(&self, session: &Session, failure: &Failure) {
         self.context.acme.state.lock().sessions.remove(&self.managed.issuer.directory);
-        if failure.kind != FailureKind::AccountInvalid {
-            return;
+        if failure.kind == FailureKind::AccountInvalid {
+            let discard = |record: &mut Record| self.discard_invalid_account(record, failure);
+            self.edit_account(&session.account_url, discard).await;
         }
+    }
+
+    /// Removes the account from `record`, so that a new one is registered. That registration is
+    /// delayed if the account was itself a recent replacement, to avoid a loop.
+    fn discard_invalid_account(&self, record: &mut Record, failure: &Failure) {
         let now_ms = time::unix_ms();
-        let discard = |record: &mut Record| {
-            let age =
-                record.registration.as_ref().map_or(0, |r| now_ms.saturating_sub(r.created_ms));
-            // If this account is itself a recent replacement, the next registration is delayed to
-            // avoid a loop.
-            let is_repeated = record.generation > 0 && age < NEW_ACCOUNT_MS;
-            record.discard_account();
-            record.backoff = is_repeated.then(|| {
-                let failure = Failure { kind: FailureKind::Rejected, ..failure.clone() };
-                back_off(None, &failure, (None, self.managed.settings), now_ms, &mut rand::rng())
-            });
-        };
-        self.edit_account(&session.account_url, discard).await;
+        let created_ms = record.registration.as_ref().map_or(now_ms, |account| account.created_ms);
+        let is_recent = now_ms.saturating_sub(created_ms) < NEW_ACCOUNT_MS;
+        let is_replacement = record.generation > 0;
+        record.discard_account();
+        if is_recent && is_replacement {
+            // `Rejected` selects a long delay, whereas `AccountInvalid` is retried within seconds.
+            let failure = Failure { kind: FailureKind::Rejected, ..failure.clone() };
+            let settings = self.managed.settings;
+            record.backoff =
+                Some(back_off(None, &failure, (None, settings), now_ms, &mut rand::rng()));
+        }
     }
 
     /// Changes the account's record, unless the account at `url` has already been replaced.
