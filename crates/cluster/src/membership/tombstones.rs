@@ -41,12 +41,20 @@ impl Tombstone {
         self.has_node_or_address(other) && other.generation > self.identity.generation
     }
 
-    /// Whether `member` shows that the forgotten node is back, or was never down.
+    /// Whether `member` shows that the forgotten node is running: either it has restarted, or it is
+    /// alive and has been in contact since this tombstone was created.
     pub fn is_refuted_by(&self, member: &MemberRecord) -> bool {
-        // `expires_at` minus `LIFETIME` is the time at which the member was forgotten.
-        let contacted_since = member.last_contact.is_some_and(|at| at + LIFETIME > self.expires_at);
-        let is_alive = member.state == MemberState::Alive && contacted_since;
-        self.is_replaced_by(member.identity) || is_alive && self.covers(member.identity)
+        if self.is_replaced_by(member.identity) {
+            return true;
+        }
+        self.covers(member.identity)
+            && member.state == MemberState::Alive
+            && member.last_contact.is_some_and(|contact| self.was_created_before(contact))
+    }
+
+    fn was_created_before(&self, time: Instant) -> bool {
+        // All tombstones have the same lifetime, so an older one expires earlier.
+        self.expires_at < time + LIFETIME
     }
 
     fn has_node_or_address(&self, other: Identity) -> bool {

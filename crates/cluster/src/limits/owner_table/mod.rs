@@ -344,16 +344,17 @@ impl OwnerTable {
         entry.excess = Bf16::from_usage(excess);
     }
 
-    /// Ends the initial period in which a new key's level is estimated from its reporters, once
-    /// that period has elapsed. Any extra usage that their levels showed (`excess`) is then
-    /// debited.
-    fn end_adoption(&mut self, now: TableTime, meter: &Meter, index: usize) {
+    /// Ends the adoption period of the key at `index`, if that period has elapsed.
+    ///
+    /// The table does not know how many tokens a key used before it was inserted. During adoption,
+    /// it estimates them in `excess`, from the bucket levels that nodes report. The final estimate
+    /// is now charged to the key's bucket.
+    fn end_adoption_if_due(&mut self, now: TableTime, meter: &Meter, index: usize) {
         let entry = &mut self.entries[index];
-        if entry.adopting_since != 0
-            && elapsed_since(entry.adopting_since, now.stamp()) >= self.adoption_period
-        {
-            let excess = std::mem::take(&mut entry.excess).get();
-            entry.used = meter.debit(entry.used, now.ticks, excess);
+        let is_adopting = entry.adopting_since != 0;
+        if is_adopting && elapsed_since(entry.adopting_since, now.stamp()) >= self.adoption_period {
+            let uncounted_tokens = std::mem::take(&mut entry.excess).get();
+            entry.used = meter.debit(entry.used, now.ticks, uncounted_tokens);
             entry.adopting_since = 0;
         }
     }

@@ -70,7 +70,7 @@ impl OwnerTable {
             if self.entries[index].key == 0 {
                 continue;
             }
-            self.end_adoption(now, meter, index);
+            self.end_adoption_if_due(now, meter, index);
             let entry = &mut self.entries[index];
             let is_full = entry.used <= meter.full(now.ticks);
             let retention = if is_full { MIN_ROW_RETENTION } else { max_retention };
@@ -102,7 +102,7 @@ impl OwnerTable {
     ) -> Option<usize> {
         let KeySlot(key) = KeySlot::from_key(key);
         if let Some(index) = self.find(KeySlot(key)) {
-            self.end_adoption(now, meter, index);
+            self.end_adoption_if_due(now, meter, index);
             return Some(index);
         }
         let used = self.evicted.take(key).unwrap_or_default();

@@ -232,10 +232,9 @@ impl PermitProtocol {
 
     /// Whether this node is still waiting for the peers that it had before it resumed.
     fn is_rejoining(&mut self, cx: &Context<'_>) -> bool {
-        let (missing, deadline) = &mut self.missing_peers;
         let is_known = |peer| cx.members.rows().any(|row| row.identity.address == peer);
-        missing.retain(|peer| cx.now < *deadline && !is_known(*peer));
-        !missing.is_empty()
+        self.missing_peers.retain(|peer| cx.now < self.rejoin_deadline && !is_known(*peer));
+        !self.missing_peers.is_empty()
     }
 
     /// Requests the key's lent permits from the two nodes that would own it without this node.

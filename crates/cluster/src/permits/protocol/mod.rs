@@ -45,8 +45,10 @@ pub(crate) struct PermitProtocol {
     owners_changed_at: Instant,
     /// Number of members that failed recently and may still be serving behind a partition.
     recently_failed: usize,
-    /// The peers that this node has not found again since it resumed, and when it stops waiting.
-    missing_peers: (Vec<SocketAddr>, Instant),
+    /// The peers that this node has not found again since it resumed.
+    missing_peers: Vec<SocketAddr>,
+    /// When this node stops waiting for `missing_peers`.
+    rejoin_deadline: Instant,
     pulls: HashMap<CapKey, LoanPull>,
     /// Holders that are not members, with the time at which each was first noticed.
     unknown_holders: HashMap<Actor, Instant>,
@@ -62,19 +64,23 @@ enum LoopbackMessage {
 }
 
 impl Protocol for PermitProtocol {
+    /// Starts as a cluster of one node, without any record of lent or borrowed permits.
     fn new(_setup: &Setup, deps: &MachineDeps, now: Instant) -> Self {
-        deps.permits.set_nodes(1);
-        // Permits that are already held were lent to a previous boot and must be reported again.
-        deps.permits.mark_all();
+        let store = Arc::clone(&deps.permits);
+        store.set_nodes(1);
+        // Open connections can still hold permits from before gossip restarted. Marking all keys as
+        // changed makes the first rounds report these permits to the nodes that own the keys.
+        store.mark_all();
         PermitProtocol {
-            store: Arc::clone(&deps.permits),
+            store,
             store_changed: true,
             borrower: Borrower::default(),
             lender: Lender::new(now),
             former_owners: Owners::default(),
             owners_changed_at: now,
             recently_failed: 0,
-            missing_peers: (Vec::new(), now),
+            missing_peers: Vec::new(),
+            rejoin_deadline: now,
             pulls: HashMap::new(),
             unknown_holders: HashMap::new(),
             loopback: VecDeque::new(),
@@ -163,7 +169,8 @@ impl PermitProtocol {
     /// Suspends lending until `peers` are members again. A resumed agent starts without members, so
     /// it would otherwise take itself for the owner of every key and lend each limit a second time.
     pub(crate) fn wait_for_peers(&mut self, now: Instant, peers: Vec<SocketAddr>) {
-        self.missing_peers = (peers, now + REJOIN_TIMEOUT);
+        self.missing_peers = peers;
+        self.rejoin_deadline = now + REJOIN_TIMEOUT;
     }
 
     /// Makes the next round read the changed keys from the permit store.
