@@ -130,12 +130,14 @@ impl State {
         self.charge.set(self.blocks.size());
     }
 
-    /// Lets the blocks be freed that a reader no longer needs, after it has advanced or left. The
-    /// writer does that when it is woken, unless it has already finished.
+    /// Called when a reader advances, starts to wait or leaves, because blocks may now be unused.
     fn on_reader_change(&mut self) {
-        match self.phase {
-            Phase::Relayed => self.discard_consumed(),
-            _ => self.wake_writer(),
+        if matches!(self.phase, Phase::Relayed) {
+            // The writer has finished, so the readers must free the remaining blocks.
+            self.discard_consumed();
+        } else {
+            // In `poll_demand`, the writer frees unused blocks and decides whether to fetch more.
+            self.wake_writer();
         }
     }
 

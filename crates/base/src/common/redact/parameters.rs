@@ -132,8 +132,11 @@ pub(super) fn is_plain(text: &str) -> bool {
     !text.bytes().any(|byte| matches!(byte, b'=' | b'%' | b'+' | b' ' | b';' | b'?' | b'#' | b'J'))
 }
 
-/// Extends each secret that contains the `@` of a URL to the start of the userinfo. Without its `@`,
-/// the rest of the password would no longer be recognized.
+/// Extends each range in `secrets` that covers the `@` of a URL back to the start of the userinfo
+/// (`user:password`). Userinfo is masked in a later pass, which recognizes it by its `@`.
+///
+/// In `https://user:abc;token=x@host`, for example, the value of `token` is `x@host`. Masking only
+/// that value would remove the `@` and leave `user:abc` visible.
 fn include_userinfo(
     text: &str,
     syntax: Syntax,
@@ -143,20 +146,29 @@ fn include_userinfo(
         return secrets;
     }
     for userinfo in userinfo_ranges(text, syntax) {
-        let index = secrets.partition_point(|secret| secret.end <= userinfo.end);
-        if let Some(secret) = secrets.get_mut(index).filter(|secret| secret.start <= userinfo.end) {
+        let at_sign = userinfo.end;
+        // The ranges are sorted, so only the first one that ends after the `@` can cover it.
+        let index = secrets.partition_point(|secret| secret.end <= at_sign);
+        if let Some(secret) = secrets.get_mut(index)
+            && secret.contains(&at_sign)
+        {
             secret.start = secret.start.min(userinfo.start);
         }
     }
-    secrets.sort_by_key(|secret| secret.start);
-    secrets.dedup_by(|next, previous| {
+    merge_overlapping(secrets)
+}
+
+/// Sorts `ranges`, and joins the ranges that overlap.
+fn merge_overlapping(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, previous| {
         let overlaps = next.start < previous.end;
         if overlaps {
             previous.end = previous.end.max(next.end);
         }
         overlaps
     });
-    secrets
+    ranges
 }
 
 /// Splits `text` at the ASCII `separators`, and returns each part with its byte offset.

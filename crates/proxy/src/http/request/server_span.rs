@@ -42,7 +42,8 @@ impl Request {
         self.trace = Some(trace);
     }
 
-    /// Queues the server span of a sampled request. `status` is 0 or 499 if no response was sent.
+    /// Completes the server span with the request's result, and queues it for export. Does nothing
+    /// unless the request is sampled. `side` is the party that ended the request.
     pub(in crate::http) fn end_trace(
         &self,
         rule_name: &str,
@@ -52,28 +53,36 @@ impl Request {
         let Some(Trace { recording: Some(recording), .. }) = &self.trace else { return };
         let elapsed = ended_at.duration_since(self.started_at);
         let grpc = self.grpc.as_ref().map(|call| call.final_status(elapsed, status, reason, side));
-        let (is_normal, mut digits) = (reason == Reason::Ok.into(), itoa::Buffer::new());
-        let error = match status {
-            500.. if is_normal => Some(digits.format(status)),
+        let ended_normally = reason == Reason::Ok.into();
+        // Without a response, the status is 0, or 499 if the client disconnected. A backend can
+        // also send a real 499, in which case the request ends normally.
+        let has_response = ended_normally || !matches!(status, 0 | 499);
+        let mut digits = itoa::Buffer::new();
+        // Only failures of the server mark its span as an error, so a 4xx status alone does not.
+        let error_type = match status {
+            500.. if ended_normally => Some(digits.format(status)),
             500.. => Some(reason.label()),
             ..400 if is_interruption(status, reason, side) => Some(reason.label()),
+            // A gRPC call can fail although its HTTP status is 200.
             _ => grpc.filter(|grpc| grpc.as_http() >= 500).map(|grpc| grpc.name()),
         };
         let route = self.route.as_ref().map_or("", |route| &*route.name);
-        // A generated name contains the path that the route matches.
+        // A generated route name contains the route's path, which can contain a secret.
         let masked = recording.secret_values.as_ref().map(|secrets| secrets.mask(route));
         let route = masked.as_deref().unwrap_or(route);
         let name = [Method::new(self.head.method()).span_name(), route];
-        recording.end(name, error, ended_at, |out| {
+        recording.end(name, error_type, ended_at, |out| {
             out.text("http.route", route);
-            if !matches!(status, 0 | 499) || is_normal {
+            if has_response {
                 out.number("http.response.status_code", status);
             }
             if let Some(grpc) = grpc {
                 out.number("rpc.grpc.status_code", grpc.code().into());
             }
             out.text("tidegate.rule", rule_name);
-            out.text("tidegate.reason", if is_normal { "" } else { reason.label() });
+            if !ended_normally {
+                out.text("tidegate.reason", reason.label());
+            }
             if let Some(cache) = &self.cache_status {
                 out.text("tidegate.cache", cache.result.label());
             }
