@@ -1176,7 +1176,7 @@ paths:
       parameters:
         - name: q
           in: query
-          description: Words that a section must contain.
+          description: A question or keywords. Sections that match any word are listed by relevance.
           schema: {type: string}
       responses:
         '200':

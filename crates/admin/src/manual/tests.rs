@@ -161,7 +161,7 @@ fn search_ranks_topic_page_in_top_three() {
         ("Graceful", "upgrades#"),
         ("basic auth", "authentication#"),
         ("troubleshooting", "troubleshooting#"),
-        ("CA", "tls#"),
+        ("client CA", "tls#"),
         ("circuit breaker", "retries#"),
         ("`first_byte_timeout`", "retries#"),
         ("upstream", "load-balancing#"),
@@ -177,11 +177,18 @@ fn search_ranks_topic_page_in_top_three() {
         ("maintenance mode", "operations#maintenance-page"),
         ("split_clients", "reference-equivalents#"),
         ("max_handshakes", "reference-tcp#"),
+        ("why am I getting 502 bad gateway", "troubleshooting#"),
+        ("send 10% of traffic to a canary", "routing#"),
+        ("how do I clear the cache?", "cache#"),
+        ("increase upstream timeout", "reference-recipes#increase-the-backend-timeout"),
     ] {
-        let urls: Vec<_> = search::search(query).into_iter().take(3).map(|hit| hit.url).collect();
+        let results = search::render_results(query);
+        let links = results.split("<li><a href=\"").skip(1).take(3);
+        let urls: Vec<_> = links.filter_map(|rest| rest.split('"').next()).collect();
         assert!(urls.iter().any(|url| url.starts_with(page)), "{query}: {urls:?}");
     }
-    assert!(search::search("sticky xyzzy").is_empty());
+    assert!(render_page("search", Some("xyzzy")).contains("No section matches"));
+    assert!(render_page("search", Some("max_body")).contains("<mark>max_body</mark>"));
     assert!(render_page("search", None).contains("Enter one or more words"));
 }
 

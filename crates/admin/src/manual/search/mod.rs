@@ -1,25 +1,23 @@
-//! Full-text search. The manual is small enough to scan for each query, so no index stays in memory.
+//! Full-text search: the results page and its excerpts.
 
-use std::cmp::Reverse;
+mod index;
+mod terms;
 
-use super::markdown::{Section, escape, sections};
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use super::markdown::escape;
 use super::pages;
+use index::{Entry, Index};
+use terms::is_separator;
 
 const MAX_QUERY_BYTES: usize = 200;
-const MAX_TERMS: usize = 8;
 const MAX_RESULTS: usize = 30;
-/// A guide explains a topic and links to its reference, so it is the better first result.
-const GUIDE_WEIGHT: usize = 2;
-/// Bytes of an excerpt before and after the start of the first match.
+/// Bytes of an excerpt before and after the start of the match.
 const EXCERPT_BYTES: (usize, usize) = (70, 170);
 
-/// A section that contains every term of the query.
-pub(super) struct Hit {
-    pub(super) url: String,
-    title: String,
-    text: String,
-    score: usize,
-}
+/// Built by the first search, so that it takes no memory on a node that nobody searches.
+static INDEX: LazyLock<Index> = LazyLock::new(|| Index::new(pages::all()));
 
 /// Cuts a query to the supported length.
 pub(super) fn truncate(query: &str) -> &str {
@@ -28,87 +26,47 @@ pub(super) fn truncate(query: &str) -> &str {
 
 /// The body of the results page.
 pub(super) fn render_results(query: &str) -> String {
-    let (hits, terms) = (search(query), terms(query));
+    let terms = INDEX.parse_query(query);
+    let hits = INDEX.search(&terms);
     let summary = match hits.len() {
-        _ if terms.is_empty() => "Enter one or more words in the search field.".to_owned(),
+        _ if terms.is_empty() => "Enter one or more words that name a topic.".to_owned(),
         0 => format!("No section matches “{query}”."),
         1 => format!("1 section matches “{query}”."),
         count @ ..=MAX_RESULTS => format!("{count} sections match “{query}”."),
         count => format!("{count} sections match “{query}”. These are the best {MAX_RESULTS}."),
     };
-    let item = |hit: &Hit| {
-        let (url, title, excerpt) = (&hit.url, escape(&hit.title), excerpt(&hit.text, &terms));
+    let item = |hit: &Entry| {
+        let (url, title) = (&hit.url, escape(&hit.title));
+        let excerpt = excerpt(&hit.text, |word| INDEX.matches(&terms, word));
         format!("<li><a href=\"{url}\">{title}</a><p>{excerpt}</p></li>")
     };
-    let items: String = hits.iter().take(MAX_RESULTS).map(item).collect();
+    let items: String = hits.into_iter().take(MAX_RESULTS).map(item).collect();
     format!("<h1>Search</h1><p>{}</p><ol class=\"results\">{items}</ol>", escape(&summary))
 }
 
-/// All matching sections, best first.
-pub(super) fn search(query: &str) -> Vec<Hit> {
-    let terms = terms(query);
-    if terms.is_empty() {
-        return Vec::new();
-    }
-    let mut hits = Vec::new();
-    for document in pages::all() {
-        let sections = sections(document.text);
-        let page = sections.first().map(|first| first.heading.clone()).unwrap_or_default();
-        for section in sections {
-            let Some(score) = score(&page, &section, &terms) else { continue };
-            let score = if document.is_guide() { GUIDE_WEIGHT * score } else { score };
-            let title = match section.level {
-                1 => section.heading,
-                _ => format!("{page} › {}", section.heading),
-            };
-            let url = format!("{}#{}", document.name(), section.anchor);
-            hits.push(Hit { url, title, text: section.text, score });
+/// The byte range of the first of the longest runs of matching words. It is empty if no word matches.
+fn longest_match(text: &str, is_match: impl Fn(&str) -> bool) -> Range<usize> {
+    let (mut best, mut best_words) = (0..0, 0);
+    let (mut run_start, mut run_words) = (0, 0);
+    let mut offset = 0;
+    for piece in text.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        if is_match(word) {
+            run_words += 1;
+            if run_words > best_words {
+                (best, best_words) = (run_start..offset + word.len(), run_words);
+            }
+        } else {
+            (run_start, run_words) = (offset + piece.len(), 0);
         }
+        offset += piece.len();
     }
-    hits.sort_by_key(|hit| Reverse(hit.score));
-    hits
+    best
 }
 
-/// Splits a query into lowercase terms. Only ASCII is folded, so that offsets in the folded text
-/// are valid in the original.
-fn terms(query: &str) -> Vec<String> {
-    let words = query.split_whitespace().map(|word| word.trim_matches(['"', '`']));
-    words.filter(|word| !word.is_empty()).take(MAX_TERMS).map(str::to_ascii_lowercase).collect()
-}
-
-/// Scores a section of the page titled `page`. Each term earns 12 points in the heading, 4 in the
-/// page title, and 1 for each of up to 6 occurrences in the text. The whole phrase is scored in the
-/// same way, and added twice. Returns `None` if any term is missing.
-fn score(page: &str, section: &Section, terms: &[String]) -> Option<usize> {
-    let [page, heading, text] =
-        [page, &section.heading, &section.text].map(str::to_ascii_lowercase);
-    let term_score = |term: &str| {
-        let count = |text: &str, max: usize| match_offsets(text, term).take(max).count();
-        12 * count(&heading, 1) + 4 * count(&page, 1) + count(&text, 6)
-    };
-    let term_scores = terms.iter().map(|term| Some(term_score(term)).filter(|weight| *weight > 0));
-    Some(term_scores.sum::<Option<usize>>()? + 2 * term_score(&terms.join(" ")))
-}
-
-/// The offsets at which a word of `text` starts with `term`. A term of one or two characters must be
-/// the whole word: "CA" does not find "cache".
-fn match_offsets<'a>(text: &'a str, term: &'a str) -> impl Iterator<Item = usize> + 'a {
-    text.match_indices(term).map(|(offset, _)| offset).filter(move |offset| {
-        let starts_word = !text[..*offset].ends_with(char::is_alphanumeric);
-        let ends_word = !text[offset + term.len()..].starts_with(char::is_alphanumeric);
-        starts_word && (ends_word || term.len() > 2)
-    })
-}
-
-/// The text around the first match, as HTML with the match highlighted.
-fn excerpt(text: &str, terms: &[String]) -> String {
-    let folded = text.to_ascii_lowercase();
-    let phrase = terms.join(" ");
-    let first_match = |term: &String| {
-        match_offsets(&folded, term).next().map(|offset| (offset, offset + term.len()))
-    };
-    let (match_start, match_end) =
-        [&phrase].into_iter().chain(terms).find_map(first_match).unwrap_or_default();
+/// The text around the longest match, as HTML with the match highlighted.
+fn excerpt(text: &str, is_match: impl Fn(&str) -> bool) -> String {
+    let Range { start: match_start, end: match_end } = longest_match(text, is_match);
     let mut before =
         &text[text.floor_char_boundary(match_start.saturating_sub(EXCERPT_BYTES.0))..match_start];
     let mut after =
@@ -134,16 +92,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_match_word_prefixes_and_short_terms_whole_words() {
-        let offsets = |text, term| match_offsets(text, term).collect::<Vec<_>>();
-        assert_eq!(offsets("cache, client_ca, local ca", "ca"), [14, 24]);
-        assert_eq!(offsets("reloads preload", "reload"), [0]);
-    }
-
-    #[test]
     fn excerpt_highlights_phrase_and_escapes_html() {
         let text = format!("Basic {}<b> Basic Auth & more", "word ".repeat(40));
-        let excerpt = excerpt(&text, &terms("basic auth"));
+        let excerpt = excerpt(&text, |word| ["Basic", "Auth"].contains(&word));
         assert!(excerpt.starts_with("… word "), "{excerpt}");
         assert!(excerpt.ends_with("&lt;b&gt; <mark>Basic Auth</mark> &amp; more"), "{excerpt}");
     }
@@ -160,7 +111,7 @@ mod tests {
             text in "[aA<é€ ]{0,400}",
             query in "[a<é€ ]{0,6}|[é€]{90}",
         ) {
-            let excerpt = excerpt(&text, &terms(truncate(&query)));
+            let excerpt = excerpt(&text, |word| truncate(&query).contains(word));
             prop_assert_eq!(excerpt.matches('<').count(), 2);
         }
     }
