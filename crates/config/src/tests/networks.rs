@@ -43,9 +43,10 @@ fn load_list(dir: &Path, content: impl AsRef<[u8]>) -> Result<Plan, String> {
 /// Makes the tests of `EVERY_USE` fail for a new setting that keeps a stale list.
 #[test]
 fn example_has_every_key_that_can_name_a_list() {
-    // Rules and routes share their keys.
+    // Rules and routes share their keys. An error in `exempt` may name only its section.
     let key_of = |field: &str| {
-        field.replace(char::is_numeric, "").replace("routes[].", "").replace("[]", "")
+        let key = field.replace(char::is_numeric, "").replace("routes[].", "").replace("[]", "");
+        key.trim_end_matches(".exempt").to_owned()
     };
     let mut in_schema = BTreeSet::new();
     for site in guards::key_sites() {
@@ -57,7 +58,7 @@ fn example_has_every_key_that_can_name_a_list() {
         }
     }
     // `key_sites` does not descend into maps.
-    in_schema.insert("rules.shared_limits.all.exempt".to_owned());
+    in_schema.insert(key_of("rules.shared_limits.all.exempt"));
     let errors = load_invalid(&EVERY_USE.replace("cdn: [{ file: cdn.txt },", "other: ["));
     assert_eq!(BTreeSet::from_iter(errors.iter().map(|error| key_of(&error.field))), in_schema);
 }
