@@ -30,7 +30,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
          - {{ name: tls, listen: \"{host}:8002\", protocol: http, http3: true, backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
          - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, mirror: {{ backends: [\"{to}\"] }}, \
          rate_limit: {{ limit: 9, window: 1s, charge: {{ header: X-Cost, reserve: 1 }} }}, \
-         routes: [{{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, upstream: app }}] }}] }}\n\
+         routes: [{{ match: {{ path: /closed }}, respond: 503 }}, {{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, upstream: app }}] }}] }}\n\
          \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\", on_demand: {{ ask: \"http://{to}\" }} }} }} }}\n\
          \x20 - {{ name: jwt, listen: \"{host}:8009\", protocol: http, backends: [\"{to}\"], auth: {{ jwt: {{ issuer: \"http://{to}\", audience: api }} }} }}\n\
          \x20 - {{ name: consul, listen: \"{host}:8019\", backends: [{{ consul: web }}] }}\n\
@@ -49,12 +49,14 @@ async fn docs_list_every_metric_status_field_and_reason() {
     let node = TestNode::start(host, &rule).await;
     // A reason appears only after a session has ended with it.
     assert!(is_served(node.address(8001)).await);
-    // The response to this call does not matter.
-    let mut client = TcpStream::connect(node.address(8003)).await.unwrap();
-    let call = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\
-                 Content-Length: 0\r\nConnection: close\r\n\r\n";
-    client.write_all(call).await.unwrap();
-    client.read_to_end(&mut Vec::new()).await.unwrap();
+    // The metrics of gRPC calls and maintenance pages appear on first use.
+    for start in ["POST / HTTP/1.1\r\nContent-Type: application/grpc", "GET /closed HTTP/1.1"] {
+        let mut client = TcpStream::connect(node.address(8003)).await.unwrap();
+        let request =
+            format!("{start}\r\nHost: a\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+    }
     // A node without peers waits 30 s before its first order.
     wait_within_async(
         2 * TEST_TIMEOUT,
