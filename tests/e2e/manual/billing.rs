@@ -44,6 +44,9 @@ fn monthly_totals_match_the_counts_of_the_clients() {
     let documented: Value = serde_json::from_str(&block("json", 0)).unwrap();
     assert_eq!(totals(&node, &total, 1), documented);
 
+    // Neither an abandoned request nor a truncated line is billed.
+    shell(&node, "jq -c '.status = 499' access.log > access.log.1");
+    shell(&node, "cut -c 1-20 access.log >> access.log.1");
     shell(&node, "gzip < access.log > access.log.2.gz; : > access.log; echo invented > nobody.key");
     for (customer, sent, admitted) in [("acme", 110, 110), ("globex", 110, 100), ("nobody", 3, 0)] {
         // curl sends one request for each number of the range.
