@@ -34,7 +34,14 @@ pub(super) fn read(
         RejectedKeys { problems: vec![problem], remaining: None }
     })?;
     result.map_err(|invalid| {
-        let problems = invalid.errors.iter().map(|&error| describe(path, error)).collect();
+        let mut problems: Vec<_> =
+            invalid.errors.iter().map(|&error| describe(path, error)).collect();
+        if current.is_some()
+            && invalid.can_revoke()
+            && let Some(first) = problems.first_mut()
+        {
+            first.hint.push_str("; keys on invalid or removed lines are rejected");
+        }
         let remaining = current.and_then(|current| current.keys.without_revoked(invalid));
         RejectedKeys { problems, remaining: remaining.map(|keys| with_path(keys, path)) }
     })

@@ -112,6 +112,8 @@ async fn revocation_applies_even_if_the_file_is_invalid() {
         api.node.node.reload_certificates().await;
         assert_eq!([api.status("/", key).await, api.status("/", &third).await], [401, 200]);
     }
+    let view = api.node.get_json::<serde_json::Value>("/api/v1/certificates").await;
+    assert!(view["files_error"].as_str().unwrap().contains("removed lines are rejected"), "{view}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,6 +23,13 @@ pub struct InvalidFile {
     pub(super) version: Version,
 }
 
+impl InvalidFile {
+    /// Whether the text is recognizable as a keys file, and so revokes the keys that it omits.
+    pub fn can_revoke(&self) -> bool {
+        self.listed.is_some()
+    }
+}
+
 /// The content of a keys file without errors. A NUL ends each value and each name.
 pub(super) struct ValidFile {
     /// Sorted by hash.
