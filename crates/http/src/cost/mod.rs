@@ -58,6 +58,12 @@ impl Cost {
     }
 }
 
+/// Returns the name inside `[name]`, the optional start of a path. An array index cannot be optional.
+pub fn optional_name(text: &str) -> Option<&str> {
+    let name = text.strip_prefix('[')?.strip_suffix(']')?;
+    name.starts_with(char::is_alphabetic).then_some(name)
+}
+
 /// Scans a response body in constant memory.
 #[derive(Debug)]
 pub enum BodyScanner {

@@ -1,7 +1,7 @@
 //! The `charge:` section of a rate limit.
 
 use tidegate_base::traffic::request_limits::MAX_CHARGE;
-use tidegate_http::cost::MAX_NAME_LEN;
+use tidegate_http::cost::{MAX_NAME_LEN, optional_name};
 
 use crate::error::{Problem, quote};
 use crate::file::*;
@@ -23,7 +23,10 @@ fn json_path(text: &str) -> Result<(), Problem> {
     let is_name = |name: &str| {
         !name.is_empty() && name != "$" && !name.contains(['[', ']', '*', '+', ',', ' ', '\\'])
     };
-    let hint = if text.starts_with('/') || !text.split('.').all(is_name) {
+    let has_optional_start =
+        text.split_once('.').and_then(|(first, _)| optional_name(first)).is_some_and(is_name);
+    let mut required_names = text.split('.').skip(usize::from(has_optional_start));
+    let hint = if text.starts_with('/') || !required_names.all(is_name) {
         "separate names and array indexes with dots, as in `usage.total_tokens` or `items.0.cost`"
             .to_owned()
     } else if text.split('.').count() > MAX_PATH_NAMES

@@ -1,12 +1,13 @@
 //! One reservation, and the search for its cost.
 
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_base::traffic::request_limits::charge::{ChargePlan, ChargeResult, CostSource};
 use tidegate_base::traffic::request_limits::{MAX_CHARGE, Reservation};
-use tidegate_http::cost::{BodyScanner, Cost, announces_trailer};
+use tidegate_http::cost::{BodyScanner, Cost, announces_trailer, optional_name};
 use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::{Field, ResponseHead};
@@ -20,8 +21,8 @@ pub(super) struct Charge {
     reservation: Option<Reservation>,
     /// The reserved tokens, and after settlement the charged tokens.
     tokens: u32,
-    /// One scanner for each JSON path.
-    scanners: Vec<BodyScanner>,
+    /// For each JSON path, the scanners of its alternatives.
+    scanners: Vec<Vec<BodyScanner>>,
     /// The status is 4xx, 5xx or a gRPC rejection, so the request is free unless it reports a cost.
     is_error: bool,
     has_body_data: bool,
@@ -68,10 +69,8 @@ impl Charge {
                         || announces_trailer(head.fields, name))
             }
             CostSource::Json(paths) => {
-                self.scanners = paths
-                    .iter()
-                    .filter_map(|path| BodyScanner::new(head.fields, Arc::clone(path)))
-                    .collect();
+                self.scanners =
+                    paths.iter().filter_map(|path| path_scanners(head.fields, path)).collect();
                 body != BodyKind::Empty && !self.scanners.is_empty()
             }
         };
@@ -83,7 +82,12 @@ impl Charge {
     /// Searches a response frame for the request's cost, and settles the charge after the last
     /// frame.
     pub(super) fn on_frame(&mut self, frame: Frame<'_>) {
-        let costs = self.scanners.iter_mut().map(|scanner| scanner.scan(frame.data));
+        let costs = self.scanners.iter_mut().map(|alternatives| {
+            alternatives
+                .iter_mut()
+                .map(|scanner| scanner.scan(frame.data))
+                .fold(Cost::Missing, Cost::or)
+        });
         self.cost = costs.reduce(Cost::plus).unwrap_or(self.cost);
         if let (CostSource::Header(name), Some(trailers)) = (&self.plan.source, frame.trailers) {
             self.cost = Cost::from_fields(trailers.iter(), name).or(self.cost);
@@ -149,6 +153,17 @@ impl Charge {
         reservation.limit().charge_counters().record(result, self.tokens.into());
         reservation.settle(self.tokens.into(), time::now());
     }
+}
+
+/// Creates a scanner for each alternative of `path`, with the preferred one first. Returns `None` if
+/// the body is compressed.
+fn path_scanners(headers: &[Field<'_>], path: &Arc<[String]>) -> Option<Vec<BodyScanner>> {
+    let (first, rest) = path.split_first()?;
+    let Some(name) = optional_name(first) else {
+        return Some(vec![BodyScanner::new(headers, Arc::clone(path))?]);
+    };
+    let nested = iter::once(name.to_owned()).chain(rest.iter().cloned()).collect();
+    Some(vec![BodyScanner::new(headers, Arc::from(rest))?, BodyScanner::new(headers, nested)?])
 }
 
 /// Whether `field` is the gRPC equivalent of status 503 or 4xx. Codes that can end a call after its

@@ -171,13 +171,15 @@ async fn documented_anthropic_paths_charge_streams_and_json_equally() {
         } });
         match path(head) {
             "/json" => response("", &body.to_string()),
+            "/start" => response("", &format!("data: {{\"message\":{body}}}\n\n"))
+                .replace("application/json", "text/event-stream"),
             _ => response("", &format!("data: {{\"message\":{body}}}\n\ndata: {body}\n\n"))
                 .replace("application/json", "text/event-stream"),
         }
     })
     .await;
     let node = start(&metered_rule(&backend, &format!("json: {paths:?}"), "")).await;
-    for (target, total) in [("/events", 95), ("/json", 190)] {
+    for (target, total) in [("/events", 95), ("/json", 190), ("/start", 285)] {
         assert_eq!((status(&node, target, KEY).await, used(&node).await), (200, total), "{target}");
     }
 }
