@@ -8,7 +8,7 @@ import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
 import { mountTail } from "./tail.js";
 import { ago, setClock, shortList, span } from "./format.js";
-import { apiUrl, showSignIn } from "./session.js";
+import { apiUrl, showSignIn, tokens } from "./session.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const STALE_AFTER_S = 5;
@@ -71,7 +71,9 @@ function render() {
   document.title = `${level === "good" ? "" : `${level === "bad" ? "✖" : "!"} `}${state.node} – tidegate`;
   set(byId("about"), `${state.node}, ${state.version}`, "The node that serves this page, and its version");
   byId("read-only").hidden = !state.read_only;
-  byId("sign-out").hidden = !state.read_only?.includes("read-only token");
+  byId("sign-out").hidden = !tokens().page_token;
+  // A page that is read-only for any other reason can still use the tail.
+  byId("tail").hidden = Boolean(state.read_only?.includes("read-only token"));
   for (const id of ["reload", "ban"]) byId(id).hidden = !allowed();
   document.documentElement.classList.toggle("read-only", !allowed());
   set(byId("read-only"), `This page is read-only: ${state.read_only}.`);

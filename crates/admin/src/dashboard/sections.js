@@ -124,7 +124,8 @@ export function drawNavigation(state) {
     return { id, name, total: count(all), problems: count(all.filter((row) => level(row) !== "")) };
   });
   const visible = links.filter(({ id, total }) => !section(id).hidden && (total > 0 || (id === "bans" && actions.allowed())));
-  reconcile(document.querySelector("nav"), [...visible, { id: "tail", name: "Tail" }], (link) => link.id, (link) => h("a", { href: `#${link.id}` }), (a, { name, total, problems }) => {
+  if (!document.getElementById("tail").hidden) visible.push({ id: "tail", name: "Tail" });
+  reconcile(document.querySelector("nav"), visible, (link) => link.id, (link) => h("a", { href: `#${link.id}` }), (a, { name, total, problems }) => {
     if (total === undefined) set(a, name, "Follow requests and connections", "quiet");
     else set(a, `${name} ${total}${problems > 0 ? ` ⚠${problems}` : ""}`, `${total} in total, ${problems} with problems`, problems > 0 ? "warn" : "quiet");
   });
