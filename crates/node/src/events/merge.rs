@@ -41,7 +41,7 @@ impl EventGroup<'_> {
         if self.seen_by.contains(&node) {
             return false;
         }
-        if backend_change(self.first) != backend_change(event) {
+        if operator_change(self.first) != operator_change(event) {
             return false;
         }
         match (self.with_cause.and_then(cause), cause(event)) {
@@ -147,11 +147,14 @@ fn failure_kind(event: &NodeEvent) -> Option<EventKind> {
     Some(failure)
 }
 
-/// The text of an event about a backend override. The kind and subject do not identify such an event:
-/// they are equal for adding and removing a backend, or for draining it in different rules.
-fn backend_change(event: &NodeEvent) -> Option<&str> {
+/// The text of an event about a backend override or maintenance. The kind and subject do not identify
+/// such an event: they are equal for adding and removing a backend, for draining it in different
+/// rules, or for starting a node and ending its maintenance.
+fn operator_change(event: &NodeEvent) -> Option<&str> {
     let kinds = [EventKind::BackendChanged, EventKind::BackendDrained, EventKind::BackendUndrained];
-    if has_kind(event, &kinds) { Some(&event.text) } else { None }
+    let is_maintenance = has_kind(event, &[EventKind::NodeStarted, EventKind::NodeStopping])
+        && event.text.contains(" maintenance");
+    if is_maintenance || has_kind(event, &kinds) { Some(&event.text) } else { None }
 }
 
 /// The cause of a failure that the node observed itself, such as `status 503`. It is read from the
@@ -197,7 +200,7 @@ fn delivered_by_absent_node(
 
 /// A short hash of the event's identity that is equal on every node.
 fn event_hash(event: &NodeEvent) -> u64 {
-    let change = backend_change(event).unwrap_or_default();
+    let change = operator_change(event).unwrap_or_default();
     stable_hash(0, format!("{} {}{change}", event.kind, event.subject).as_bytes()) >> 32
 }
 

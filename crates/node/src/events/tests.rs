@@ -77,6 +77,16 @@ fn initial_cursor() -> String {
 use EventKind::{BackendDown, BackendUp, ClientBanned, NodeFailed, NodeStarted};
 
 #[test]
+fn end_of_maintenance_is_not_merged_with_the_start_of_the_node() {
+    let mut nodes = TestCluster::new(&["n1", "n2"]);
+    nodes.emit("n1", NodeStarted, "n1");
+    nodes.emit_text("n2", NodeStarted, "n1", "n1 is out of maintenance".to_owned());
+    nodes.advance_ms(600);
+    let batch = nodes.read(&mut initial_cursor());
+    assert_eq!(summaries(&batch), ["node_started n1 n1", "node_started n1 n2"]);
+}
+
+#[test]
 fn identical_events_are_merged_and_list_their_observers() {
     let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
     let mut cursor_text = initial_cursor();
