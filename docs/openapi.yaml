@@ -1981,6 +1981,7 @@ components:
       required: ["address", "advice", "alive", "alone", "authenticated", "cloned", "failed", "fault", "keys", "keys_fault", "label", "plaintext_until", "state"]
       description: "The state of gossip."
       properties:
+        absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The nodes in `cluster.peers` that have left or never joined; omitted if there are none."}
         address: {type: "string", description: "The address at which peers reach this node."}
         advice: {type: "string", description: "A description of gossip security, with a hint if it is incomplete."}
         alive: {type: "integer", description: "Alive members, this node included."}

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::certificates::AcmeStatus;
+use super::members::AbsentMember;
 use super::overrides::BackendOverride;
 use super::upgrade::DrainingProcess;
 #[cfg(test)]
@@ -322,6 +323,9 @@ pub struct GossipStatus {
     /// Failed members that have not rejoined or expired.
     #[serde(default)]
     pub failed: usize,
+    /// The nodes in `cluster.peers` that have left or never joined; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<AbsentMember>,
     /// Why the cluster currently rejects this node, with a hint.
     #[serde(default)]
     pub fault: Option<String>,

@@ -147,6 +147,10 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
         failed => format!(", {failed} FAILED: see `tidegate members`"),
     };
     lines.add("gossip", &format!("{}, {} alive{failed}", gossip.address, gossip.alive));
+    for peer in &gossip.absent {
+        let label = if peer.maintenance { "maintenance" } else { "ABSENT" };
+        lines.add(label, &format!("{} is in `cluster.peers`, but not in the cluster", peer.name));
+    }
     let authenticated = if gossip.authenticated { "yes" } else { "NO" };
     let advice = if gossip.advice.is_empty() { "" } else { ": " };
     lines.add("authenticated", &format!("{authenticated}{advice}{}", gossip.advice));
@@ -213,7 +217,7 @@ fn describe_override(change: &BackendOverride) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_types::{OnDemandStatus, RuleChange, StateStatus};
+    use crate::api_types::{AbsentMember, OnDemandStatus, RuleChange, StateStatus};
     use crate::fake::FakeNode;
 
     #[test]
@@ -232,6 +236,14 @@ mod tests {
         view.config.differs_from = vec!["n2".into(), "n3".into()];
         let line = "\nCONFIG DRIFT   this node's configuration differs from n2, n3\n";
         assert!(render_status(&view).contains(line), "{}", render_status(&view));
+    }
+
+    #[test]
+    fn absent_peer_is_named() {
+        let mut view = FakeNode::sample().status;
+        let peer = AbsentMember { name: "n3".into(), ..AbsentMember::default() };
+        view.gossip.as_mut().unwrap().absent.push(peer);
+        assert!(render_status(&view).contains("\nABSENT         n3 is in `cluster.peers`"));
     }
 
     #[test]

@@ -216,6 +216,7 @@ fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
         label: plan.map(|plan| plan.label.clone()),
         alive: metrics.alive as usize,
         failed: members.filter(|member| member.state == MemberState::Failed).count(),
+        absent: node.services.attendance.absent_members(node),
         fault: cluster.join_error().or_else(|| node.state_owner.as_ref()?.conflict()),
         alone: cluster.isolation_reason(),
         state: state_dir(node)
