@@ -10,15 +10,15 @@ use super::matching::{RouteMatches, match_routes};
 use super::route_table::RouteTable;
 use crate::overrides::split_overrides::{SplitRoute, WeightedGroup, fingerprint};
 
-/// Checks that changing the routes from `old` to `new` does not swap the weights of an active
-/// split, or end it through a rename or a move of its groups. The error tells the operator how to
-/// proceed.
+/// Checks that changing the routes from `old` to `new_table` does not swap the weights of an
+/// active split, or end it through a rename or a move of its groups. The error tells the operator
+/// how to proceed.
 pub(super) fn check_splits(
     old: &RouteTable,
-    new: &RouteTable,
+    new_table: &RouteTable,
     splits: &HashMap<RuleName, IssuedSplit>,
 ) -> Result<(), String> {
-    let (old, new) = (SplitRoute::all(old), SplitRoute::all(new));
+    let (old, new) = (SplitRoute::all(old), SplitRoute::all(new_table));
     let matches = match_routes(&old, &new);
     for route in &old {
         let name = &route.name;
@@ -35,7 +35,14 @@ pub(super) fn check_splits(
                  configuration"
             ));
         }
+        let inherits_other_weights = new.iter().any(|parent| {
+            let parent_split = splits.get(&parent.name).map(|issued| &issued.split);
+            becomes_child_of(new_table, route, parent)
+                && parent.fingerprint() == split.fingerprint
+                && parent.weights(parent_split) != parent.split_weights(split)
+        });
         if namesake.is_some_and(|edited| renames_groups(route, edited, split))
+            || (namesake.is_none() && inherits_other_weights)
             || moves_groups_to_another_route(&matches, route, split)
             || matches.renamed_to(route).iter().any(|new| new.fingerprint() == split.fingerprint)
         {
@@ -118,6 +125,14 @@ fn moves_groups_to_another_route<'a>(
         }
     }
     false
+}
+
+/// Whether the match of `old` now belongs to a nested route that uses the groups of `parent`.
+fn becomes_child_of(new_table: &RouteTable, old: &SplitRoute<'_>, parent: &SplitRoute<'_>) -> bool {
+    let Some(children) = new_table.inheriting.get(&parent.name) else { return false };
+    // A route of another rule may have had this match all along.
+    children.iter().any(|child| child.request_hash == old.as_ref().request_hash)
+        && old.name.0.starts_with(&format!("{}/", parent.rule_name()))
 }
 
 fn count_common_groups(route: &SplitRoute<'_>, other: Option<&SplitRoute<'_>>) -> usize {

@@ -20,6 +20,9 @@ pub(crate) type Fingerprints = BTreeMap<String, u64>;
 pub(crate) struct RouteTable {
     pub(crate) routes: Vec<Route>,
     pub(crate) pools: BTreeMap<RuleName, Fingerprints>,
+    /// The nested routes that use their parent's action, by the parent's full name. They are not in
+    /// `routes`, and other processes do not report them.
+    pub(super) inheriting: BTreeMap<RuleName, Vec<RouteId>>,
 }
 
 /// A rule's default backends, an HTTP route, a TLS route or a mirror.
@@ -94,6 +97,8 @@ impl RouteTable {
     fn add_http_route(&mut self, rule: &RuleSpec, route: &RoutePlan) {
         // The parent stands for such a route, because it owns the pools and their split.
         if route.inherits_action() {
+            let parent = PoolKey::route(&rule.name.0, route.action_owner()).to_name();
+            self.inheriting.entry(parent).or_default().push(RouteId::http(rule, route));
             return;
         }
         let groups = route.action.groups();

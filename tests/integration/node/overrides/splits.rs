@@ -244,6 +244,27 @@ async fn rename_is_rejected_if_names_are_swapped_or_a_group_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn split_blocks_nesting_a_route_under_the_same_groups_but_not_deleting_it() {
+    let ([old, new], host) = (backends().await, unique_host());
+    let groups =
+        format!("[{{ backends: ['{}'] }}, {{ backends: ['{}'] }}]", old.address, new.address);
+    let config = |children: &str, sibling: &str| {
+        format!(
+            "rules: [{{ name: site, listen: '{host}:8001', protocol: http, routes: [\
+             {{ name: shop, match: {{ host: a }}, groups: {groups}{children} }}{sibling}] }}]"
+        )
+    };
+    let flat =
+        format!(", {{ name: app, match: {{ host: a, path_prefix: /x }}, groups: {groups} }}");
+    let node = TestNode::start(host, &config("", &flat)).await;
+    expect_output(&node, "split site/app 1=1 2=0", "is split").await;
+    let nested = config(", routes: [{ name: app, match: { path_prefix: /x } }]", "");
+    assert_eq!(node.reload(&nested).await, ReloadOutcome::Rejected);
+    expect_output(&node, "status", "would end its split").await;
+    assert_eq!(node.reload(&config("", "")).await, ReloadOutcome::Applied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn split_ends_permanently_once_every_node_has_new_weights() {
     let (backends, a, b) = (backends().await, unique_host(), unique_host());
     let config = |host, weight| {

@@ -88,14 +88,14 @@ impl PoolLayout {
         for (name, pool) in self.mirrors {
             routes.push(Route::remote(RouteId::named(RouteName::Mirror(name)), vec![pool]));
         }
-        RouteTable { routes, pools: self.pools }
+        RouteTable { routes, pools: self.pools, ..RouteTable::default() }
     }
 }
 
 /// Returns `table` with every upstream written inline. The result stands in for the table of an older
 /// version, which has no upstreams or mirrors. Inline pools that `existed` rejects are left empty.
 pub(super) fn inlined(table: &RouteTable, existed: impl Fn(&RuleName) -> bool) -> RouteTable {
-    let mut inlined = RouteTable { routes: Vec::new(), pools: table.pools.clone() };
+    let mut inlined = RouteTable { pools: table.pools.clone(), ..RouteTable::default() };
     inlined.pools.retain(|key, _| !is_upstream(key));
     for route in &table.routes {
         let mut pools = Vec::new();
