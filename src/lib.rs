@@ -22,9 +22,9 @@ mod compat;
 
 #[doc(inline)]
 pub use compat::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-pub use compat::{base, proxy, upstream};
+pub use compat::{base, net, proxy, upstream};
 #[doc(inline)]
-pub use tidegate_base::{balance, health, net, traffic};
+pub use tidegate_base::{balance, health, traffic};
 
 // The remaining modules have no stable API. The tests, benchmarks and fuzz targets use them.
 #[cfg(feature = "node")]

@@ -38,5 +38,6 @@ macro_rules! frozen_enum {
 }
 
 pub mod base;
+pub mod net;
 pub mod proxy;
 pub mod upstream;
