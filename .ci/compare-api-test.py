@@ -37,6 +37,8 @@ BREAKING = {
 COMPATIBLE = {
     "additions": "pub struct S; [[|pub fn f() {} impl S { pub fn f() {} }]]",
     "parameter_name": "pub fn f([[a|" + "long_" * 20 + "]]: u8, b: u8) {}",
+    "standard_alias": "pub fn f(a: std::num::[[NonZero<u32>|NonZeroU32]]) {}",
+    "static_lifetime": "pub const C: &[['static|]] [u8] = &[];",
     "now_const": "pub [[|const]] fn f() {}",
     "self_type": "pub struct S<T>(T); impl<T: Into<u8>> S<T> { pub fn f(self) -> [[Self|S<T>]] { self } }",
     "moved": "[[pub struct S;|mod inner { pub struct S; } pub use inner::S;]] pub fn f(s: S) {}",

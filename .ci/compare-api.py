@@ -24,6 +24,12 @@ IMPL_LISTS = ("trait-implementations-list", "synthetic-implementations-list")
 # Stable code cannot depend on a negative implementation or name these traits.
 IGNORED_IMPL = re.compile(r" (!\w+|Freeze|UnsafeUnpin|StructuralPartialEq) for ")
 OPEN_TYPE = re.compile(r"non_exhaustive|private field|variants omitted")
+# rustdoc prints a local item as it is written, but expands aliases and elided lifetimes in an item from another crate.
+RESPELLINGS = [
+    (r"\bNonZeroU(\d+)", r"NonZero<u\1>"),
+    (r"(const \w+: &)'static ", r"\1"),
+    (r"(?<!type )\bBackendFilter<'a>", "&'a (dyn Fn(&Endpoint, SocketAddr) -> bool + Sync)"),
+]
 
 
 @dataclass
@@ -94,6 +100,8 @@ def normalize(code: str) -> str:
     code = re.sub(r"\b(?:[a-z_][a-z0-9_]*::)+", "", " ".join(code.split()))
     code = re.sub(r",? \)", ")", code.replace("( ", "("))
     code = re.sub(r"(\(|, )(?:mut )?[a-z_]\w*: ", r"\1", code)
+    for pattern, replacement in RESPELLINGS:
+        code = re.sub(pattern, replacement, code)
     return code.rstrip(",; ")
 
 

@@ -24,7 +24,11 @@ impl Workers {
     ///
     /// # Errors
     /// A thread or its runtime cannot be created.
-    pub fn start(n: usize, snapshot: View<Snapshot>, drain: DrainWatch) -> io::Result<Workers> {
+    pub fn start(
+        n: usize,
+        snapshot: View<Snapshot>,
+        drain: DrainWatch,
+    ) -> Result<Workers, io::Error> {
         let (output, view) = publish_and_view(internal::Snapshot::empty());
         let (converted, converted_view) = publish_and_view(Snapshot::empty());
         let state = Mutex::new(ConverterState { output, converted, rules: HashMap::new() });

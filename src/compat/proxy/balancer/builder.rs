@@ -91,7 +91,10 @@ impl BalancerBuilder {
     }
 
     /// Adds several backends.
-    pub fn backends<B: Into<BackendPlan>>(mut self, backends: impl IntoIterator<Item = B>) -> Self {
+    pub fn backends<B>(mut self, backends: impl IntoIterator<Item = B>) -> Self
+    where
+        B: Into<BackendPlan>,
+    {
         self.pool.backends.extend(backends.into_iter().map(|backend| backend.into().to_internal()));
         self
     }
