@@ -50,10 +50,12 @@ const SYNONYMS: &[&str] = &[
 
 /// Suffixes and their replacements. Each step applies its first matching rule, so a rule that
 /// replaces a suffix with itself protects that suffix from the rules after it.
-const STEMMING_STEPS: [&[(&str, &str)]; 3] = [
-    &[("ies", "y"), ("ied", "y"), ("ss", "ss"), ("us", "us"), ("s", "")],
-    &[("ing", ""), ("ed", ""), ("ation", "at"), ("ly", "")],
-    &[("e", "")],
+const STEMMING_STEPS: [&[(&str, &str)]; 4] = [
+    &[("ies", "y"), ("ied", "y"), ("ss", "ss"), ("s", "")],
+    &[("ing", ""), ("eed", "eed"), ("ed", ""), ("ation", "at"), ("ly", "")],
+    &[("ie", "y"), ("e", "")],
+    // The first step takes "status" for a plural, so "statuses" must lose the same letter.
+    &[("us", "u")],
 ];
 
 /// Whether `c` separates words. An identifier such as `max_body` is one word.
@@ -117,6 +119,11 @@ mod tests {
             terms("retry log cache rotate address ip")
         );
         assert_ne!(terms("https"), terms("http"));
+    }
+
+    #[test]
+    fn words_that_end_like_a_suffix_match_their_inflections() {
+        assert_eq!(terms("cookies CPUs statuses exceeded"), terms("cookie CPU status exceed"));
     }
 
     #[test]
