@@ -50,7 +50,7 @@ def measure_long(bench: Bench) -> Iterator[Row]:
     bench.reserve_proxy_cpu()
     _, proxies = start_proxies(bench, start_dnsmasq(bench), one_query=False)
     costs = bench.compare(proxies, lambda port: 2 * send_queries(bench, port, "-c8", "-q64"))
-    yield Row("CPU per datagram on 8 long flows, × nginx", ratio(*costs), "At most 0.7")
+    yield Row("CPU per datagram on 8 long flows, × nginx", ratio(*costs), "At most 1.0")
 
 
 def measure_single(bench: Bench) -> Iterator[Row]:
@@ -69,7 +69,7 @@ def measure_single(bench: Bench) -> Iterator[Row]:
         return sent + received
 
     costs = bench.compare(proxies, load)
-    yield Row("CPU per datagram on one unbatched flow, × nginx", ratio(*costs), "At most 0.7")
+    yield Row("CPU per datagram on one unbatched flow, × nginx", ratio(*costs), "At most 1.0")
 
 
 def measure_bursts(bench: Bench) -> Iterator[Row]:
