@@ -9,6 +9,8 @@ tcp       Both proxies use their default TCP check. HAProxy resets the connectio
 graceful  HAProxy also closes its connections normally (`tcp-check connect linger`).
 http      Both proxies request `/`.
 
+The backend listens on all addresses of the host, so run the script in its own network namespace.
+
 The script needs Linux, Python 3.10, and the Debian packages haproxy, iproute2 and nginx.
 """
 
