@@ -181,6 +181,7 @@ fn search_ranks_topic_page_in_top_three() {
         ("send 10% of traffic to a canary", "routing#"),
         ("how do I clear the cache?", "cache#"),
         ("increase upstream timeout", "reference-recipes#increase-the-backend-timeout"),
+        ("pass the real client ip to the backend", "reference-recipes#pass-the-real-client-ip"),
     ] {
         let results = search::render_results(query);
         let links = results.split("<li><a href=\"").skip(1).take(3);
