@@ -27,21 +27,37 @@ pub(crate) const ALL_VERSIONS: &[NodeVersion] =
     &[NodeVersion::Released, NodeVersion::Future, NodeVersion::Current];
 
 thread_local! {
-    static MIXED: Cell<bool> = const { Cell::new(false) };
+    /// Replaces the default versions on this thread.
+    static SELECTED: Cell<Option<&'static [NodeVersion]>> = const { Cell::new(None) };
 }
 
 /// The versions to assign to simulated hosts: all three in a mixed-version run, and otherwise only
 /// the current version.
 pub(crate) fn default_versions() -> &'static [NodeVersion] {
-    let mixed = MIXED.get() || std::env::var_os("SIM_VERSIONS").is_some();
-    if mixed { ALL_VERSIONS } else { &[NodeVersion::Current] }
+    match SELECTED.get() {
+        Some(versions) => versions,
+        None if std::env::var_os("SIM_VERSIONS").is_some() => ALL_VERSIONS,
+        None => &[NodeVersion::Current],
+    }
 }
 
 /// Runs a test in clusters of several versions.
 pub(crate) fn with_mixed_versions(test: impl FnOnce()) {
-    MIXED.set(true);
-    test();
-    MIXED.set(false);
+    with_versions(ALL_VERSIONS, test);
+}
+
+/// Omits the first release from the clusters that `run` creates, for a guarantee that needs later
+/// records or fields. A mixed-version run still includes the future version.
+pub(crate) fn without_first_release<T>(run: impl FnOnce() -> T) -> T {
+    let versions = default_versions();
+    with_versions(versions.strip_prefix(&[NodeVersion::Released]).unwrap_or(versions), run)
+}
+
+fn with_versions<T>(versions: &'static [NodeVersion], run: impl FnOnce() -> T) -> T {
+    let previous = SELECTED.replace(Some(versions));
+    let result = run();
+    SELECTED.set(previous);
+    result
 }
 
 /// Converts a payload to what the receiver reads, given the versions of the sender and receiver.

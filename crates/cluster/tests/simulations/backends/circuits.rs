@@ -14,7 +14,7 @@ use tidegate_cluster::wire::Kind;
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;
-use crate::versions::{ALL_VERSIONS, NodeVersion};
+use crate::versions::{ALL_VERSIONS, NodeVersion, without_first_release};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(5);
@@ -231,7 +231,7 @@ impl Simulation {
 }
 
 fn simulation(seed: u64, links: Links, nodes: usize) -> Simulation {
-    Simulation::new(Fabric::new(seed, links), nodes)
+    Simulation::new(without_first_release(|| Fabric::new(seed, links)), nodes)
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;
 use crate::scenarios::{Pattern, Topology};
 use crate::size::cases;
+use crate::versions::without_first_release;
 use crate::world::{BURST, RATE};
 
 /// A 50 ms round trip with 2% loss.
@@ -61,7 +62,8 @@ fn steady_overload_admits_the_limit() {
 fn overshoot_is_bounded_for_every_demand_pattern() {
     for topology in [lan(3), lan(10)] {
         for pattern in Pattern::ALL {
-            let ((worst_1s, worst_10s), counts) = topology.overload(pattern);
+            let ((worst_1s, worst_10s), counts) =
+                without_first_release(|| topology.overload(pattern));
             let label = format!("{} nodes, {}", topology.nodes, pattern.name());
             let max = if pattern == Pattern::Skew { 0.15 } else { 0.08 };
             assert_at_most(&format!("{label}, worst second"), worst_1s, max);

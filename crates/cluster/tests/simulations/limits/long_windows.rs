@@ -8,6 +8,7 @@ use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, Links};
 use crate::size::cases;
+use crate::versions::without_first_release;
 use crate::world::{World, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,8 +50,8 @@ impl World {
 
 /// A simulated cluster on a LAN that shares the limit `plan`.
 fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
-    // Nodes keep their IDs across restarts.
-    World::new(seed, LAN, nodes, plan, |fabric| fabric.with_disks = true)
+    // Nodes keep their IDs across restarts. The first release does not hand over usage.
+    without_first_release(|| World::new(seed, LAN, nodes, plan, |fabric| fabric.with_disks = true))
 }
 
 /// A client uses its limit of 10 per day on three nodes in turn, with three idle minutes between.
