@@ -35,7 +35,7 @@ stage_packages() {
 # The additional tools of the release tier.
 stage_release_packages() {
     install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
-        testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables
+        testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf
     docker info >/dev/null 2>&1 || start_docker
     # For deploy/package. It runs for a second, so it is not worth optimizing.
     cargo deb --version 2>/dev/null || cargo install --locked --debug --no-default-features cargo-deb
