@@ -92,6 +92,7 @@ stage_peers() {
     local binary=${TIDEGATE_BIN:-$target/release/tidegate}
     cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary"
     benches/udp.py "$binary" --rounds 3 --seconds 1
+    PYTHONPATH=benches python3 -B -c 'import doctest, sys, incident_lab.report as report; sys.exit(doctest.testmod(report).failed)'
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check --nodes 3
 }

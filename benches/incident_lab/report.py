@@ -31,17 +31,29 @@ class Row(NamedTuple):
     def median(self, proxy: str, count: Count) -> int:
         return median_low(run[proxy][count] for run in self.runs)
 
-    def better_peer(self, count: Count) -> int:
-        return min(self.median("haproxy", count), self.median("nginx", count))
+    def excess(self, count: Count, share: float, allowance: int) -> float:
+        """The median amount by which tidegate exceeds `share` of the better peer's count plus `allowance`.
+
+        Each run has its own random load, so only counts from the same run are comparable.
+
+        >>> runs = [{"tidegate": {"failed": ours}, "haproxy": {"failed": peer}, "nginx": {"failed": 99}}
+        ...         for ours, peer in [(72, 52), (40, 44), (70, 68)]]
+        >>> Row("spike", "http", "minimal", runs).excess("failed", 1.25, 5)
+        -20.0
+        """
+        return median_low(run["tidegate"][count] - share * min(run["haproxy"][count], run["nginx"][count]) - allowance
+                          for run in self.runs)
 
     def misses(self) -> list[str]:
         """Describes each target that tidegate misses."""
-        limits: list[tuple[Count, float]] = [("failed", 1.25 * self.better_peer("failed") + 5)]
+        targets: list[tuple[Count, float, int]] = [("failed", 1.25, 5)]
         if self.mode == "http" and self.incident in STRICT_TARGETS:
-            count, share = STRICT_TARGETS[self.incident]
-            limits.append((count, share * self.better_peer(count)))
-        misses = [f"{self.median('tidegate', count)} {count}, and the limit is {limit:.0f}"
-                  for count, limit in limits if self.median("tidegate", count) > limit]
+            targets.append((*STRICT_TARGETS[self.incident], 0))
+        misses = []
+        for count, share, allowance in targets:
+            excess = self.excess(count, share, allowance)
+            if excess > 0:
+                misses.append(f"{excess:.1f} more {count} requests than the limit in the median run")
         if any(run["tidegate"]["twice"] for run in self.runs):
             misses.append("a POST ran twice")
         return [f"{self.incident} ({self.mode}, {self.level}): {miss}" for miss in misses]
