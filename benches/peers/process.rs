@@ -104,7 +104,8 @@ impl ChildProcess {
         self.pids().into_iter().filter_map(cpu_time).sum()
     }
 
-    /// The private memory of these processes, in bytes. Shared library pages are excluded.
+    /// The private memory of these processes, in bytes. Clean pages are excluded, because the kernel
+    /// maps and evicts program code during a measurement.
     pub(crate) fn private_memory(&self) -> u64 {
         self.pids().into_iter().map(private_memory).sum()
     }
@@ -184,7 +185,7 @@ fn private_memory(pid: u32) -> u64 {
     let Ok(text) = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")) else { return 0 };
     let kib: u64 = text
         .lines()
-        .filter(|line| line.starts_with("Private_Clean:") || line.starts_with("Private_Dirty:"))
+        .filter(|line| line.starts_with("Private_Dirty:"))
         .filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok())
         .sum();
     kib * 1024
