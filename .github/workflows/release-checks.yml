@@ -28,7 +28,7 @@ jobs:
       - name: Run .ci/run release
         run: |
           toolchain=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
-          docker run --rm --init --privileged --shm-size 2g --volume /var/lib/docker \
+          docker run --rm --init --privileged --cgroupns host --shm-size 2g --volume /var/lib/docker \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
             --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
             sh -ec 'git config --global safe.directory "*"; rustup toolchain install; .ci/run release'
