@@ -22,15 +22,25 @@ pub(crate) async fn start_three_nodes(rule: &str) -> Vec<TestNode> {
 /// Starts `nodes` clustered nodes whose `web` rule has the YAML keys `rule`, and waits until all
 /// are alive and have the same configuration digest.
 pub(crate) async fn start_cluster(nodes: usize, rule: &str) -> Vec<TestNode> {
+    start_cluster_with(nodes, rule, |_| String::new()).await
+}
+
+/// Like [`start_cluster`]. `cluster_keys` returns further keys for the `cluster` section of a host.
+pub(crate) async fn start_cluster_with(
+    nodes: usize,
+    rule: &str,
+    cluster_keys: impl Fn(Ipv4Addr) -> String,
+) -> Vec<TestNode> {
     let hosts: Vec<Ipv4Addr> = (0..nodes).map(|_| unique_host()).collect();
     let peers: Vec<String> = hosts.iter().map(|host| format!("\"{host}:9090\"")).collect();
     let peers = peers.join(", ");
     let mut nodes = Vec::new();
     for (index, &host) in hosts.iter().enumerate() {
         let text = format!(
-            "{}cluster: {{ enabled: true, node_name: n{}, bind_addr: \"{host}:9090\", peers: [{peers}] }}\n",
+            "{}cluster: {{ enabled: true, node_name: n{}, bind_addr: \"{host}:9090\", peers: [{peers}], {} }}\n",
             web_rule(host, rule),
-            index + 1
+            index + 1,
+            cluster_keys(host)
         );
         nodes.push(TestNode::start(host, &text).await);
     }

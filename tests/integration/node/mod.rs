@@ -10,6 +10,7 @@ mod http;
 mod keys;
 mod limits;
 mod memory;
+mod one_balancer;
 mod overrides;
 mod reload;
 mod shutdown;
