@@ -156,6 +156,14 @@ def find_number(pattern: str, report: str) -> int:
     return int(match[1])
 
 
+def prepare_process() -> None:
+    """Raises the file descriptor limit, and turns SIGTERM into an exception."""
+    _, max_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_descriptors, max_descriptors))
+    # An exception stops the servers, which the default action would leave running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
 def main(
     description: str | None,
     cases: Mapping[str, Callable[[Bench], Iterator[Row]]],
@@ -172,10 +180,7 @@ def main(
     if accepts_before:
         parser.add_argument("--before", type=Path, help="an older binary to compare with")
     arguments = parser.parse_args()
-    _, max_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max_descriptors, max_descriptors))
-    # An exception stops the servers, which the default action would leave running.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    prepare_process()
     binary = arguments.binary.resolve()
     before = arguments.before.resolve() if accepts_before and arguments.before else None
     print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)

@@ -1,0 +1,1 @@
+"""The parts of `benches/busy_day.py`."""
