@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io::{self, Write};
 
+use futures_util::FutureExt as _;
 use terminal_size::terminal_size_of;
 use tidegate_admin::tables::Width;
 use tidegate_base::common::text::masked_lines;
@@ -59,7 +60,10 @@ pub(crate) fn is_dumb_terminal() -> bool {
 /// Runs a future to completion on a new single-threaded runtime.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.map_err(failed)?.block_on(future))
+    // The scheduler is compiled once per type of future, so erase both that type and its output.
+    let mut output = None;
+    runtime.map_err(failed)?.block_on(future.map(|value| output = Some(value)).boxed_local());
+    Ok(output.expect("the future has completed"))
 }
 
 /// Resolves at SIGINT or SIGTERM.

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use futures_util::FutureExt as _;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidegate_admin::overview::Overview;
@@ -132,7 +133,8 @@ impl Node {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.tasks.lock().push(spawn_supervised(name, task));
+        // Without the box, Tokio's task code would be compiled once for each kind of task.
+        self.tasks.lock().push(spawn_supervised(name, task.boxed()));
     }
 
     /// Emits an event whose subject is this node.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidegate_admin::caller;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{Draining, time};
@@ -32,7 +33,12 @@ pub enum DrainOutcome {
 impl Node {
     /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
     /// about 2 s to leave the cluster, and the time to release its floating IPs.
-    pub async fn drain(self: &Arc<Self>) -> DrainOutcome {
+    pub fn drain<'a>(self: &'a Arc<Self>) -> BoxFuture<'a, DrainOutcome> {
+        // The box keeps other crates from compiling the future again.
+        Box::pin(self.run_drain())
+    }
+
+    async fn run_drain(self: &Arc<Self>) -> DrainOutcome {
         let plan = self.plan();
         let live = self.open_connections();
         let text = format!("{} is shutting down and draining {live} connections", self.name);

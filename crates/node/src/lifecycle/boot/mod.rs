@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::future::BoxFuture;
 use tidegate_admin::ServerPlan;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{Draining, spawn_supervised, time};
@@ -53,8 +54,10 @@ impl Node {
     ///
     /// # Errors
     /// A resource that the plan needs is unavailable. Nothing keeps running in that case.
-    pub async fn start(plan: Plan) -> Result<Arc<Node>, BootError> {
-        Node::start_as(plan, None).await
+    pub fn start(plan: Plan) -> BoxFuture<'static, Result<Arc<Node>, BootError>> {
+        // An `async fn` is compiled again in every crate that awaits it, along with all the futures
+        // that it awaits or spawns. Here, that would be most of the node.
+        Box::pin(Node::start_as(plan, None))
     }
 
     /// [`Node::start`] for a node that `tidegate run` may manage.
@@ -69,11 +72,11 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_with_memory_source(
+    pub fn start_with_memory_source(
         plan: Plan,
         memory_source: Box<dyn MemorySource>,
-    ) -> Result<Arc<Node>, BootError> {
-        Node::boot(plan, memory_source, None).await
+    ) -> BoxFuture<'static, Result<Arc<Node>, BootError>> {
+        Box::pin(Node::boot(plan, memory_source, None))
     }
 
     /// Runs the startup sequence: assembles the node, makes it reachable for peers, serves the
