@@ -16,6 +16,7 @@ stage_packages() {
         chromium:chromium chromedriver:chromium-driver strace:strace valgrind:valgrind systemd-analyze:systemd \
         /usr/lib/python3/dist-packages/jwt:python3-jwt /usr/lib/python3/dist-packages/cryptography:python3-cryptography \
         /usr/lib/python3/dist-packages/jsonschema:python3-jsonschema /usr/lib/python3/dist-packages/yaml:python3-yaml
+    command -v pebble-recent || install_recent_pebble
     # An OIDC issuer. Debian has no package for it.
     command -v vault || micromamba create --yes --quiet --prefix "$tools/vault" --channel conda-forge vault ||
         { echo 'install Vault, or micromamba to download it'; return 1; }
@@ -76,6 +77,22 @@ install_python_packages() {
     printf '#!/bin/sh\nPYTHONPATH="${0%%/*}/../lib" exec /usr/bin/python3 "$@"\n' >"$interpreter"
     chmod +x "$interpreter"
 }
+
+# Debian 12's Pebble has no renewal information or profiles. This unpacks the program from Debian 14, with separate package
+# lists, so that the host's APT sources stay unchanged.
+install_recent_pebble() (
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    cd "$work"
+    mkdir -p lists/partial parts
+    echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] http://deb.debian.org/debian forky main' >sources.list
+    options=(-q -o "Dir::Etc::SourceList=$work/sources.list" -o "Dir::Etc::SourceParts=$work/parts"
+        -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work")
+    apt-get "${options[@]}" update
+    apt-get "${options[@]}" download pebble/forky
+    dpkg-deb --extract pebble_*.deb files
+    install -D files/usr/bin/pebble "$tools/pebble/bin/pebble-recent"
+)
 
 start_docker() {
     echo 'starting the Docker daemon'

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::client::{Connection, provider, trusting};
 use super::front::{Extensions, FINALIZE, Front, NEW_ACCOUNT, NEW_ORDER};
 use super::site::{GATEWAY, wait_for};
-use crate::harness::free_port;
 use crate::harness::server::{Server, path_string, temp_dir};
+use crate::harness::{RECENT_PEBBLE, free_port};
 
 /// The Base64 key for external account binding. Its ID is `k1`.
 pub(crate) const EAB_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
@@ -93,7 +93,10 @@ impl Ca {
         ] {
             fs::write(dir.path().join(name), content).unwrap();
         }
-        let mut command = Command::new(std::env::var_os("PEBBLE_BIN").unwrap_or("pebble".into()));
+        let mut command = Command::new(match options.extensions {
+            Extensions::Native => RECENT_PEBBLE.into(),
+            _ => std::env::var_os("PEBBLE_BIN").unwrap_or("pebble".into()),
+        });
         command.args(["-config", "pebble.json", "-dnsserver"]);
         command.arg(format!("{GATEWAY}:{}", options.dns_port)).current_dir(dir.path());
         // Random nonce rejections would make the request counts vary.

@@ -1,8 +1,8 @@
 //! Automatic certificates, with real nodes against Pebble, Caddy, Knot and BIND.
 //!
 //! Each test has its own network namespaces without a route to the outside, so it cannot reach a
-//! public CA. `PEBBLE_BIN` selects another Pebble binary. With Pebble 2.10 or later, the test of
-//! Pebble's own renewal information and profiles also runs.
+//! public CA. `PEBBLE_BIN` selects another Pebble binary. The test of Pebble's own renewal
+//! information and profiles always uses `pebble-recent`.
 
 mod bind;
 mod ca;

@@ -14,7 +14,7 @@ use super::client::Connection;
 use super::front::{Action, Extensions, NEW_ORDER, RENEWAL_INFO};
 use super::scenario;
 use super::site::{REDIRECT, Site, TIMEOUT, https, rules, served, wait_for};
-use crate::harness::{Requirement, report};
+use crate::harness::Requirement;
 
 /// Renewal information with a one-second window, and without `Retry-After`.
 fn window(start_ms: u64) -> Action {
@@ -136,14 +136,12 @@ fn profile_is_requested_only_if_the_ca_offers_it() {
 }
 
 #[test]
-#[ignore = "needs root, and Pebble 2.10 in PEBBLE_BIN"]
+#[ignore = "needs root and Pebble 2.10"]
 fn renewal_information_and_profiles_of_a_recent_pebble() {
-    scenario(&[], || {
+    scenario(&[Requirement::RecentPebble], || {
         let mut site = Site::new(1);
         let ca = Ca::start(&CaOptions { extensions: Extensions::Native, ..CaOptions::default() });
-        if !ca.has_renewal_info() {
-            return report("SKIPPED: this Pebble has no renewal information; set PEBBLE_BIN");
-        }
+        assert!(ca.has_renewal_info(), "this Pebble is too old");
         site.start(&rules(&ca.section(&["a.test"], ", profile: test"), REDIRECT));
         let first = site.wait_for_certificate(&ca, "a.test");
         site.wait_for_entry(0, "a.test", |entry| entry["renewal_source"] == "ca");

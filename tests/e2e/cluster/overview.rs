@@ -15,7 +15,8 @@ use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{
-    Requirement, acquire_permit, binary, cpu_time, free_port, report, run, wait_until,
+    Requirement, acquire_permit, binary, cpu_time, free_port, report, report_skipped, run,
+    wait_until,
 };
 
 /// Maximum time until all nodes agree.
@@ -175,7 +176,7 @@ fn node_config(
 #[ignore = "release: only measures; set OVERVIEW_COST=1, and TIDEGATE_BIN to a release binary"]
 fn measure_overview_cpu_cost() {
     if std::env::var_os("OVERVIEW_COST").is_none() {
-        report("SKIPPED measure_overview_cpu_cost: set OVERVIEW_COST=1 to measure");
+        report_skipped("set OVERVIEW_COST=1 to measure");
         return;
     }
     let Some(_permit) = acquire_permit(&[]) else { return };

@@ -21,7 +21,7 @@ use super::testbed::Testbed;
 use super::{clients, timeline};
 use crate::acme::TIMEOUT;
 use crate::harness::host::Host;
-use crate::harness::{report, wait_until, wait_until_with_message};
+use crate::harness::{report, report_skipped, wait_until, wait_until_with_message};
 
 const TICK: Duration = Duration::from_millis(250);
 /// A thread that wakes this many seconds late shows that the host has stalled.
@@ -42,7 +42,7 @@ pub(super) fn run(schedule: &Schedule, first_round: usize) {
     // A validation before the floating IP is served would postpone the first certificates by minutes.
     with_fault(&bed, 0, Fault::CaOutage, || apply_first_rules(&bed));
     if !bed.machines[0].has_fake_clock() {
-        report(&format!("{label}: SKIPPED clock faults, because the binary ignores LD_PRELOAD"));
+        report_skipped(&format!("{label}: clock faults, because the binary ignores LD_PRELOAD"));
     }
     let mut failures = thread::scope(|scope| {
         let _traffic = start_traffic(scope, &bed);

@@ -25,6 +25,9 @@ use schedule::{Lane, TestPermit};
 pub(crate) use tidegate_test_support::ports::free_port;
 use tidegate_test_support::wait::poll_for;
 
+/// A Pebble that implements renewal information and profiles, which Debian 12's version lacks.
+pub(crate) const RECENT_PEBBLE: &str = "pebble-recent";
+
 /// The path of the binary under test, independent of the working directory.
 pub(crate) fn binary() -> PathBuf {
     let override_path = std::env::var_os("TIDEGATE_BIN").map(PathBuf::from);
@@ -66,6 +69,8 @@ pub(crate) enum Requirement {
     StaticBinary,
     /// The binaries of earlier releases, in the directory that `TIDEGATE_RELEASES` names.
     EarlierReleases,
+    /// [`RECENT_PEBBLE`] on `PATH`.
+    RecentPebble,
     /// Exclusive use of a named resource, such as a fixed namespace name. A test names at most one.
     Exclusive(&'static str),
     /// No other test running, because this one measures rates or CPU time.
@@ -108,6 +113,9 @@ impl Requirement {
             Requirement::EarlierReleases => std::env::var_os("TIDEGATE_RELEASES").is_none().then(|| {
                 "earlier binaries in TIDEGATE_RELEASES (`.ci/run earlier_releases` builds them)".into()
             }),
+            Requirement::RecentPebble => (!is_installed(RECENT_PEBBLE)).then(|| {
+                format!("Pebble 2.10 or later as {RECENT_PEBBLE} (`.ci/run packages` downloads it)")
+            }),
             Requirement::Exclusive(_) | Requirement::IdleHost => None,
         }
     }
@@ -145,12 +153,25 @@ pub(crate) fn acquire_permit(requirements: &[Requirement]) -> Option<TestPermit>
         let lane = requirements.iter().map(|requirement| requirement.lane()).max();
         return Some(TestPermit::acquire(lane.unwrap_or(Lane::Shared)));
     }
-    let name = thread::current().name().unwrap_or("test").to_owned();
-    let message = format!("{name}: needs {}", missing.join(", "));
-    assert!(std::env::var_os("TIDEGATE_E2E_REQUIRE").is_none(), "{message}");
-    // Bypass the test runner's output capture, so that a skipped test does not look like a pass.
-    let _ = writeln!(io::stdout(), "SKIPPED {message}");
+    report_missing(&missing.join(", "));
     None
+}
+
+/// Reports that the test cannot run without `requirement`.
+///
+/// # Panics
+/// If `TIDEGATE_E2E_REQUIRE` is set.
+pub(crate) fn report_missing(requirement: &str) {
+    assert!(std::env::var_os("TIDEGATE_E2E_REQUIRE").is_none(), "the test needs {requirement}");
+    report_skipped(&format!("needs {requirement}"));
+}
+
+/// Reports that the test omits some or all of its checks. `.ci/run` shows the line in its summary.
+/// Use [`report_missing`] for anything that CI can provide.
+pub(crate) fn report_skipped(reason: &str) {
+    let name = thread::current().name().unwrap_or("test").to_owned();
+    // Bypass the test runner's output capture, so that a skipped test does not look like a pass.
+    let _ = writeln!(io::stdout(), "SKIPPED {name}: {reason}");
 }
 
 /// Prints a measurement, bypassing the test runner's output capture.

@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 
 use super::scenarios::{MEDIUM, Pattern, Rejections, SMALL, TINY, WEB, all_rules};
 use super::testbed::{REQUIREMENTS, Rule, Testbed};
-use crate::harness::{acquire_permit, repo_root, report};
+use crate::harness::{acquire_permit, repo_root, report, report_skipped};
 
 /// A table column: the cluster size and the fraction of gossip datagrams that are lost.
 #[derive(Clone, Copy)]
@@ -177,9 +177,7 @@ fn format_rejections(rejections: Rejections) -> String {
 #[ignore = "generator: writes docs/internals/limits.md in about 20 minutes"]
 fn generate_accuracy_table() {
     if std::env::var_os("LIMITS_TABLE").is_none() {
-        report(
-            "SKIPPED generate_accuracy_table: set LIMITS_TABLE=1 to write docs/internals/limits.md",
-        );
+        report_skipped("set LIMITS_TABLE=1 to write docs/internals/limits.md");
         return;
     }
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };

@@ -24,8 +24,7 @@ pub(in crate::faults) fn prober(
 ) -> impl FnMut() + Send {
     let mut tail: Option<Tail> = None;
     move || {
-        if features.sinks.contains(&Sink::Tail(node)) && tail.as_mut().is_none_or(Tail::has_exited)
-        {
+        if tail.as_mut().is_none_or(Tail::has_exited) {
             tail = Some(Tail::start(bed, features, node));
         }
         let sample = probe(bed, features, node);

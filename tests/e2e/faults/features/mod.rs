@@ -15,8 +15,8 @@ use tokio::runtime::Runtime;
 use self::record::{Deliveries, Sink};
 use super::setting;
 use crate::acme::TIMEOUT;
+use crate::harness::run;
 use crate::harness::server::{Server, temp_dir};
-use crate::harness::{binary, report, run};
 
 /// The Consul service has one instance, which alternates between these ports.
 pub(super) const INSTANCE_PORTS: [u16; 2] = [8083, 8084];
@@ -49,7 +49,10 @@ impl Features {
         let deliveries = Arc::default();
         let features = Features {
             ip: ip.to_owned(),
-            sinks: supported_sinks(size),
+            sinks: [Sink::Mirror, Sink::Collector]
+                .into_iter()
+                .chain((0..size).map(Sink::Tail))
+                .collect(),
             instance_port: Mutex::default(),
             _consul: Server::launch(consul, ([127, 0, 0, 1], CONSUL_PORT).into(), temp_dir()),
             _runtime: servers::start(&deliveries),
@@ -76,10 +79,7 @@ impl Features {
         let (ip, zone) = (&self.ip, node % 2);
         let mut text = format!("  zone: z{zone}\n");
         text += &format!("discovery: {{ consul: {{ address: 'http://{ip}:{CONSUL_PORT}' }} }}\n");
-        if self.sinks.contains(&Sink::Collector) {
-            text +=
-                &format!("tracing: {{ endpoint: 'http://{ip}:{COLLECTOR_PORT}', sample: 100% }}\n");
-        }
+        text += &format!("tracing: {{ endpoint: 'http://{ip}:{COLLECTOR_PORT}', sample: 100% }}\n");
         text
     }
 
@@ -103,22 +103,4 @@ upstreams:
 "
         )
     }
-}
-
-fn supported_sinks(size: usize) -> Vec<Sink> {
-    let supports = |feature: &str, arguments: &[&str], marker: &str| {
-        let is_supported = run(Command::new(binary()).args(arguments), TIMEOUT).contains(marker);
-        if !is_supported {
-            report(&format!("SKIPPED {feature}, because the binary lacks it"));
-        }
-        is_supported
-    };
-    let mut sinks = vec![Sink::Mirror];
-    if supports("tracing", &["config", "schema"], "\"tracing\"") {
-        sinks.push(Sink::Collector);
-    }
-    if supports("tail", &["--help"], " tail ") {
-        sinks.extend((0..size).map(Sink::Tail));
-    }
-    sinks
 }

@@ -12,7 +12,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::openssl::run_handshake;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{acquire_permit, report, run, wait_until};
+use crate::harness::{acquire_permit, report, report_skipped, run, wait_until};
 
 const VERSIONS: [(&str, &str); 2] = [("-tls1_2", "New, TLSv1.2"), ("-tls1_3", "New, TLSv1.3")];
 const P256: [&str; 3] = ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
@@ -197,7 +197,7 @@ fn supports_each_key_exchange_group_and_hello_retry() {
         handshake.assert_served_by("b");
         assert!(handshake.0.contains(hybrid), "{}", handshake.0);
     } else {
-        report(&format!("the installed openssl lacks {hybrid}; skipped"));
+        report_skipped(&format!("{hybrid}, because the installed OpenSSL lacks it"));
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node, http_get};
-use crate::harness::{Requirement, acquire_permit, free_port, report, wait_until};
+use crate::harness::{Requirement, acquire_permit, free_port, report, report_missing, wait_until};
 
 mod headroom;
 
@@ -29,7 +29,7 @@ const CONNECTIONS: usize = 120;
 #[ignore = "makes a cgroup: run with cargo test --test e2e -- --ignored"]
 fn node_survives_ten_times_the_load_that_fills_its_cgroup() {
     let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::IdleHost]) else { return };
-    let Some(cgroup) = Cgroup::create() else { return report("SKIPPED: cannot create a cgroup") };
+    let Some(cgroup) = Cgroup::create() else { return report_missing("a writable memory cgroup") };
     tidegate::net::raise_descriptor_limit().unwrap();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
