@@ -12,6 +12,9 @@ from cyclonedx.validation.json import JsonStrictValidator
 sys.exit(JsonStrictValidator(SchemaVersion.V1_6).validate_str(sys.stdin.read()))'
 }
 
+# Builds each crate from its archive, with only its own features, as `cargo publish` does.
+stage_crates() { CARGO_PROFILE_DEV_DEBUG=false cargo package --locked --workspace --exclude 'tidegate-test-*' --allow-dirty; }
+
 # Compares the documented library API with the newest release in tests/e2e/earlier_releases/releases.txt.
 stage_library_api() (
     .ci/compare-api-test.py

@@ -21,7 +21,10 @@ stage_features() {
     comm -23 <(list_features --edges normal,build) <(list_features) | { ! grep .; }
     # The two omitted crates have only a few small dependencies.
     for package in tidegate $(ls crates | sed '/^commit$/d; /^import$/d; s/^/tidegate-/'); do
-        comm -23 <(list_features --package "$package") <(list_features) | { ! grep .; }
+        # A crate does not enable `testing` for its own tests, so compare only its dependencies.
+        comm -23 <(list_features --package "$package" | grep -v "^$package ") <(list_features) | { ! grep .; }
+        # Users of a published crate must not get the test helpers.
+        list_features --package "$package" --edges normal | { ! grep -E '^tidegate.*[ ,]testing(,|$)'; }
     done
 }
 

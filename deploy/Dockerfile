@@ -27,9 +27,10 @@ COPY crates/http/Cargo.toml crates/http/
 COPY crates/import/Cargo.toml crates/import/
 COPY crates/node/Cargo.toml crates/node/
 COPY crates/proxy/Cargo.toml crates/proxy/
+COPY tests/features/Cargo.toml tests/features/
 COPY tests/support/Cargo.toml tests/support/
 COPY deploy/build-static deploy/
-RUN for crate in . crates/* tests/support; do mkdir $crate/src && touch $crate/src/lib.rs; done \
+RUN for crate in . crates/* tests/*; do mkdir $crate/src && touch $crate/src/lib.rs; done \
     && echo 'fn main() {}' > src/main.rs \
     && deploy/build-static --first-pass
 
