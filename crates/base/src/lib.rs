@@ -2,12 +2,26 @@
 //!
 //! This crate has no stable API. Depend on `tidegate`, which re-exports these modules.
 
+// On other systems the modules are omitted, because their errors would bury this message.
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "tidegate supports only Linux. Build it in a Linux VM or in the development container \
+     (see CONTRIBUTING.md)."
+);
+
+#[cfg(target_os = "linux")]
 pub mod common;
 
+#[cfg(target_os = "linux")]
 pub mod auth;
+#[cfg(target_os = "linux")]
 pub mod balance;
+#[cfg(target_os = "linux")]
 pub mod health;
+#[cfg(target_os = "linux")]
 pub mod traffic;
 
+#[cfg(target_os = "linux")]
 pub mod net;
+#[cfg(target_os = "linux")]
 pub mod shared_cache;
