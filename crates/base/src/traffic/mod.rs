@@ -49,6 +49,8 @@ pub use caps::inherited::{CapUsage, Recount};
 pub use caps::permits::UsedPermits;
 #[doc(hidden)]
 pub use caps::permits::spare_permits;
+#[doc(hidden)]
+pub use caps::permits::waitlist::{PermitQueue, RELEASE_GRACE, Rank, Waiters};
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
 pub use caps::window::{Ending, Tells};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidegate_base::traffic::{BandwidthDemand, CapKey};
 
-use crate::permits::{Grant, HolderReport};
+use crate::permits::{Grant, HolderReport, QueueReport, RelativeRank};
 use crate::wire::MAX_PAYLOAD;
 use crate::wire::encoding::encode;
 use crate::wire::permits::{
@@ -15,19 +15,21 @@ use crate::wire::records::Record;
 /// Messages for one peer. Rows are grouped by limit ID, because a record covers one limit.
 #[derive(Default)]
 pub(crate) struct Batch {
-    reports: BTreeMap<u64, Vec<PermitReportRow>>,
-    grants: BTreeMap<u64, Vec<PermitGrantRow>>,
+    reports: BTreeMap<u64, Vec<(PermitReportRow, Option<QueueReport>)>>,
+    grants: BTreeMap<u64, Vec<(PermitGrantRow, Option<RelativeRank>)>>,
     demands: BTreeMap<u64, Vec<(u64, u64, u64, bool)>>,
     records: Vec<Record>,
 }
 
 impl Batch {
     pub(crate) fn push_report(&mut self, key: CapKey, report: &HolderReport) {
-        self.reports.entry(key.limit.0).or_default().push(PermitReportRow::new(key.key, report));
+        let row = PermitReportRow::new(key.key, report);
+        self.reports.entry(key.limit.0).or_default().push((row, report.queue));
     }
 
     pub(crate) fn push_grant(&mut self, key: CapKey, grant: &Grant) {
-        self.grants.entry(key.limit.0).or_default().push(PermitGrantRow::new(key.key, grant));
+        let row = PermitGrantRow::new(key.key, grant);
+        self.grants.entry(key.limit.0).or_default().push((row, grant.rival));
     }
 
     pub(crate) fn push_demand(&mut self, demand: BandwidthDemand) {
@@ -46,10 +48,10 @@ impl Batch {
     pub(crate) fn into_payloads(self) -> Vec<Vec<u8>> {
         let mut packer = Packer::default();
         for (limit, rows) in self.reports {
-            packer.add_rows(&rows, |rows| Record::PermitReport(PermitReport { limit, rows }));
+            packer.add_rows(&rows, |rows| Record::PermitReport(PermitReport::new(limit, rows)));
         }
         for (limit, rows) in self.grants {
-            packer.add_rows(&rows, |rows| Record::PermitGrants(PermitGrants { limit, rows }));
+            packer.add_rows(&rows, |rows| Record::PermitGrants(PermitGrants::new(limit, rows)));
         }
         for (limit, rows) in self.demands {
             packer.add_rows(&rows, |rows| Record::BandwidthReport(BandwidthReport { limit, rows }));
@@ -83,8 +85,8 @@ impl Packer {
         rows: &[T],
         make_record: impl Fn(Vec<T>) -> Record,
     ) {
-        /// Maximum record overhead: type and length, limit ID, row count.
-        const MAX_HEADER_SIZE: usize = 3 + 9 + 3;
+        /// Maximum record overhead: type and length, limit ID, and the lengths of two lists.
+        const MAX_HEADER_SIZE: usize = 3 + 9 + 2 * 3;
         let (mut record_size, mut record_rows) = (MAX_HEADER_SIZE, Vec::new());
         for row in rows {
             let mut encoded = Vec::with_capacity(64);

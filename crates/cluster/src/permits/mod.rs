@@ -17,6 +17,11 @@
 //! existing loans, sends neither. The holder then waits for the replacement owner, and falls back
 //! to its equal share only if there is none.
 //!
+//! A holder needs permits for two reasons. A *request* comes from one connection, and ends with a
+//! permit or with `full`. A *queue* keeps waiting, and states the rank of its best waiter. The owner
+//! lends in the order of these ranks, and sends each holder its *rival*: the best rank among the
+//! other holders' queues.
+//!
 //! An *epoch* is a period during which a holder reports a key to the same primary and backup. A new
 //! epoch starts when the owners change or the claim is recreated. The holder then reports its
 //! permits again, and datagrams from the previous epoch are ignored.
@@ -25,7 +30,10 @@ pub mod borrower;
 pub mod lender;
 mod protocol;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::traffic::Rank;
 
 pub(crate) use self::protocol::PermitProtocol;
 
@@ -40,9 +48,47 @@ pub const CONTENTION_PERIOD: Duration = Duration::from_secs(2);
 /// Upper bound for sequence numbers. A datagram that reaches it is forged and is ignored, because
 /// genuine datagrams would otherwise appear stale forever.
 const MAX_SEQ: u64 = 1 << 62;
+/// Requests that arrive within this time count as simultaneous, because network delays blur ranks.
+const RANK_TOLERANCE: Duration = Duration::from_millis(10);
+/// How long an owner waits for the response to a recall before it proceeds without that holder.
+const RECALL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Interval at which a queue's need is reported again.
+const QUEUE_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+/// Recall numbers wrap around at this value, because the wire format has five bits for them.
+const RECALL_NUMBERS: u8 = 32;
+
+/// A [`Rank`] as it is sent. It has an age instead of a time, because the nodes' clocks differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelativeRank {
+    /// The class of the waiting request.
+    pub class: u32,
+    /// How long the request has waited, in milliseconds.
+    pub age_ms: u32,
+}
+
+impl RelativeRank {
+    fn new(rank: Rank, now: Instant) -> Self {
+        let age = now.saturating_duration_since(rank.since);
+        RelativeRank { class: rank.class, age_ms: age.as_millis().try_into().unwrap_or(u32::MAX) }
+    }
+
+    fn to_rank(self, now: Instant) -> Rank {
+        let age = Duration::from_millis(self.age_ms.into());
+        Rank { class: self.class, since: now.checked_sub(age).unwrap_or(now) }
+    }
+}
+
+/// The state of a holder's queue that lacks permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueReport {
+    /// The rank of the queue's best waiter.
+    pub best: RelativeRank,
+    /// Whether the holder also has requests, which need a `full` reply if no permit is free.
+    pub has_requests: bool,
+}
 
 /// A holder's report of one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HolderReport {
     /// The holder's epoch, which increases each time a new epoch starts.
     pub epoch: u64,
@@ -64,6 +110,10 @@ pub struct HolderReport {
     pub eager: bool,
     /// The holder suspects that the primary has failed, and requests permits from the backup.
     pub failover: bool,
+    /// The number of the last recall received from this owner. Versions before 0.5.0 omit it.
+    pub recall_number: Option<u8>,
+    /// Set if `needed` includes queued connections that lack a permit.
+    pub queue: Option<QueueReport>,
 }
 
 /// An owner's response to a holder of one key.
@@ -71,7 +121,7 @@ pub struct HolderReport {
 pub struct Grant {
     /// The epoch of the holder's last report.
     pub epoch: u64,
-    /// The sequence number of the holder's last report.
+    /// The sequence number of the holder's last report, or of the report that `full` refers to.
     pub seq: u64,
     /// Cumulative permits granted in this epoch.
     pub granted: u32,
@@ -79,6 +129,8 @@ pub struct Grant {
     pub full: bool,
     /// Other holders are waiting, so permits must be returned as soon as they are released.
     pub contended: bool,
-    /// The holder must report immediately.
-    pub recall: bool,
+    /// The holder must report immediately, and repeat this number.
+    pub recall: Option<u8>,
+    /// The best rank among the other holders' queues.
+    pub rival: Option<RelativeRank>,
 }

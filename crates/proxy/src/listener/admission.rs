@@ -15,7 +15,7 @@ use tidegate_base::traffic::request_limits::{
 };
 use tidegate_base::traffic::{
     Action, CapDenial, CapReached, ConnectionCaps, Decision, LimitSubject, Limiter, OwnerReply,
-    Permit, QueuePlace,
+    Permit, QueuePlace, RELEASE_GRACE,
 };
 use tokio::time::sleep;
 
@@ -296,15 +296,21 @@ pub(crate) async fn request_until_granted(
     mut denial: CapDenial,
 ) -> Result<Permit, CapReached> {
     const MAX_REQUESTS: u32 = 50;
+    let mut was_refused = false;
     for _ in 0..MAX_REQUESTS {
         let Some(reply) = caps.request_permits(denial) else { break };
         match reply.await {
-            OwnerReply::Granted { .. } => match caps.acquire(ip) {
-                Ok(permit) => return Ok(permit),
-                Err(next_denial) => denial = next_denial,
-            },
-            OwnerReply::Refused { .. } => break,
+            OwnerReply::Granted { .. } => {}
+            OwnerReply::Refused { .. } if was_refused => break,
+            OwnerReply::Refused { .. } => {
+                was_refused = true;
+                sleep(RELEASE_GRACE).await;
+            }
             OwnerReply::Nobody => return caps.acquire_unconfirmed(ip),
+        }
+        match caps.acquire(ip) {
+            Ok(permit) => return Ok(permit),
+            Err(next_denial) => denial = next_denial,
         }
     }
     Err(denial.cap)

@@ -145,10 +145,6 @@ impl ConnectionCaps {
             let key = CapKey { limit: rule.part("total"), key: KeyHash(0) };
             let total = self.plan.total.map(|max| permits.shared_cap(key, max.get()));
             let per_client = rule.part("per_client");
-            if let Some(total) = &total {
-                let queue = Arc::clone(&self.open.queue);
-                total.on_more(Box::new(move || queue.notify_available()));
-            }
             ClusterCaps { permits: Arc::clone(permits), salt, per_client, total }
         });
         self
@@ -182,6 +178,7 @@ impl ConnectionCaps {
 
     /// Joins the queue. Returns `None` if it is full or disabled.
     pub fn enter_queue(&self, now: Instant) -> Option<CapQueueEntry> {
+        self.open.queue.wait_for(self.shared_total());
         self.open.queue.enter(self.queue.size, now)
     }
 
@@ -192,6 +189,7 @@ impl ConnectionCaps {
 
     /// Wakes the first queued request so that it tries again.
     pub fn recheck_queue(&self) {
+        self.open.queue.wait_for(self.shared_total());
         self.open.queue.notify_available();
     }
 
@@ -317,6 +315,11 @@ impl ConnectionCaps {
     /// Returns the configured limits.
     pub fn plan(&self) -> &CapsPlan {
         &self.plan
+    }
+
+    /// Returns the permits of the total limit, if it is cluster-wide.
+    fn shared_total(&self) -> Option<&Arc<SharedCap>> {
+        self.shared.as_ref()?.total.as_ref()
     }
 
     /// Increments the count of active connections, unless it has reached the total limit.

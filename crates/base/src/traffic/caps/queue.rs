@@ -9,13 +9,15 @@
 //! position when the limit changes.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::permits::SharedCap;
+use super::permits::waitlist::{PermitQueue, Rank, Waiters};
 use crate::traffic::turnover::Turnover;
 
 /// Settings for queuing requests that wait for a permit.
@@ -39,6 +41,10 @@ struct QueueState {
     next_id: u64,
     waiters: VecDeque<Waiter>,
     turnover: Turnover,
+    /// The permits that the waiters need, if the limit is cluster-wide.
+    shared_cap: Weak<SharedCap>,
+    /// The queue itself, which `shared_cap` notifies of granted permits.
+    queue: Weak<CapQueue>,
 }
 
 #[derive(Debug)]
@@ -69,6 +75,20 @@ impl CapQueue {
         self.state.lock().waiters.front().map(|waiter| waiter.enqueued_at)
     }
 
+    /// Sets the cluster-wide permits that the waiters need, which a reload can replace.
+    pub(super) fn wait_for(self: &Arc<Self>, shared_cap: Option<&Arc<SharedCap>>) {
+        let shared_cap = shared_cap.map_or_else(Weak::new, Arc::downgrade);
+        let mut state = self.state.lock();
+        if state.shared_cap.ptr_eq(&shared_cap) {
+            return;
+        }
+        if let Some(previous) = state.shared_cap.upgrade() {
+            previous.set_waiters(state.queue.clone(), None);
+        }
+        state.shared_cap = shared_cap;
+        state.queue = Arc::downgrade(self);
+    }
+
     /// Joins the queue, or returns `None` if it already has `size` waiters.
     pub(super) fn enter(
         self: &Arc<Self>,
@@ -84,13 +104,16 @@ impl CapQueue {
         // A new waiter starts as notified, because a permit may have been released just now.
         state.waiters.push_back(Waiter { id, enqueued_at, notified: true, waker: None });
         self.waiting.fetch_add(1, Ordering::SeqCst);
+        state.publish_waiters();
         Some(CapQueueEntry { queue: Arc::clone(self), id })
     }
 
     /// Wakes the first waiter after a permit was released or added.
     pub(super) fn notify_available(&self) {
         if self.waiting() > 0 {
-            self.state.lock().wake_first();
+            let mut state = self.state.lock();
+            state.publish_waiters();
+            state.wake_first();
         }
     }
 
@@ -101,7 +124,23 @@ impl CapQueue {
     }
 }
 
+impl PermitQueue for CapQueue {
+    fn permits_added(&self) {
+        self.notify_available();
+    }
+}
+
 impl QueueState {
+    /// Publishes the waiters to the cluster, if the limit is cluster-wide.
+    fn publish_waiters(&self) {
+        let Some(shared_cap) = self.shared_cap.upgrade() else { return };
+        // The first waiters are about to take the free permits, so the next permit is not theirs.
+        let next = self.waiters.get(shared_cap.free() as usize).or(self.waiters.back());
+        let count = self.waiters.len() as u32;
+        let waiters = next.map(|next| Waiters { count, best: Rank::fifo(next.enqueued_at) });
+        shared_cap.set_waiters(self.queue.clone(), waiters);
+    }
+
     fn wake_first(&mut self) {
         if let Some(first) = self.waiters.front_mut() {
             first.notified = true;
@@ -147,6 +186,7 @@ impl Drop for CapQueueEntry {
         if state.waiters.len() < previous_len {
             self.queue.waiting.fetch_sub(1, Ordering::SeqCst);
         }
+        state.publish_waiters();
         // More permits may be free, or this waiter may have been woken without using its turn.
         state.wake_first();
     }

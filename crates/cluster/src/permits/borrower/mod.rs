@@ -1,36 +1,28 @@
 //! The holder's side of permits. For each key on which this node holds or needs permits, it tracks
 //! the last report and the waiting requests.
 
+mod claim;
+mod reporting;
+
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{CapKey, PermitUsage, spare_permits};
+use tidegate_base::traffic::{CapKey, PermitUsage, Rank, Waiters};
 
+use self::claim::{Claim, IDLE_RETURN_DELAY, Waiter};
 use super::{CONTENTION_PERIOD, Grant, HolderReport, MAX_SEQ};
 use crate::limits::requests::RequestId;
 
 /// Maximum number of concurrently claimed keys. No permits are requested for further keys.
 const MAX_CLAIMS: usize = 1 << 19;
-/// Delay before returning idle permits, or the permits of a key that has no new connections.
-const IDLE_RETURN_DELAY: Duration = Duration::from_secs(1);
 /// Above this number of keys, an unused key keeps no spare permits.
 const MAX_CLAIMS_WITH_SPARES: usize = 1 << 17;
 /// Interval at which all held permits are reported again.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a permit is reserved for the request that was granted it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_millis(10);
-/// Delay before requesting spare permits again from an owner that had none.
-const SPARE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum and maximum delay between attempts to reach an owner.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of round trips that a request waits for other nodes to return permits.
-const CONTENTION_ROUND_TRIPS: u32 = 4;
-/// Waiting requests are reported again after `1 / WAIT_BACKOFF_DIVISOR` of the oldest one's wait
-/// time. Without this backoff, many requests waiting for one owner would saturate the links.
-const WAIT_BACKOFF_DIVISOR: u32 = 4;
 
 /// This node's permit claims for all keys.
 #[derive(Debug, Default)]
@@ -43,54 +35,6 @@ pub struct Borrower {
     /// Round-robin queue of keys to report again, each with its claim's `created_seq`. Entries for
     /// finished claims are dropped when they reach the front.
     refreshes: VecDeque<(CapKey, u64)>,
-}
-
-/// This node's claim on the permits of one key.
-#[derive(Debug)]
-struct Claim {
-    /// The sequence number at which the claim was created.
-    created_seq: u64,
-    cap: u32,
-    epoch: u64,
-    /// The primary and the backup. The arrays below use the same order.
-    owners: [Option<Actor>; 2],
-    taken: [u32; 2],
-    /// The last reported value of `taken`. An owner considers permits to be in flight until they
-    /// are reported as taken.
-    reported_taken: [u32; 2],
-    acked: [u64; 2],
-    last_report: HolderReport,
-    reported_at: Option<Instant>,
-    retries: u32,
-    /// Time of the oldest report that the primary has not acknowledged.
-    unacked_since: Option<Instant>,
-    waiting: VecDeque<Waiter>,
-    /// How long requests wait for other nodes to return permits.
-    contention_timeout: Duration,
-    /// Permits in use, as last read.
-    last_used: u32,
-    /// When the last connection arrived.
-    last_arrival: Option<Instant>,
-    /// Permits reserved for granted requests that have not yet taken them.
-    reserved: u32,
-    reserved_until: Option<Instant>,
-    eager_until: Option<Instant>,
-    /// The eager flag as last passed to the permit store.
-    store_eager: bool,
-    idle_since: Option<Instant>,
-    /// Forces a report even if nothing has changed.
-    must_report: bool,
-    dirty: bool,
-    timer: Option<Instant>,
-}
-
-/// A request that waits for a permit.
-#[derive(Debug)]
-struct Waiter {
-    request: RequestId,
-    since: Instant,
-    /// Reports with a higher sequence number include this request in `needed`.
-    enqueued_seq: u64,
 }
 
 /// Effects of a grant.
@@ -108,89 +52,23 @@ pub struct GrantResult {
     pub round_trip: Option<Duration>,
 }
 
-impl Claim {
-    fn new(created_seq: u64, cap: u32) -> Self {
-        Claim {
-            created_seq,
-            cap,
-            epoch: 0,
-            owners: [None; 2],
-            taken: [0; 2],
-            reported_taken: [0; 2],
-            acked: [0; 2],
-            last_report: HolderReport {
-                epoch: 0,
-                seq: 0,
-                used: 0,
-                held: 0,
-                needed: 0,
-                wanted: 0,
-                cap,
-                taken: 0,
-                eager: false,
-                failover: false,
-            },
-            reported_at: None,
-            retries: 0,
-            unacked_since: None,
-            waiting: VecDeque::new(),
-            contention_timeout: Duration::ZERO,
-            last_used: 0,
-            last_arrival: None,
-            reserved: 0,
-            reserved_until: None,
-            eager_until: None,
-            store_eager: false,
-            idle_since: None,
-            must_report: false,
-            dirty: false,
-            timer: None,
-        }
-    }
-
-    /// Records how many permits are in use. Newly opened connections consume the permits that were
-    /// reserved for granted requests, and a reservation that has timed out is dropped.
-    fn update_usage(&mut self, now: Instant, usage: &PermitUsage) {
-        let previously_used = std::mem::replace(&mut self.last_used, usage.used);
-        self.reserved = self.reserved.saturating_sub(usage.used.saturating_sub(previously_used));
-        if usage.arrived || previously_used.max(usage.used) > 0 {
-            self.last_arrival = Some(now);
-        }
-        if self.reserved == 0 || self.reserved_until.is_some_and(|deadline| deadline <= now) {
-            (self.reserved, self.reserved_until) = (0, None);
-        }
-    }
-
-    /// Returns the permits needed for open and waiting connections, and the number of spare
-    /// permits. There are no spares if the key has been idle, or if other nodes are waiting.
-    fn needed_and_spare(&self, now: Instant, usage: &PermitUsage) -> (u32, u32) {
-        let waiting = self.waiting.len() as u32;
-        let needed = usage.used.saturating_add(self.reserved).saturating_add(waiting);
-        let recently_used = self.last_arrival.is_some_and(|at| now < at + IDLE_RETURN_DELAY);
-        let no_spares = needed == 0 && !recently_used || self.eager_until.is_some();
-        (needed, if no_spares { 0 } else { spare_permits(needed, usage.reserve) })
-    }
-
-    fn has_unacked_report(&self) -> bool {
-        self.owners
-            .iter()
-            .zip(self.acked)
-            .any(|(owner, acked)| owner.is_some() && acked < self.last_report.seq)
-    }
-}
-
 impl Borrower {
-    /// Marks `key` dirty because its permit usage has changed.
-    pub fn mark_changed(&mut self, key: CapKey, usage: Option<PermitUsage>) {
-        if !self.claims.contains_key(&key) {
-            // A key without a claim needs a report only if permits are held.
-            let Some(usage) = usage.filter(|usage| usage.held > 0) else { return };
-            if self.claims.len() >= MAX_CLAIMS {
-                return;
-            }
-            self.create_claim(key, usage.cap);
+    /// Marks `key` dirty because its permit usage or its queue has changed.
+    pub fn mark_changed(&mut self, key: CapKey, usage: Option<PermitUsage>, has_queue: bool) {
+        if let Some(usage) = usage
+            && (usage.held > 0 || has_queue)
+        {
+            self.claim_or_insert(key, usage.cap);
         }
         self.mark_dirty(key);
+    }
+
+    /// Records the queued connections of `key`, and whether it belongs to a rule or backend.
+    pub fn set_queue(&mut self, key: CapKey, is_long_lived: bool, queue: Option<Waiters>) {
+        if let Some(claim) = self.claims.get_mut(&key) {
+            claim.is_long_lived = is_long_lived;
+            claim.queue = queue;
+        }
     }
 
     /// Queues `request` for a permit of `key`. Returns `false` if there are too many keys.
@@ -201,25 +79,22 @@ impl Borrower {
         cap: u32,
         request: RequestId,
     ) -> bool {
-        if !self.claims.contains_key(&key) {
-            if self.claims.len() >= MAX_CLAIMS {
-                return false;
-            }
-            self.create_claim(key, cap);
-        }
-        if let Some(claim) = self.claims.get_mut(&key) {
-            claim.cap = cap;
-            claim.waiting.push_back(Waiter { request, since: now, enqueued_seq: self.seq });
-        }
+        let enqueued_seq = self.seq;
+        let Some(claim) = self.claim_or_insert(key, cap) else { return false };
+        claim.cap = cap;
+        claim.waiting.push_back(Waiter { request, since: now, enqueued_seq });
         self.mark_dirty(key);
         true
     }
 
-    /// Starts tracking this node's permits for `key`, whose connection limit is `cap`.
-    fn create_claim(&mut self, key: CapKey, cap: u32) {
-        self.seq += 1;
-        self.claims.insert(key, Claim::new(self.seq, cap));
-        self.refreshes.push_back((key, self.seq));
+    /// Returns the claim on `key`, whose connection limit is `cap`, unless there are too many keys.
+    fn claim_or_insert(&mut self, key: CapKey, cap: u32) -> Option<&mut Claim> {
+        if !self.claims.contains_key(&key) && self.claims.len() < MAX_CLAIMS {
+            self.seq += 1;
+            self.claims.insert(key, Claim { created_seq: self.seq, cap, ..Claim::default() });
+            self.refreshes.push_back((key, self.seq));
+        }
+        self.claims.get_mut(&key)
     }
 
     fn mark_dirty(&mut self, key: CapKey) {
@@ -314,6 +189,7 @@ impl Borrower {
         // Tolerating twice the spares avoids returning permits after every small drop in usage.
         let has_excess = usage.held > needed + 2 * spare_count;
         if spare_count == 0 || too_many_claims && needed == 0 {
+            claim.idle_since = None;
             return (usage.held > needed).then_some(needed);
         }
         if !has_excess {
@@ -323,118 +199,6 @@ impl Borrower {
             return Some(keep);
         }
         None
-    }
-
-    /// Returns the permit reports for `key` that are due to its `owners` (primary, then backup),
-    /// and schedules the key's next timer. A report is due if the permits held or needed have
-    /// changed, or if the last one is unacknowledged. The key is forgotten once it has nothing left
-    /// to report.
-    pub fn build_reports(
-        &mut self,
-        now: Instant,
-        key: CapKey,
-        usage: &PermitUsage,
-        owners: [Option<Actor>; 2],
-        round_trip: Duration,
-        is_unresponsive: impl Fn(Actor) -> bool,
-    ) -> [Option<(Actor, HolderReport)>; 2] {
-        let Some(claim) = self.claims.get_mut(&key) else { return [None; 2] };
-        let PermitUsage { used, held, cap, .. } = *usage;
-        claim.cap = cap;
-        let owners_changed = owners != claim.owners;
-        // New owners start a new epoch, in which grants are counted from zero.
-        if owners_changed {
-            self.seq += 1;
-            (claim.epoch, claim.owners) = (self.seq, owners);
-            (claim.taken, claim.acked, claim.retries) = ([0; 2], [0; 2], 0);
-            (claim.reported_taken, claim.unacked_since) = ([0; 2], None);
-        }
-        claim.contention_timeout = MIN_RETRY_INTERVAL.max(round_trip) * CONTENTION_ROUND_TRIPS;
-        let (needed, spare_count) = claim.needed_and_spare(now, usage);
-        let since_report =
-            claim.reported_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
-        let ack_timeout = MIN_RETRY_INTERVAL.max(round_trip * 3 / 2);
-        let retry_interval = (ack_timeout * (1 << claim.retries.min(8))).min(MAX_RETRY_INTERVAL);
-        let waited = claim.waiting.front().map(|first| now.saturating_duration_since(first.since));
-        let has_waiters = waited.is_some();
-        let waiter_resend_interval =
-            ack_timeout.max(waited.unwrap_or_default() / WAIT_BACKOFF_DIVISOR);
-        let low_on_spares = held > 0 && held.saturating_sub(needed) < spare_count.div_ceil(2);
-        let unacked = claim.has_unacked_report() && !owners_changed;
-        let holdings_changed =
-            held != claim.last_report.held || claim.taken != claim.reported_taken;
-        let informs_new_owners = owners_changed && (held > 0 || has_waiters);
-        let requests_permits = has_waiters
-            && (needed > claim.last_report.needed || since_report >= waiter_resend_interval);
-        let requests_spares = low_on_spares
-            && (since_report >= SPARE_RETRY_INTERVAL
-                || needed + spare_count > claim.last_report.wanted);
-        let has_update = holdings_changed
-            || informs_new_owners
-            || claim.must_report
-            || requests_permits
-            || requests_spares;
-        let is_retry_due = unacked && since_report >= retry_interval;
-        let mut reports = [None; 2];
-        if has_update || is_retry_due {
-            self.seq += 1;
-            let silent_for = now.saturating_duration_since(*claim.unacked_since.get_or_insert(now));
-            // The backup is requested to lend only if requests are waiting and the primary is
-            // silent.
-            let failover = has_waiters
-                && (silent_for >= ack_timeout || owners[0].is_some_and(is_unresponsive));
-            claim.retries = if unacked { claim.retries + 1 } else { 0 };
-            claim.must_report = false;
-            claim.reported_at = Some(now);
-            claim.reported_taken = claim.taken;
-            claim.last_report = HolderReport {
-                epoch: claim.epoch,
-                seq: self.seq,
-                used,
-                held,
-                needed,
-                wanted: needed + spare_count,
-                cap,
-                taken: 0,
-                eager: claim.eager_until.is_some(),
-                failover: false,
-            };
-            for owner_index in 0..2 {
-                let report = HolderReport {
-                    taken: claim.taken[owner_index],
-                    failover: failover && owner_index == 1,
-                    ..claim.last_report
-                };
-                reports[owner_index] = owners[owner_index].map(|to| (to, report));
-            }
-        }
-        if held == 0 && needed == 0 && claim.last_report.held == 0 && !claim.has_unacked_report() {
-            self.claims.remove(&key);
-            return reports;
-        }
-        let retry_at = claim.has_unacked_report().then(|| match reports[0] {
-            Some(_) => now + ack_timeout,
-            None => now + retry_interval.saturating_sub(since_report).max(ack_timeout),
-        });
-        let unused_since = if used == 0 && held > 0 { claim.last_arrival } else { None };
-        let timers = [
-            retry_at,
-            has_waiters.then_some(
-                now + waiter_resend_interval.saturating_sub(since_report).max(MIN_RETRY_INTERVAL),
-            ),
-            claim.idle_since.map(|since| since + IDLE_RETURN_DELAY),
-            unused_since.map(|since| since + IDLE_RETURN_DELAY),
-            claim.reserved_until,
-            claim.eager_until,
-            low_on_spares.then_some(now + SPARE_RETRY_INTERVAL),
-        ];
-        if let Some(at) = timers.into_iter().flatten().min()
-            && claim.timer.is_none_or(|scheduled| at < scheduled)
-        {
-            claim.timer = Some(at);
-            self.timers.push(Reverse((at, key)));
-        }
-        reports
     }
 
     /// Applies a permit grant from `owner`, and returns the new permits and the waiting requests
@@ -481,13 +245,18 @@ impl Borrower {
         if grant.contended {
             claim.eager_until = Some(now + CONTENTION_PERIOD);
         }
-        claim.must_report |= grant.recall;
+        if let Some(number) = grant.recall {
+            claim.recall_numbers[owner_index] = number;
+            claim.must_report = true;
+        }
         if owner_index == 0 {
+            claim.rival = grant.rival.map(|rival| rival.to_rank(now));
             claim.unacked_since = None;
         }
         claim.update_usage(now, usage);
         let free = usage.held.saturating_add(result.permits) - usage.used;
-        let free = free.saturating_sub(claim.reserved);
+        // Queued connections are ahead of all requests.
+        let free = free.saturating_sub(claim.reserved).saturating_sub(claim.queued());
         for _ in 0..free {
             let Some(waiter) = claim.waiting.pop_front() else { break };
             claim.reserved += 1;
@@ -498,11 +267,13 @@ impl Borrower {
         // that has suspended lending sends neither `full` nor `contended`.
         let is_rejected = |waiter: &Waiter| {
             let waited_too_long =
-                now.saturating_duration_since(waiter.since) >= claim.contention_timeout;
+                now.saturating_duration_since(waiter.since) >= claim.contention_timeout();
             waiter.enqueued_seq < grant.seq && (grant.full || grant.contended && waited_too_long)
         };
         let rejected_count = claim.waiting.partition_point(is_rejected);
         result.rejected.extend(claim.waiting.drain(..rejected_count).map(|waiter| waiter.request));
+        // The owner has closed its request, so the remaining waiters need a new one.
+        claim.must_report |= grant.full && !claim.waiting.is_empty();
         self.mark_dirty(key);
         Some(result)
     }
@@ -516,6 +287,18 @@ impl Borrower {
         (std::mem::replace(&mut claim.store_eager, eager) != eager).then_some(eager)
     }
 
+    /// Returns the rank that a local waiter must have in order to get a released permit of `key`.
+    pub fn rival(&self, now: Instant, key: CapKey) -> Option<Rank> {
+        self.claims.get(&key)?.effective_rival(now)
+    }
+
+    /// Whether connections on any node wait for this node's reports on a long-lived `key`.
+    pub fn is_urgent(&self, key: CapKey) -> bool {
+        self.claims.get(&key).is_some_and(|claim| {
+            claim.is_long_lived && (claim.eager_until.is_some() || !claim.waiting.is_empty())
+        })
+    }
+
     /// Returns the limit of a claimed key.
     pub fn cap(&self, key: CapKey) -> Option<u32> {
         self.claims.get(&key).map(|claim| claim.cap)
@@ -525,7 +308,7 @@ impl Borrower {
     /// uses.
     pub fn empty_report(&mut self) -> HolderReport {
         self.seq += 1;
-        HolderReport { epoch: self.seq, seq: self.seq, ..Claim::new(0, 0).last_report }
+        HolderReport { epoch: self.seq, seq: self.seq, ..HolderReport::default() }
     }
 
     /// Whether there is a claim on `key`.

@@ -1,6 +1,9 @@
 use tidegate_base::common::{BootId, KeyHash, LimitId, NodeId, time};
 
+use super::claim::RESERVE_RETURN_DELAY;
+use super::reporting::MIN_RETRY_INTERVAL;
 use super::*;
+use crate::permits::RECALL_TIMEOUT;
 
 const OWNER: Actor = Actor { node: NodeId(1), boot: BootId::new(1) };
 
@@ -86,7 +89,7 @@ fn grant_for_forged_report_starts_later_epoch() {
 #[test]
 fn idle_permits_are_returned_after_delay_or_on_contention() {
     let (mut borrower, now) = (Borrower::default(), time::now());
-    borrower.mark_changed(key(1), Some(usage(1, 9)));
+    borrower.mark_changed(key(1), Some(usage(1, 9)), false);
     let report = report_to_owner(&mut borrower, now, key(1), usage(1, 9)).unwrap();
     let permits_to_keep = |borrower: &mut Borrower, now| {
         borrower.permits_to_keep(now, key(1), &usage(1, 9), |_| true)
@@ -155,10 +158,7 @@ fn waiter_times_out_only_while_key_is_contended() {
     };
     assert_eq!(rejected_after(&mut borrower, MIN_RETRY_INTERVAL, true), []);
     assert_eq!(rejected_after(&mut borrower, IDLE_RETURN_DELAY, false), []);
-    assert_eq!(
-        rejected_after(&mut borrower, MIN_RETRY_INTERVAL * CONTENTION_ROUND_TRIPS, true),
-        [RequestId(1)]
-    );
+    assert_eq!(rejected_after(&mut borrower, RECALL_TIMEOUT, true), [RequestId(1)]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn long_wait_backs_off_reports_and_fails_over_to_backup() {
 fn reserve_is_kept_while_connections_arrive() {
     let (mut borrower, start) = (Borrower::default(), time::now());
     let usage_with_arrival = |arrived| PermitUsage { reserve: 5, arrived, ..usage(0, 5) };
-    borrower.mark_changed(key(1), Some(usage_with_arrival(true)));
+    borrower.mark_changed(key(1), Some(usage_with_arrival(true)), false);
     for round in 0..5 {
         let now = start + IDLE_RETURN_DELAY / 2 * round;
         assert_eq!(
@@ -202,4 +202,37 @@ fn reserve_is_kept_while_connections_arrive() {
         ),
         Some(0)
     );
+}
+
+#[test]
+fn long_lived_key_keeps_its_reserve_between_rare_connections() {
+    let (mut borrower, start) = (Borrower::default(), time::now());
+    let idle = PermitUsage { reserve: 2, ..usage(0, 2) };
+    borrower.mark_changed(key(1), Some(idle), false);
+    borrower.set_queue(key(1), true, None);
+    borrower.permits_to_keep(start, key(1), &PermitUsage { arrived: true, ..idle }, |_| true);
+    for (delay, keep) in [(RESERVE_RETURN_DELAY / 2, None), (RESERVE_RETURN_DELAY, Some(0))] {
+        assert_eq!(borrower.permits_to_keep(start + delay, key(1), &idle, |_| true), keep);
+    }
+}
+
+#[test]
+fn better_rank_is_reported_immediately_and_worse_rank_only_on_recall() {
+    let (mut borrower, now) = (Borrower::default(), time::now());
+    borrower.mark_changed(key(1), Some(usage(0, 0)), true);
+    let report_class = |borrower: &mut Borrower, class| {
+        borrower.set_queue(
+            key(1),
+            true,
+            Some(Waiters { count: 3, best: Rank { class, since: now } }),
+        );
+        report_to_owner(borrower, now, key(1), usage(0, 0))
+    };
+    assert_eq!(report_class(&mut borrower, 5).unwrap().needed, 3);
+    let report = report_class(&mut borrower, 4).unwrap();
+    assert_eq!(report_class(&mut borrower, 6), None);
+    let recall = Grant { recall: Some(7), ..grant(&report, 0) };
+    borrower.receive(now, key(1), OWNER, &recall, &usage(0, 0));
+    let report = report_class(&mut borrower, 6).unwrap();
+    assert_eq!((report.queue.unwrap().best.class, report.recall_number), (6, Some(7)));
 }

@@ -5,7 +5,7 @@ use tidegate_base::traffic::{CapKey, OwnerReply, PermitUsage};
 
 use super::{LoopbackMessage, PermitProtocol};
 use crate::limits::requests::RequestId;
-use crate::permits::Grant;
+use crate::permits::{Grant, HolderReport};
 use crate::protocol::Context;
 
 impl PermitProtocol {
@@ -24,24 +24,25 @@ impl PermitProtocol {
         }
     }
 
+    /// Schedules an update of `key`, if it has a claim or needs one.
+    pub(super) fn mark_changed(&mut self, key: CapKey) {
+        let has_queue = self.store.long_lived(key).is_some_and(|cap| cap.waiters().is_some());
+        self.borrower.mark_changed(key, self.store.usage(key), has_queue);
+    }
+
     /// Gives up this node's idle permits for `key`, and reports any change to the key's owners.
     /// Waiting requests fail if no owner is responsive.
     pub(super) fn update_claim(&mut self, cx: &mut Context<'_>, key: CapKey) {
         let Some(cap) = self.borrower.cap(key) else { return };
         let empty_usage = PermitUsage { cap, ..PermitUsage::default() };
-        let mut usage = self.store.usage(key).unwrap_or(empty_usage);
-        if usage.arrived {
-            self.store.clear_arrived(key);
-        }
+        let mut usage = self.read_store(key).unwrap_or(empty_usage);
         let is_pending = |id| cx.requests.is_open(id);
         if let Some(keep) = self.borrower.permits_to_keep(cx.now, key, &usage, is_pending) {
             self.store.keep(key, keep);
             // Read the usage again, because a connection may have arrived in the meantime.
             usage = self.store.usage(key).unwrap_or(empty_usage);
         }
-        if let Some(contended) = self.borrower.take_eager_change(key) {
-            self.store.set_contended(key, contended);
-        }
+        self.publish_contention(cx, key);
         let owners = owners_of(cx, key);
         if all_unresponsive(cx, owners) {
             for id in self.borrower.take_waiters(key) {
@@ -53,12 +54,10 @@ impl PermitProtocol {
         let reports =
             self.borrower.build_reports(cx.now, key, &usage, owners, round_trip, is_unresponsive);
         for (to, report) in reports.into_iter().flatten() {
-            if to == cx.local.actor {
-                self.loopback.push_back(LoopbackMessage::Report(key, report));
-            } else {
+            if to != cx.local.actor {
                 cx.ownership.unresponsive.record_request(cx.now, to);
-                cx.ownership.batch(to).push_report(key, &report);
             }
+            self.send_report(cx, to, key, report);
         }
     }
 
@@ -72,19 +71,17 @@ impl PermitProtocol {
         grant: &Grant,
     ) {
         let is_remote = from != cx.local.actor;
+        self.mark_changed(key);
         if !self.borrower.has_claim(key) {
-            let usage = self.store.usage(key);
-            if usage.is_none_or(|usage| usage.held == 0) {
-                // This node no longer uses the key, and the owner missed its final report.
+            // This node no longer uses the key, and the owner missed its final report.
+            let is_unused = self.store.usage(key).is_none_or(|usage| usage.held == 0);
+            if is_unused && (grant.granted > 0 || grant.recall.is_some()) {
                 let report = self.borrower.empty_report();
-                if is_remote && (grant.granted > 0 || grant.recall) {
-                    cx.ownership.batch(from).push_report(key, &report);
-                }
-                return;
+                self.send_report(cx, from, key, report);
             }
-            self.borrower.mark_changed(key, usage);
+            return;
         }
-        let usage = self.store.usage(key).unwrap_or_default();
+        let usage = self.read_store(key).unwrap_or_default();
         let Some(result) = self.borrower.receive(cx.now, key, from, grant, &usage) else { return };
         if is_remote && let Some(round_trip) = result.round_trip {
             cx.requests.record_round_trip(round_trip);
@@ -97,12 +94,45 @@ impl PermitProtocol {
                 self.update_claim(cx, key);
             }
         }
+        self.publish_contention(cx, key);
         // `level` applies only to rate limit tokens, so it is 0 for permits.
         for id in result.granted {
             cx.reply(id, OwnerReply::Granted { level: 0.0 });
         }
         for id in result.rejected {
             cx.reply(id, OwnerReply::Refused { level: 0.0 });
+        }
+    }
+
+    /// Passes the key's queue to the borrower, and returns its usage with the arrivals since the
+    /// last call.
+    fn read_store(&mut self, key: CapKey) -> Option<PermitUsage> {
+        // A waiter takes its permit before it leaves the queue, so this order cannot miss it.
+        let long_lived = self.store.long_lived(key);
+        let queue = long_lived.as_ref().and_then(|shared_cap| shared_cap.waiters());
+        self.borrower.set_queue(key, long_lived.is_some(), queue);
+        let usage = self.store.usage(key)?;
+        if usage.arrived {
+            self.store.clear_arrived(key);
+        }
+        Some(usage)
+    }
+
+    /// Informs the workers whether other nodes wait for the permits that they release.
+    fn publish_contention(&mut self, cx: &Context<'_>, key: CapKey) {
+        if let Some(contended) = self.borrower.take_eager_change(key) {
+            self.store.set_contended(key, contended);
+        }
+        if let Some(shared_cap) = self.store.long_lived(key) {
+            shared_cap.set_rival(cx.now, self.borrower.rival(cx.now, key));
+        }
+    }
+
+    fn send_report(&mut self, cx: &mut Context<'_>, to: Actor, key: CapKey, report: HolderReport) {
+        if to == cx.local.actor {
+            self.loopback.push_back(LoopbackMessage::Report(key, report));
+        } else {
+            cx.ownership.batch(to).push_report(key, &report);
         }
     }
 }

@@ -9,6 +9,7 @@ use super::{LoopbackMessage, PermitProtocol};
 use crate::limits::owners::Owners;
 use crate::membership::roster::MemberState;
 use crate::permits::lender::LendableFraction;
+use crate::permits::lender::recall::RECALL_RETRY_INTERVAL;
 use crate::permits::{FAILED_HOLDER_TIMEOUT, Grant, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::protocol::Context;
 use crate::wire::permits::{MAX_ROWS_PER_PART, PermitRecords, PullPermitRecords, cap_key};
@@ -155,6 +156,17 @@ impl PermitProtocol {
             failed.filter(|row| cx.now < row.since + FAILED_HOLDER_TIMEOUT).count();
     }
 
+    /// Repeats the recalls that free permits wait for, or lends the permits to the next holder.
+    pub(super) fn retry_offers(&mut self, cx: &mut Context<'_>) {
+        if cx.now < self.next_offer_retry {
+            return;
+        }
+        self.next_offer_retry = cx.now + RECALL_RETRY_INTERVAL;
+        for key in std::mem::take(&mut self.open_offers) {
+            self.lend(cx, key, LendableFraction::ALL, None);
+        }
+    }
+
     /// Lends up to `fraction` of the key's limit. `requester` always gets a reply.
     fn lend(
         &mut self,
@@ -172,6 +184,9 @@ impl PermitProtocol {
         let nodes = cx.ownership.nodes().len();
         for (to, grant) in self.lender.lend(cx.now, key, nodes, fraction, requester) {
             self.send_grant(cx, to, key, grant);
+        }
+        if self.lender.has_open_offer(key) {
+            self.open_offers.insert(key);
         }
     }
 

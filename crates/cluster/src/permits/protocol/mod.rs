@@ -4,7 +4,7 @@
 mod borrowing;
 mod lending;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,11 +21,15 @@ use crate::limits::owners::Owners;
 use crate::membership::identity::Identity;
 use crate::metrics::PermitMetrics;
 use crate::protocol::{Context, MAINTENANCE_INTERVAL, MemberEvent, Protocol, Received};
-use crate::wire::permits::cap_key;
 use crate::wire::records::Record;
 
 /// Minimum interval between rounds. The messages of one round share datagrams.
 const ROUND_INTERVAL: Duration = Duration::from_millis(2);
+/// The same, while connections wait for a backend's or a rule's permits, which are unused in transit.
+const URGENT_ROUND_INTERVAL: Duration = Duration::from_micros(250);
+/// Rounds that were not needed during this time may follow each other without a pause, so that the
+/// steps of one exchange do not each wait for a timer.
+const ROUND_BURST: Duration = Duration::from_millis(4);
 const MAX_KEYS_PER_ROUND: usize = 1024;
 /// Maximum number of changed keys read from the permit store per round.
 const MAX_CHANGES_PER_ROUND: usize = 8192;
@@ -53,6 +57,9 @@ pub(crate) struct PermitProtocol {
     /// Holders that are not members, with the time at which each was first noticed.
     unknown_holders: HashMap<Actor, Instant>,
     loopback: VecDeque<LoopbackMessage>,
+    /// The keys whose free permits await the response to a recall.
+    open_offers: BTreeSet<CapKey>,
+    next_offer_retry: Instant,
     next_round: Instant,
     next_sweep: Instant,
 }
@@ -75,7 +82,7 @@ impl Protocol for PermitProtocol {
             store,
             store_changed: true,
             borrower: Borrower::default(),
-            lender: Lender::new(now),
+            lender: Lender::default(),
             former_owners: Owners::default(),
             owners_changed_at: now,
             recently_failed: 0,
@@ -84,6 +91,8 @@ impl Protocol for PermitProtocol {
             pulls: HashMap::new(),
             unknown_holders: HashMap::new(),
             loopback: VecDeque::new(),
+            open_offers: BTreeSet::new(),
+            next_offer_retry: now,
             next_round: now,
             next_sweep: now + SWEEP_INTERVAL,
         }
@@ -93,13 +102,13 @@ impl Protocol for PermitProtocol {
         let from = from.actor;
         match record {
             Record::PermitReport(report) => {
-                for row in &report.rows {
-                    self.receive_report(cx, from, cap_key(report.limit, row.key), &row.report());
+                for (key, report) in report.reports() {
+                    self.receive_report(cx, from, key, &report);
                 }
             }
             Record::PermitGrants(grants) => {
-                for row in &grants.rows {
-                    self.receive_grant(cx, from, cap_key(grants.limit, row.key), &row.grant());
+                for (key, grant) in grants.grants() {
+                    self.receive_grant(cx, from, key, &grant);
                 }
             }
             Record::PullPermitRecords(pull) => self.reply_to_pull(cx, from, pull),
@@ -140,16 +149,19 @@ impl Protocol for PermitProtocol {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
         self.borrower.expire_timers(cx.now);
-        if cx.now >= self.next_round && self.has_work() {
-            self.next_round = cx.now + ROUND_INTERVAL;
-            self.report_changed_keys(cx);
-        }
+        self.retry_offers(cx);
         self.deliver_loopback(cx);
-        self.has_work()
-            .then_some(self.next_round)
-            .into_iter()
-            .chain(self.borrower.next_deadline())
-            .min()
+        if cx.now >= self.next_round && self.has_work() {
+            let interval = self.report_changed_keys(cx);
+            let earliest = cx.now.checked_sub(ROUND_BURST).unwrap_or(cx.now);
+            self.next_round = self.next_round.max(earliest) + interval;
+        }
+        let deadlines = [
+            self.has_work().then_some(self.next_round.max(cx.now)),
+            (!self.open_offers.is_empty()).then_some(self.next_offer_retry),
+            self.borrower.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     fn maintain(&mut self, cx: &mut Context<'_>) {
@@ -197,19 +209,25 @@ impl PermitProtocol {
     }
 
     /// Reads the keys whose permit usage has changed, and reports a bounded number to their owners.
-    fn report_changed_keys(&mut self, cx: &mut Context<'_>) {
+    /// Returns the minimum interval until the next round.
+    fn report_changed_keys(&mut self, cx: &mut Context<'_>) -> Duration {
         if std::mem::take(&mut self.store_changed) {
             let mut keys = Vec::new();
             self.store.drain(MAX_CHANGES_PER_ROUND, &mut keys);
             for key in keys {
-                self.borrower.mark_changed(key, self.store.usage(key));
+                self.mark_changed(key);
             }
         }
+        let mut interval = ROUND_INTERVAL;
         for _ in 0..MAX_KEYS_PER_ROUND {
             let Some(key) = self.borrower.next_dirty() else { break };
+            if self.borrower.is_urgent(key) {
+                interval = URGENT_ROUND_INTERVAL;
+            }
             self.update_claim(cx, key);
             self.deliver_loopback(cx);
         }
+        interval
     }
 
     /// Delivers the permit reports and grants that this node sent to itself, for keys that it owns.

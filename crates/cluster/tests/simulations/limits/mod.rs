@@ -7,4 +7,5 @@ mod failover;
 mod long_windows;
 mod many_keys;
 pub(crate) mod permits;
+mod queues;
 mod quotas;

@@ -6,6 +6,7 @@ use tidegate_cluster::membership::identity::Identity;
 use tidegate_cluster::overrides::{
     BackendRow, BanRow, Change, DrainRow, OverrideRow, OverridesDigest, PullOverrides, Stamp,
 };
+use tidegate_cluster::permits::{QueueReport, RelativeRank};
 use tidegate_cluster::state::{self, SavedState};
 use tidegate_cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use tidegate_cluster::wire::limits::{
@@ -99,6 +100,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
     let (claimed, source) = (local_identity().address, peer_identity().address);
     let verdict =
         HealthRow { backend: 5, down: true, seq: 2, age_secs: 60, streak: 20, latency_us: 70_000 };
+    let queue = QueueReport { best: RelativeRank { class: 1, age_ms: 300 }, has_requests: true };
     let report_row = PermitReportRow {
         key: 9,
         epoch: 3,
@@ -226,8 +228,16 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 ],
             }),
         ),
-        ("lease-told", Record::PermitReport(PermitReport { limit: 1, rows: vec![report_row; 2] })),
-        ("lease-loans", Record::PermitGrants(PermitGrants { limit: 1, rows: vec![grant; 2] })),
+        ("lease-told", Record::PermitReport(PermitReport::new(1, vec![(report_row, None); 2]))),
+        ("lease-loans", Record::PermitGrants(PermitGrants::new(1, vec![(grant, None); 2]))),
+        (
+            "permit-queues",
+            Record::PermitReport(PermitReport::new(1, vec![(report_row, Some(queue))])),
+        ),
+        (
+            "permit-rivals",
+            Record::PermitGrants(PermitGrants::new(1, vec![(grant, Some(queue.best))])),
+        ),
         ("lease-ask", Record::PullPermitRecords(PullPermitRecords { limit: 1, key: 9 })),
         (
             "lease-book",

@@ -1,13 +1,14 @@
 //! Limits the concurrent requests of a route. Requests over the limit can wait in a FIFO queue.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::out_of_line::out_of_line;
 use tidegate_base::common::{PoolKey, time};
-use tidegate_base::traffic::{CapDenial, ConnectionCaps, Permit};
+use tidegate_base::traffic::{CapDenial, CapReached, ConnectionCaps, Permit};
 use tokio::time::{sleep, sleep_until};
 
 use super::context::RequestContext;
@@ -18,7 +19,7 @@ use crate::listener::admission::{self, CLIENT_DISCONNECTED};
 use crate::outcome::{Outcome, Reason, Side};
 use crate::plan::http_plan::top_level_name;
 
-/// Interval between requests for a permit that other nodes may have released.
+/// Interval between requests for the permit that the first waiter lacks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(in crate::http) struct ConcurrencyFilter {
@@ -121,12 +122,14 @@ async fn wait_in_queue(
     let wait_deadline =
         cx.timeouts().deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline));
     let mut timeout = pin!(sleep_until(wait_deadline.into()));
+    let mut last_denial = None;
     loop {
-        tokio::select! {
+        let acquired = tokio::select! {
             // A client that has disconnected gets no permit, even if one has just become free.
             biased;
             () = &mut disconnected => return Err(CLIENT_DISCONNECTED),
-            () = poll_fn(|cx| entry.poll_turn(cx)) => {}
+            () = poll_fn(|cx| entry.poll_turn(cx)) => caps.acquire(ip),
+            permit = poll_for_permit(&caps, ip, last_denial) => Ok(permit?),
             () = &mut timeout => return Err(Outcome::new(Reason::QueueTimeout, Side::Proxy)),
             new_caps = wait_for_new_caps(cx, route, &caps) => {
                 let Some(new_caps) = new_caps else { return Ok(None) };
@@ -134,16 +137,19 @@ async fn wait_in_queue(
                     entry = new_caps.enter_queue(time::now()).ok_or_else(queue_full)?;
                 }
                 caps = new_caps;
+                last_denial = None;
                 caps.recheck_queue();
                 continue;
             }
-        }
-        let (acquired, is_cluster_wide) = match caps.acquire(ip) {
-            Ok(permit) => (Ok(permit), false),
+        };
+        let acquired = match acquired {
+            Ok(permit) => Ok(permit),
             Err(denial) => {
-                let is_cluster_wide = denial.request.is_some();
-                let watch = cx.client.watch();
-                (admission::request_permit(&caps, ip, denial, watch).await, is_cluster_wide)
+                last_denial = Some(denial);
+                if denial.cap == CapReached::Total {
+                    continue;
+                }
+                admission::request_permit(&caps, ip, denial, cx.client.watch()).await
             }
         };
         match acquired {
@@ -152,12 +158,25 @@ async fn wait_in_queue(
                 return Ok(Some(permit));
             }
             Err(outcome) if outcome.reason != Reason::RuleCap => return Err(outcome),
-            // Other nodes release permits too, but cannot wake this queue.
-            Err(_) if is_cluster_wide => {
-                sleep(POLL_INTERVAL).await;
-                caps.recheck_queue();
-            }
             Err(_) => {}
+        }
+    }
+}
+
+/// Requests a permit repeatedly after the first waiter's `denial`. The key's owner normally sends it
+/// without a request, but it may have failed or run an older version. The permit can also be in use
+/// in a replaced process.
+async fn poll_for_permit(
+    caps: &Arc<ConnectionCaps>,
+    ip: IpAddr,
+    denial: Option<CapDenial>,
+) -> Result<Permit, CapReached> {
+    let Some(denial @ CapDenial { request: Some(_), .. }) = denial else { return pending().await };
+    loop {
+        sleep(POLL_INTERVAL).await;
+        match admission::request_until_granted(caps, ip, denial).await {
+            Err(CapReached::Total) => {}
+            result => return result,
         }
     }
 }

@@ -16,6 +16,8 @@
 
 mod inherited;
 mod permit_count;
+mod shared_cap;
+pub(in crate::traffic) mod waitlist;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -27,6 +29,8 @@ pub use inherited::UsedPermits;
 use parking_lot::Mutex;
 use permit_count::PermitCount;
 pub use permit_count::spare_permits;
+pub use shared_cap::SharedCap;
+use waitlist::HandoverBudget;
 
 use crate::common::weak_map::WeakMap;
 use crate::common::{KeyHash, LimitId};
@@ -101,6 +105,12 @@ pub trait PermitControl: Send + Sync {
 
     /// Registers `wake`, which is called on a worker thread when there are keys to drain.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
+
+    /// Returns the permits of `key` if it is a long-lived key. Only such a key can have a queue.
+    #[doc(hidden)]
+    fn long_lived(&self, _key: CapKey) -> Option<Arc<SharedCap>> {
+        None
+    }
 }
 
 impl PermitControl for NoCluster {
@@ -123,16 +133,6 @@ impl PermitControl for NoCluster {
     fn mark_all(&self) {}
 }
 
-/// The permits of a long-lived key. It exists while the configuration or a connection refers to it.
-pub struct SharedCap {
-    key: CapKey,
-    cap: AtomicU32,
-    count: AtomicU64,
-    agent: Arc<AgentLink>,
-    /// Called when permits are added, to wake queued connections.
-    on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
-}
-
 /// The permits of one client.
 #[derive(Debug, Default)]
 struct ClientPermits {
@@ -153,6 +153,7 @@ struct AgentLink {
 pub struct PermitStore {
     clients: Box<[Mutex<HashMap<CapKey, ClientPermits>>]>,
     shared: Mutex<WeakMap<CapKey, SharedCap>>,
+    handovers: Mutex<WeakMap<LimitId, Mutex<HandoverBudget>>>,
     agent: Arc<AgentLink>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
     unconfirmed: AtomicU64,
@@ -164,6 +165,7 @@ impl Default for PermitStore {
         PermitStore {
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
             shared: Mutex::default(),
+            handovers: Mutex::default(),
             agent: Arc::new(AgentLink {
                 keys: Mutex::default(),
                 wakeup: CoalescedWakeup::default(),
@@ -211,13 +213,10 @@ impl PermitStore {
             shared_cap.cap.store(cap, Ordering::Relaxed);
             return shared_cap;
         }
-        let shared_cap = Arc::new(SharedCap {
-            key,
-            cap: AtomicU32::new(cap),
-            count: AtomicU64::new(0),
-            agent: Arc::clone(&self.agent),
-            on_added: OnceLock::new(),
-        });
+        let mut handovers = self.handovers.lock();
+        let budget = handovers.get(&key.limit).unwrap_or_default();
+        handovers.insert(key.limit, &budget);
+        let shared_cap = Arc::new(SharedCap::new(key, cap, Arc::clone(&self.agent), budget));
         shared.insert(key, &shared_cap);
         shared_cap
     }
@@ -386,10 +385,7 @@ impl PermitControl for PermitStore {
             client.count = client.count.add(permits);
             return;
         };
-        shared_cap.update(|count| count.add(permits));
-        if let Some(on_added) = shared_cap.on_added.get() {
-            on_added();
-        }
+        shared_cap.add(permits);
     }
 
     fn keep(&self, key: CapKey, keep: u32) {
@@ -418,6 +414,10 @@ impl PermitControl for PermitStore {
     fn on_urgent(&self, wake: Box<dyn Fn() + Send + Sync>) {
         self.agent.wakeup.set_callback(wake);
     }
+
+    fn long_lived(&self, key: CapKey) -> Option<Arc<SharedCap>> {
+        self.find_shared(key)
+    }
 }
 
 impl AgentLink {
@@ -435,89 +435,6 @@ impl AgentLink {
     fn mark(&self, key: CapKey) {
         self.keys.lock().push(key);
         self.wakeup.notify();
-    }
-}
-
-impl SharedCap {
-    /// Acquires a permit for a connection that is already open, even if that exceeds the limit.
-    #[doc(hidden)]
-    pub fn force_acquire(&self) {
-        self.change(|count| count.acquire_unconfirmed(u32::MAX));
-    }
-
-    /// Acquires a permit if this node uses less than its equal share, without a grant from the owner.
-    #[doc(hidden)]
-    pub fn acquire_share(&self) -> bool {
-        let share = self.agent.equal_share(self.cap.load(Ordering::Relaxed));
-        self.change(|count| count.acquire_unconfirmed(share).filter(|count| count.used <= share))
-            .is_some()
-    }
-
-    /// Acquires a held permit. Returns `false` if one must be requested.
-    pub fn acquire(&self) -> bool {
-        self.change(PermitCount::acquire).is_some()
-    }
-
-    /// Releases a permit.
-    pub fn release(&self) {
-        self.change(|count| Some(count.release()));
-    }
-
-    /// Registers a callback for when permits are added. Later calls are ignored.
-    pub fn on_more(&self, on_added: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.on_added.set(on_added);
-    }
-
-    /// Returns the key of the limit.
-    pub fn key(&self) -> CapKey {
-        self.key
-    }
-
-    /// Returns the number of permits in use.
-    pub fn used(&self) -> u32 {
-        self.count().used
-    }
-
-    fn count(&self) -> PermitCount {
-        PermitCount::from_bits(self.count.load(Ordering::SeqCst))
-    }
-
-    /// Applies `change` to the permit count atomically, without notifying the cluster agent.
-    fn update(&self, change: impl Fn(PermitCount) -> PermitCount) {
-        let apply = |bits| Some(change(PermitCount::from_bits(bits)).to_bits());
-        let _ = self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, apply);
-    }
-
-    /// Applies `change` to the permit count atomically, or returns `None` if `change` does. Queues
-    /// the key for the cluster agent if permits should be fetched or returned. Sequential
-    /// consistency prevents lost wakeups in `proxy::upstream::waiting::queue`.
-    fn change(&self, change: impl Fn(PermitCount) -> Option<PermitCount>) -> Option<()> {
-        let reserve = self.agent.reserve(self.cap.load(Ordering::Relaxed));
-        let mut should_mark = false;
-        let apply = |bits| {
-            let mut count = change(PermitCount::from_bits(bits))?;
-            should_mark = count.needs_agent(reserve) && !count.marked;
-            count.marked |= should_mark;
-            Some(count.to_bits())
-        };
-        self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, apply).ok()?;
-        if should_mark {
-            self.agent.mark(self.key);
-        }
-        Some(())
-    }
-}
-
-impl Drop for SharedCap {
-    fn drop(&mut self) {
-        // The agent will find that the key is gone and return its permits to the owner.
-        self.agent.mark(self.key);
-    }
-}
-
-impl fmt::Debug for SharedCap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedCap").field("key", &self.key).field("count", &self.count()).finish()
     }
 }
 

@@ -1,4 +1,9 @@
+use std::time::Duration;
+
+use super::waitlist::Rank;
 use super::*;
+use crate::common::time;
+use crate::traffic::caps::queue::CapQueue;
 
 const CAP: u32 = 9;
 
@@ -182,4 +187,48 @@ fn replaced_process_keeps_only_the_permits_that_it_reports() {
     assert_eq!(store.trim_to_usage(), HashMap::from([(key(1), UsedPermits { used: 1, cap: CAP })]));
     store.forget_inherited();
     assert_eq!(usage(&store, key(1)), Some((1, 1, CAP)));
+}
+
+/// Local requests arrived at 0 s and 2 s, and a request on another node arrived at 1 s.
+#[test]
+fn released_permit_is_handed_over_only_if_the_rival_is_next() {
+    let store = PermitStore::default();
+    let start = time::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let shared_cap = store.shared_cap(key(1), 2);
+    store.add(key(1), 2, 2);
+    assert!(shared_cap.acquire() && shared_cap.acquire());
+    let queue = Arc::new(CapQueue::default());
+    queue.wait_for(Some(&shared_cap));
+    let entries = [0, 2].map(|seconds| queue.enter(9, at(seconds)));
+    shared_cap.set_rival(at(3), Some(Rank::fifo(at(1))));
+
+    shared_cap.release();
+    queue.notify_available();
+    assert_eq!(usage(&store, key(1)), Some((1, 2, 2)));
+    drain_keys(&store);
+    shared_cap.release();
+    assert_eq!((usage(&store, key(1)), drain_keys(&store)), (Some((0, 1, 2)), vec![key(1)]));
+    drop(entries);
+    assert_eq!(shared_cap.waiters(), None);
+}
+
+#[test]
+fn keys_of_one_limit_share_a_bounded_rate_of_handovers() {
+    let store = PermitStore::default();
+    let start = time::now();
+    let other_limit = CapKey { limit: LimitId(2), ..key(1) };
+    let caps = [key(1), key(2), other_limit].map(|key| store.shared_cap(key, 500));
+    let handovers = |shared_cap: &SharedCap, after_ms| {
+        store.add(shared_cap.key(), 500, 500);
+        shared_cap.set_rival(start + Duration::from_millis(after_ms), Some(Rank::fifo(start)));
+        for _ in 0..500 {
+            assert!(shared_cap.acquire());
+            shared_cap.release();
+        }
+        500 - shared_cap.free()
+    };
+    assert_eq!(handovers(&caps[0], 0), 100);
+    assert_eq!(handovers(&caps[1], 250), 25);
+    assert_eq!(handovers(&caps[2], 250), 100);
 }
